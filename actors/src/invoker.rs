@@ -31,11 +31,13 @@ mod explain;
 mod forward;
 mod job;
 mod nested;
+mod one_off;
 mod open_pool;
 mod remote;
 mod request_stream;
 mod run;
 mod serve;
+mod session;
 mod wait;
 mod workflow;
 

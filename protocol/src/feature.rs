@@ -70,11 +70,13 @@ pub enum Feature {
     Affinity,
     /// A function is a program without a port.
     Workers,
+    /// A node starts an instance for one command, or to check new secrets, when a peer asks.
+    OneOffInstances,
 }
 
 impl Feature {
     /// The features of this version.
-    pub const ALL: [Self; 33] = [
+    pub const ALL: [Self; 34] = [
         Self::DiskLimit,
         Self::StoredImages,
         Self::LoopLimit,
@@ -108,6 +110,7 @@ impl Feature {
         Self::Health,
         Self::Affinity,
         Self::Workers,
+        Self::OneOffInstances,
     ];
 
     /// Its name in gossip and in messages. A released name never changes.
@@ -146,6 +149,7 @@ impl Feature {
             Self::Health => "health",
             Self::Affinity => "affinity",
             Self::Workers => "worker",
+            Self::OneOffInstances => "instances.oneOff",
         }
     }
 

@@ -41,6 +41,7 @@ pub use aws::{
 pub use cloud::{
     AzureFunctionProvider, GcloudFunctionProvider, OpenWhiskProvider, ServiceAccountKey,
 };
+pub use command::IN_DIRECTORY;
 pub use delivery::DeliverySpec;
 pub use durable::{DURABLE_SECONDS_MAX, DurableSpec, RETENTION_DAYS_MAX};
 pub use event_format::EventFormat;

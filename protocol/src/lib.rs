@@ -23,6 +23,7 @@ pub mod json;
 pub mod label;
 pub mod lambda_error;
 mod nearest;
+pub mod one_off;
 mod origin;
 pub mod package;
 pub mod path;

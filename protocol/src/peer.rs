@@ -261,6 +261,7 @@ mod tests {
         );
         parts.prop_map(|(method, target, headers, [may_stream, repeats])| Call {
             is_visit: repeats,
+            one_off: None,
             method,
             target,
             headers,

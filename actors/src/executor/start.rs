@@ -45,6 +45,7 @@ impl Incarnation {
                     secrets: secret_resolver.open(&registered).await?,
                     deadline,
                     is_for_min,
+                    terminal: None,
                 };
                 let health = HealthRequest::of(&record, &registry.load());
                 let started = start_healthy(&*launch, spec, health, ready_by).await;

@@ -241,6 +241,7 @@ impl Invoker {
             secrets,
             deadline,
             is_for_min: false,
+            terminal: None,
         };
         let (phases, result) = launch.run(spec, invocation).instrument(span).await;
         invocation.trace = caller_trace;

@@ -162,6 +162,14 @@ impl Invoker {
         may_start: bool,
         attempt: &mut Attempt,
     ) -> Result<(Reply, StartKind), Failure> {
+        if invocation
+            .call
+            .as_ref()
+            .is_some_and(|call| call.one_off.is_some())
+        {
+            let reply = Box::pin(self.start_one_off(registered, &invocation)).await?;
+            return Ok((reply, StartKind::Cold));
+        }
         loop {
             let invocation = &mut invocation;
             let sticky = if is_sticky(&registered.function, invocation) {

@@ -184,6 +184,14 @@ impl Catalog {
         }))
     }
 
+    /// Checks that the caller may run other code with the privileges of a function.
+    ///
+    /// # Errors
+    /// When only admins may.
+    pub fn authorize_command(&self, function: &Function) -> Result<(), Error> {
+        self.authorize(function, None)
+    }
+
     /// Whether the caller may store what only admins may.
     pub(crate) fn has_admin_rights(&self) -> bool {
         self.is_admin || self.access.is_open

@@ -1,5 +1,8 @@
 //! Secrets. They are sealed before they are stored, and cannot be deleted while a function or a version of one names them.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use config::store::Entry;
 use config::{Revision, retry_on_conflict};
 use protocol::{Function, FunctionId, PublishedVersion, Record, SecretName, SecretRecord, Space};
@@ -56,42 +59,114 @@ impl Catalog {
         name: &SecretName,
         value: &Plaintext,
     ) -> Result<Written<SecretRecord>, Error> {
+        let sealed = self.seal_secret(space, name, value).await?;
+        Ok(self.store_secrets(space, &[sealed]).await?.remove(0))
+    }
+
+    /// Checks that the caller may set a secret to a value, and returns its record. Stores nothing.
+    ///
+    /// # Errors
+    /// When the value has a wrong size, or only admins set the secret.
+    pub async fn seal_secret(
+        &self,
+        space: &Space,
+        name: &SecretName,
+        value: &Plaintext,
+    ) -> Result<SecretRecord, Error> {
         self.authorize_secret(space, name)?;
         let (bytes, max) = (value.expose().len(), self.secrets.value_max.as_u64());
         if bytes == 0 || bytes as u64 > max {
             return Err(Error::SecretSize { bytes, max });
         }
-        let key = SecretRecord::key_of(space.as_str(), name.as_str());
-        let data_key = self.vault.key().await?;
-        retry_on_conflict!(describe::<SecretRecord>(name.as_str()), {
-            let before = self.store.get(&key).await?;
-            let now_ms = now_ms();
-            let previous = before.as_ref().and_then(Versioned::<SecretRecord>::read);
-            let mut secret = SecretRecord {
-                space: space.clone(),
-                name: name.clone(),
-                version: format!("{:032x}", rand::random::<u128>()),
-                sealed: String::new(),
-                created_at_ms: previous.map_or(now_ms, |previous| previous.record.created_at_ms),
-                updated_at_ms: now_ms,
-            };
-            secret.set_sealed(&data_key.seal(&key, value.expose()));
-            let mut change = Change::default();
-            change.require_unchanged(key.clone(), before.as_ref());
-            change.rewrite::<SecretRecord>(key.clone(), before.as_ref(), secret.encode(None));
-            if before.is_none() {
-                let limit = (self.secrets.per_space_max, "secrets.per_space_max");
-                self.require_room::<SecretRecord>(space, limit, &mut change)
-                    .await?;
+        let mut secret = SecretRecord {
+            space: space.clone(),
+            name: name.clone(),
+            version: format!("{:032x}", rand::random::<u128>()),
+            sealed: String::new(),
+            created_at_ms: 0,
+            updated_at_ms: 0,
+        };
+        secret.set_sealed(&self.vault.key().await?.seal(&secret.key(), value.expose()));
+        Ok(secret)
+    }
+
+    /// Stores records of [`Catalog::seal_secret`] with different names, all or none.
+    ///
+    /// # Errors
+    /// [`Error`]; nothing is stored then.
+    pub async fn store_secrets(
+        &self,
+        space: &Space,
+        secrets: &[SecretRecord],
+    ) -> Result<Vec<Written<SecretRecord>>, Error> {
+        let names: Vec<_> = secrets.iter().map(|secret| secret.name.as_str()).collect();
+        retry_on_conflict!(describe::<SecretRecord>(&names.join(", ")), {
+            let (mut change, mut written, now_ms) = (Change::default(), Vec::new(), now_ms());
+            for secret in secrets {
+                // A privileged function may have begun to use it while the value was checked.
+                self.authorize_secret(space, &secret.name)?;
+                let key = secret.key();
+                let before = self.store.get(&key).await?;
+                let previous = before.as_ref().and_then(Versioned::<SecretRecord>::read);
+                let secret = SecretRecord {
+                    created_at_ms: previous
+                        .map_or(now_ms, |previous| previous.record.created_at_ms),
+                    updated_at_ms: now_ms,
+                    ..secret.clone()
+                };
+                change.require_unchanged(key.clone(), before.as_ref());
+                change.rewrite::<SecretRecord>(key, before.as_ref(), secret.encode(None));
+                written.push((secret, before.is_none()));
             }
+            let new = written.iter().filter(|(_, is_new)| *is_new).count();
+            self.require_room_for_secrets(space, new, &mut change)
+                .await?;
             if let Some(revision) = self.commit(change).await? {
                 self.applied::<SecretRecord>(revision).await;
-                return Ok(Written {
+                let written = written.into_iter().map(|(secret, is_new)| Written {
                     stored: Versioned::new(secret, revision),
-                    is_new: before.is_none(),
+                    is_new,
                 });
+                return Ok(written.collect());
             }
         })
+    }
+
+    async fn require_room_for_secrets(
+        &self,
+        space: &Space,
+        new: usize,
+        change: &mut Change,
+    ) -> Result<(), Error> {
+        let Some(others) = new.checked_sub(1) else {
+            return Ok(());
+        };
+        let limit = self.secrets.per_space_max;
+        let room = (limit.saturating_sub(others), "secrets.per_space_max");
+        let mut outcome = self.require_room::<SecretRecord>(space, room, change).await;
+        if let Err(Error::Full { max, .. }) = &mut outcome {
+            *max = limit;
+        }
+        outcome
+    }
+
+    /// The records in service that have a health check and use one of these secrets, by this node's registry.
+    pub fn functions_to_check(&self, secrets: &[SecretRecord]) -> Vec<Arc<Function>> {
+        let registry = self.registry.load();
+        let mut found = BTreeMap::new();
+        for secret in secrets {
+            let (space, name) = (secret.space.as_str(), secret.name.as_str());
+            let mut users = registry.functions.naming(space, name);
+            users.extend(registry.versions.naming(space, name));
+            let live = users
+                .into_iter()
+                .filter_map(|user| registry.in_service(&secret.space, &user.function.function_id));
+            let checked = live
+                .map(|it| &it.function)
+                .filter(|it| it.health.is_some() && it.has_secret(name));
+            found.extend(checked.map(|it| (it.function_id.clone(), Arc::clone(it))));
+        }
+        found.into_values().collect()
     }
 
     /// All secrets of the cluster, as `SPACE/NAME`.

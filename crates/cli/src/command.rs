@@ -40,6 +40,7 @@ use crate::open_console::{self, ConsoleArgs};
 use crate::options::Options;
 use crate::output::{OutputFormat, YamlWriter};
 use crate::ready::{self, ReadyArgs};
+use crate::run::RunArgs;
 use crate::schedule::{self, ScheduleCommand};
 use crate::secret::{self, SecretCommand};
 use crate::simulate::{self, SimulateArgs};
@@ -144,6 +145,9 @@ pub enum Command {
     /// Manage schedules
     #[command(subcommand, after_help = EXIT_CODES)]
     Schedule(ScheduleCommand),
+
+    /// Run a command with the image, variables and secrets of a function
+    Run(RunArgs),
 
     /// Manage secrets; functions can read their values, users cannot
     #[command(subcommand, after_help = EXIT_CODES)]
@@ -498,6 +502,7 @@ async fn perform(
         Command::EventType(command) => event_type::run(options, command, console).await,
         Command::Execution(command) => execution::run(options, command, console).await,
         Command::Schedule(command) => schedule::run(options, command, console).await,
+        Command::Run(args) => Box::pin(crate::run::run(options, args, console)).await,
         Command::Secret(command) => secret::run(options, command, console).await,
         Command::Certificate(command) => certificate::run(options, command, console).await,
         Command::DeadLetter(command) => dead_letter::run(options, command, console).await,
@@ -521,7 +526,7 @@ async fn perform(
 }
 
 fn report(options: &Options, failure: &Failure, console: &mut Console<'_>) -> u8 {
-    if failure.exit != Exit::OutputClosed {
+    if !failure.message.is_empty() {
         // If the streams are broken, only the exit code can report the failure.
         if let Some(body) = failure.body.as_deref().filter(|_| options.json) {
             let _ = console.json(body);

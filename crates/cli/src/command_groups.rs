@@ -13,6 +13,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
             "invoke",
             "list",
             "logs",
+            "run",
             "calls",
             "delete",
             "function",

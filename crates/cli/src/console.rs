@@ -55,7 +55,16 @@ impl Console<'_> {
     /// # Errors
     /// Like [`Console::read_bytes`], and when the text has another encoding.
     pub(crate) fn read(&mut self, path: &Path) -> Result<Vec<u8>, Failure> {
-        let bytes = self.read_bytes(path)?;
+        self.read_text_within(path, INPUT_BYTES_MAX)
+    }
+
+    /// Like [`Console::read`], with a smaller limit.
+    pub(crate) fn read_text_within(
+        &mut self,
+        path: &Path,
+        bytes_max: u64,
+    ) -> Result<Vec<u8>, Failure> {
+        let bytes = self.read_within(path, bytes_max)?;
         let decoded = protocol::text::decode(&bytes).map(|text| match text {
             Cow::Borrowed(text) if text.len() == bytes.len() => None,
             text => Some(text.into_owned()),
@@ -74,19 +83,23 @@ impl Console<'_> {
     /// # Errors
     /// When the file cannot be read, or is larger than any payload may be.
     pub(crate) fn read_bytes(&mut self, path: &Path) -> Result<Vec<u8>, Failure> {
+        self.read_within(path, INPUT_BYTES_MAX)
+    }
+
+    fn read_within(&mut self, path: &Path, bytes_max: u64) -> Result<Vec<u8>, Failure> {
         let mut bytes = Vec::new();
         let read = if path == Path::new("-") {
             (&mut *self.input)
-                .take(INPUT_BYTES_MAX + 1)
+                .take(bytes_max + 1)
                 .read_to_end(&mut bytes)
         } else {
-            File::open(path).and_then(|file| file.take(INPUT_BYTES_MAX + 1).read_to_end(&mut bytes))
+            File::open(path).and_then(|file| file.take(bytes_max + 1).read_to_end(&mut bytes))
         };
         let shown = shown(path);
         match read {
             Err(error) => Err(Failure::usage(format!("cannot read {shown}: {error}"))),
-            Ok(_) if bytes.len() as u64 > INPUT_BYTES_MAX => Err(Failure::usage(format!(
-                "{shown} is larger than {INPUT_BYTES_MAX} bytes"
+            Ok(_) if bytes.len() as u64 > bytes_max => Err(Failure::usage(format!(
+                "{shown} is larger than {bytes_max} bytes"
             ))),
             Ok(_) => Ok(bytes),
         }

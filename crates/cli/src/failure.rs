@@ -43,6 +43,8 @@ pub(crate) enum Exit {
     Unauthorised,
     /// Stopped by SIGINT, in subcommands whose help lists this code. Shells use the same code.
     Interrupted,
+    /// The exit code of the command that `hearth run` ran.
+    Command(u8),
 }
 
 impl Exit {
@@ -55,6 +57,7 @@ impl Exit {
             Self::Unreachable => 69,
             Self::Unauthorised => 77,
             Self::Interrupted => 130,
+            Self::Command(code) => code,
         }
     }
 }

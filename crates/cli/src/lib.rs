@@ -47,6 +47,7 @@ mod placement;
 mod program;
 mod ready;
 mod records;
+mod run;
 mod schedule;
 mod scope;
 mod secret;

@@ -39,7 +39,7 @@ const COMMANDS: [(SpaceUse, &[&str]); 4] = [
         "schedule create", "schedule list", "schedule get", "schedule enable", "schedule disable", "schedule delete",
         "domain add", "domain list", "domain remove",
         "certificate list", "certificate upload", "certificate remove", "certificate retry",
-        "image list", "image delete", "calls",
+        "image list", "image delete", "calls", "run", "secret import",
         "secret set", "secret list", "secret delete", "key create", "admin join", "admin leave", "space get", "space set",
         "audit",
     ]),

@@ -1,6 +1,7 @@
 //! `hearth secret …`: manages secrets. Functions can read their values, users cannot.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -10,15 +11,31 @@ use protocol::id::InvalidId;
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 
-use crate::api::{Api, Call};
-use crate::console::Console;
+use crate::api::{Answer, Api, Call};
+use crate::console::{Console, shown};
 use crate::failure::Failure;
 use crate::options::Options;
 use crate::password;
 use crate::records::{self, List, text};
 
+mod env_file;
 #[cfg(test)]
 mod tests;
+
+/// The node starts an instance of each function with `health` before it answers.
+const SET_TIMEOUT: Duration = Duration::from_secs(900);
+
+/// A `.env` file must fit into one request.
+const ENV_FILE_BYTES_MAX: u64 = 1024 * 1024;
+
+const IMPORT_EXAMPLES: &str = "\
+Each line NAME=VALUE sets the secret NAME; empty values are skipped. All are set, or none.
+
+Examples:
+  hearth secret import .env.production
+
+Exit codes:
+  0 success, 1 refused, 64 invalid usage or file, 69 no response, 77 not authorised";
 
 const EXAMPLES: &str = "\
 Examples:
@@ -39,6 +56,9 @@ pub enum SecretCommand {
     /// Set a secret; functions that use it get new instances
     Set(SetArgs),
 
+    /// Set all secrets of a .env file
+    Import(ImportArgs),
+
     /// List the secrets of the space, without their values
     List,
 
@@ -57,6 +77,48 @@ pub struct SetArgs {
     /// File with the value, `-` for standard input [default: prompt on the terminal]
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
+
+    #[command(flatten)]
+    check: CheckArgs,
+}
+
+/// Arguments of `hearth secret import`.
+#[derive(Debug, Clone, Args)]
+#[command(after_help = IMPORT_EXAMPLES)]
+pub struct ImportArgs {
+    /// The file, `-` for standard input
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+
+    #[command(flatten)]
+    check: CheckArgs,
+}
+
+#[derive(Debug, Clone, Args)]
+struct CheckArgs {
+    /// Apply at once, without a health check of the functions first
+    #[arg(long)]
+    force: bool,
+}
+
+impl CheckArgs {
+    async fn send(&self, options: &Options, call: Call<'_>) -> Result<Answer, Failure> {
+        let call = if self.force {
+            call.query("force=true")
+        } else {
+            call
+        };
+        let answer = Api::config(options)?
+            .call(call.timeout(SET_TIMEOUT))
+            .await?;
+        answer.accept().map_err(|failure| {
+            if failure.message.contains("force stores it") {
+                return failure
+                    .hint("the old value stays in force; --force replaces it all the same");
+            }
+            failure
+        })
+    }
 }
 
 /// Arguments of `hearth secret delete`.
@@ -82,6 +144,7 @@ pub(crate) async fn run(
 ) -> Result<(), Failure> {
     match command {
         SecretCommand::Set(args) => set(options, args, console).await,
+        SecretCommand::Import(args) => import(options, args, console).await,
         SecretCommand::List => list(options, console).await,
         SecretCommand::Delete(args) => {
             let name = args.name.as_str();
@@ -112,7 +175,7 @@ async fn set(options: &Options, args: &SetArgs, console: &mut Console<'_>) -> Re
     };
     let path = one(options, name);
     let call = Call::new(Method::PUT, &path, Some(body.to_string().into_bytes()));
-    let answer = Api::config(options)?.call(call).await?.accept()?;
+    let answer = args.check.send(options, call).await?;
     if ends_in_line_break {
         options.warnings.add(&format!(
             "the value of {name} ends in a line break, which functions get as well; `printf %s` writes a value without one"
@@ -133,6 +196,48 @@ async fn set(options: &Options, args: &SetArgs, console: &mut Console<'_>) -> Re
         }
     };
     Ok(console.text(&told)?)
+}
+
+async fn import(
+    options: &Options,
+    args: &ImportArgs,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    let file = shown(&args.file);
+    let bytes = console.read_text_within(&args.file, ENV_FILE_BYTES_MAX)?;
+    let text = String::from_utf8(bytes)
+        .map_err(|_| Failure::usage(format!("{file} is not UTF-8 or UTF-16")))?;
+    let mut values = env_file::parse(&text)
+        .map_err(|(line, why)| Failure::usage(format!("{file}:{line}: {why}")))?;
+    values.retain(|name, value| {
+        if value.is_empty() {
+            options
+                .warnings
+                .add(&format!("{name} has no value, and is skipped"));
+        }
+        !value.is_empty()
+    });
+    if values.is_empty() {
+        return Err(Failure::usage(format!(
+            "{file} has no values, expected lines such as NAME=VALUE"
+        )));
+    }
+    let body: Value = values
+        .iter()
+        .map(|(name, value)| (name.as_str(), json!({ "value": value })))
+        .collect();
+    let path = all(options);
+    let call = Call::new(Method::PATCH, &path, Some(body.to_string().into_bytes()));
+    let answer = args.check.send(options, call).await?;
+    if options.json {
+        return Ok(console.json(&answer.text())?);
+    }
+    let names: Vec<_> = values.keys().map(SecretName::as_str).collect();
+    Ok(console.text(&format!(
+        "set {} in space {}",
+        names.join(", "),
+        options.space
+    ))?)
 }
 
 async fn list(options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {

@@ -13,9 +13,9 @@ mod user;
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
-use std::net::SocketAddr;
 use std::os::fd::{AsFd, RawFd};
-use std::process::{Command, ExitCode};
+use std::os::unix::process::CommandExt;
+use std::process::{Command, ExitCode, Stdio};
 
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::signal::{SigSet, Signal, kill};
@@ -23,15 +23,16 @@ use rustix::fs::Mode;
 use rustix::process::{WaitOptions, getpid, setsid, umask, wait};
 use rustix::thread::{CapabilitySet, CpuSet, sched_setaffinity};
 use serde::de::DeserializeOwned;
+use support::terminal::{Terminal, TerminalSize};
 
 use self::kernel_mounts::KernelMounts;
 pub(crate) use self::mount::open_read_only;
 pub(crate) use self::privileges::parse_capabilities;
 use self::user::User;
-use crate::Error;
 use crate::channel::{self, Mount, Prepare, Reply, Start, StepError};
 use crate::container::EXIT_FILE;
 use crate::error::Context;
+use crate::{Error, Program};
 
 /// The exit codes of shells for a program that cannot be run, and for one that is missing.
 const EXIT_CANNOT_RUN: u8 = 126;
@@ -50,15 +51,11 @@ pub fn main() -> ExitCode {
 fn serve() -> Option<u8> {
     let mut prepared = handle(prepare)?;
     handle(|request: Mount| directories::enter_root(&request))?;
-    let (command, reads_stdin, extensions_api) = handle(|start: Start| {
+    let (command, program) = handle(|start: Start| {
         let command = confine(&start, prepared.mounts, &prepared.hostname)?;
-        Ok((
-            command,
-            start.program.reads_stdin,
-            start.program.extensions_api,
-        ))
+        Ok((command, start.program))
     })?;
-    let code = run(command, reads_stdin, extensions_api);
+    let code = run(command, program);
     // For a node that adopted the container: only the parent of a process can read its exit code.
     let _ = write!(prepared.exit_file, "{code}");
     Some(code)
@@ -136,11 +133,17 @@ fn confine(start: &Start, mounts: KernelMounts, hostname: &str) -> Result<Comman
     command::build(program, &user, hostname)
 }
 
-fn run(mut command: Command, reads_stdin: bool, extensions_api: Option<SocketAddr>) -> u8 {
+fn run(mut command: Command, program: Program) -> u8 {
+    let (reads_stdin, terminal) = (program.reads_stdin, program.terminal);
+    let extensions_api = program.extensions_api;
+    // It has the values of secrets.
+    drop(program);
     let outcome = extensions_api
         .map_or(Ok(()), |api| extensions::start(api, &command))
-        .and_then(|()| command::spawn(&mut command, reads_stdin))
-        .and_then(|child| supervise(child.id()));
+        .and_then(|()| match terminal {
+            Some((rows, columns)) => run_in_terminal(&mut command, TerminalSize { rows, columns }),
+            None => supervise(command::spawn(&mut command, reads_stdin)?.id()),
+        });
     outcome.unwrap_or_else(|error| {
         let _ = writeln!(
             io::stderr(),
@@ -152,6 +155,23 @@ fn run(mut command: Command, reads_stdin: bool, extensions_api: Option<SocketAdd
             _ => EXIT_CANNOT_RUN,
         }
     })
+}
+
+fn run_in_terminal(command: &mut Command, size: TerminalSize) -> io::Result<u8> {
+    let terminal = Terminal::open(size)?;
+    terminal.connect(command)?;
+    let child = command.process_group(0).spawn()?;
+    // The output ends only when this process has closed the terminal too.
+    command
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null());
+    // The threads of the relay must not take the signals.
+    SigSet::all().thread_block()?;
+    let input = io::stdin().as_fd().try_clone_to_owned()?;
+    let output = io::stdout().as_fd().try_clone_to_owned()?;
+    let _relay = terminal.relay(&child, input.into(), output.into())?;
+    supervise(child.id())
 }
 
 /// Forwards signals and reaps processes until the program exits. Returns its exit code, or 128 plus its signal.

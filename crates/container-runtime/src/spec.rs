@@ -22,6 +22,8 @@ pub struct Program {
     pub capabilities: Vec<String>,
     /// Whether it reads the container's standard input rather than `/dev/null`.
     pub reads_stdin: bool,
+    /// The rows and columns of its terminal. The container's standard input then has [`support::terminal::frames`].
+    pub terminal: Option<(u16, u16)>,
     /// The directories that the image declares as volumes. Missing ones are created.
     pub volumes: Vec<String>,
     /// Whether every user can write to `/tmp`, whatever the image has there.

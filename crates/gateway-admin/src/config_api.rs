@@ -50,6 +50,7 @@ mod machines;
 mod meters;
 mod named;
 mod records;
+mod run;
 mod scaling;
 mod scheduled_backups;
 mod schedules;
@@ -186,7 +187,8 @@ fn all_records() -> OpenApiRouter<Arc<Shared>> {
         .merge(records::routes::<CorsRecord>())
         .merge(records::routes::<Domain>())
         .merge(records::routes::<ScheduleRecord>())
-        .routes(routes!(secrets::list))
+        .routes(routes!(run::run))
+        .routes(routes!(secrets::list, secrets::set_several))
         .routes(routes!(secrets::set, secrets::delete))
 }
 

@@ -43,6 +43,20 @@ pub trait Node: events::Node {
 
     /// Kills an actor, for fault tests; false when there is none of that name.
     fn kill_actor(&self, name: &str) -> bool;
+
+    /// Starts an instance for a command, or to check secrets, on any node.
+    ///
+    /// # Errors
+    /// When no node has room, or the instance fails its check.
+    async fn run_one_off(
+        &self,
+        request: actors::invoker::Request,
+    ) -> Result<protocol::Reply, protocol::Failure> {
+        let outcome = self.invoke(request).await;
+        outcome
+            .map(|completed| completed.reply)
+            .map_err(|failed| failed.failure)
+    }
 }
 
 #[async_trait]
@@ -89,5 +103,12 @@ impl Node for actors::Control {
 
     fn kill_actor(&self, name: &str) -> bool {
         self.view.kill_actor(name)
+    }
+
+    async fn run_one_off(
+        &self,
+        request: actors::invoker::Request,
+    ) -> Result<protocol::Reply, protocol::Failure> {
+        self.invoker.run_one_off(request).await
     }
 }

@@ -199,6 +199,7 @@ impl ProxyRequest<'_> {
             redirects: None,
             stream,
             is_visit: true,
+            one_off: None,
         }
     }
 }

@@ -4,6 +4,7 @@ pub(crate) mod exit;
 pub(crate) mod http;
 pub(crate) mod lambda;
 pub(crate) mod ready;
+pub(crate) mod session;
 pub(crate) mod stdio;
 mod stop_notice;
 pub(crate) mod worker;

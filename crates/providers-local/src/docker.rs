@@ -4,6 +4,7 @@
 //! reports when the engine is lost and restored, and containers left by an interrupted start are removed once it is back.
 
 mod adopt;
+mod attach;
 mod body;
 mod diagnostics;
 mod discovery;
@@ -39,7 +40,9 @@ use bollard::query_parameters::StopContainerOptionsBuilder;
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
 use protocol::image::StoredImage;
+use protocol::one_off::CommandExit;
 use protocol::{Failure, Function, Generation, InstanceId, Invocation, Phases, Reply};
+use providers::Session;
 use tokio::sync::mpsc;
 
 use self::engine::{CallError, Engine};
@@ -179,6 +182,15 @@ impl Launch for Docker {
         invocation: &Invocation,
     ) -> (Phases, Result<Reply, Error>) {
         run::run(self, spec, invocation).await
+    }
+
+    async fn attach(
+        &self,
+        spec: LaunchSpec,
+        invocation: &Invocation,
+        session: Session,
+    ) -> Result<CommandExit, Error> {
+        attach::run(self, &spec, invocation, session).await
     }
 
     async fn stop(&self, id: &InstanceId) -> Result<(), Error> {

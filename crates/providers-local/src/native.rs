@@ -1,6 +1,7 @@
 //! Functions of type `container`, without an engine: the node builds the containers itself, with the crate `container`.
 
 mod adopt;
+mod attach;
 mod background;
 mod disk;
 mod fault;
@@ -24,7 +25,9 @@ use container::Runtime;
 use futures_util::stream::BoxStream;
 use parking_lot::Mutex;
 use protocol::image::StoredImage;
+use protocol::one_off::CommandExit;
 use protocol::{Failure, Function, InstanceId, Invocation, Phases, Reply};
+use providers::Session;
 use tokio::sync::mpsc;
 
 use self::background::blocking;
@@ -153,6 +156,15 @@ impl Launch for Native {
         let mut phases = Phases::default();
         let outcome = run::run(self, &spec, invocation, &mut phases).await;
         (phases, outcome)
+    }
+
+    async fn attach(
+        &self,
+        spec: LaunchSpec,
+        invocation: &Invocation,
+        session: Session,
+    ) -> Result<CommandExit, Error> {
+        attach::run(self, &spec, invocation, session).await
     }
 
     async fn stop(&self, id: &InstanceId) -> Result<(), Error> {

@@ -1,5 +1,6 @@
 //! Functions of type `process`: local commands, each under a guard that kills it when the node is gone.
 
+mod attach;
 pub mod guard;
 mod lambda;
 mod launch;
@@ -14,9 +15,11 @@ use std::time::{Duration, SystemTime};
 use async_trait::async_trait;
 use parking_lot::Mutex;
 use protocol::function::Contract;
+use protocol::one_off::CommandExit;
 use protocol::{
     Function, FunctionId, Generation, InstanceId, InstanceKey, Invocation, Phases, Reply, Space,
 };
+use providers::Session;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -129,6 +132,15 @@ impl Launch for Process {
         invocation: &Invocation,
     ) -> (Phases, Result<Reply, Error>) {
         run::run(self, &spec, invocation).await
+    }
+
+    async fn attach(
+        &self,
+        spec: LaunchSpec,
+        invocation: &Invocation,
+        session: Session,
+    ) -> Result<CommandExit, Error> {
+        attach::run(self, &spec, invocation, session).await
     }
 
     async fn stop(&self, id: &InstanceId) -> Result<(), Error> {

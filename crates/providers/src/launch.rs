@@ -10,6 +10,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use protocol::image::StoredImage;
+use protocol::one_off::{CommandExit, RunInput, RunOutput, TerminalSize};
 use protocol::{
     Component, Deadline, Effect, ErrorCode, Failure, Function, FunctionId, Generation, InstanceId,
     InstanceKey, Invocation, Phases, Reply, Space,
@@ -31,6 +32,17 @@ pub struct LaunchSpec {
     pub deadline: Deadline,
     /// Whether it is one of the instances that `scaling.min` keeps running.
     pub is_for_min: bool,
+    /// The size of its terminal, for [`Launch::attach`].
+    pub terminal: Option<TerminalSize>,
+}
+
+/// A user's connection to a command.
+#[derive(Debug)]
+pub struct Session {
+    /// Closed at the end of the command's input.
+    pub input: mpsc::Receiver<RunInput>,
+    /// Takes what the command prints.
+    pub output: mpsc::Sender<RunOutput>,
 }
 
 /// An instance that is ready.
@@ -94,6 +106,19 @@ pub trait Launch: Send + Sync + fmt::Debug + 'static {
         spec: LaunchSpec,
         invocation: &Invocation,
     ) -> (Phases, Result<Reply, Error>);
+
+    /// Like [`Launch::run`], but with the input and output of a session, and until the command ends.
+    ///
+    /// # Errors
+    /// Of the start, or when the provider loses the command.
+    async fn attach(
+        &self,
+        _spec: LaunchSpec,
+        _invocation: &Invocation,
+        _session: Session,
+    ) -> Result<CommandExit, Error> {
+        Err(Error::unreachable("instances of this type run no commands"))
+    }
 
     /// Stops an instance, by force after its `limits.stopTimeoutSeconds` or `executor.stop_grace`, and removes all that is left of it. Succeeds if it is already
     /// gone.

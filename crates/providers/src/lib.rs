@@ -14,7 +14,7 @@ pub use answer_limits::AnswerLimits;
 pub use error::Error;
 pub use launch::{
     FINISH_GRACE, FoundInstance, Invoke, Launch, LaunchSpec, Launched, ProviderEvent, Remote,
-    Start, import_failure,
+    Session, Start, import_failure,
 };
 pub use output::Outputs;
 pub use secrets::{HeaderSecrets, Secrets};

@@ -6,6 +6,7 @@ mod disk;
 mod error;
 pub mod failure_log;
 pub mod files;
+pub mod terminal;
 pub mod tls;
 
 pub use backoff::{Backoff, with_jitter};

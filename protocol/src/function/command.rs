@@ -1,8 +1,33 @@
 //! A function's record as that of a command which runs once, with the function's code, variables and secrets.
 
 use super::{Contract, Function, Provider};
+use crate::one_off::RunCommand;
+
+/// The words before a directory and a command, with which a process runs in that directory.
+pub const IN_DIRECTORY: [&str; 3] = ["sh", "-c", r#"cd "$0" && exec "$@""#];
 
 impl Function {
+    /// Like [`Function::with_command`], for a user: in the directory of a process, and with a `TERM` if it has a terminal.
+    pub fn with_user_command(&self, run: &RunCommand) -> Option<Self> {
+        let directory = match &self.provider {
+            Provider::Process(process) => process.command.get(..=IN_DIRECTORY.len()),
+            _ => None,
+        };
+        let directory = directory.filter(|words| words[..IN_DIRECTORY.len()] == IN_DIRECTORY);
+        let mut record =
+            self.with_command(&[directory.unwrap_or_default(), &run.command].concat())?;
+        let env = match &mut record.provider {
+            Provider::Container(container) => &mut container.env,
+            Provider::Process(process) => &mut process.env,
+            _ => return None,
+        };
+        if run.terminal.is_some() {
+            env.entry("TERM".to_owned())
+                .or_insert_with(|| "xterm".to_owned());
+        }
+        Some(record)
+    }
+
     /// The record that runs a command; `None` for remote types and zip archives. The command replaces the entry point of an image,
     /// which could ignore its arguments and start the server.
     pub fn with_command(&self, command: &[String]) -> Option<Self> {

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Headers, RequestStream};
+use crate::one_off::OneOff;
 
 /// How a function is called. An invocation without one, such as that of `POST /invoke`, is a `POST /` with the headers of a
 /// CloudEvent.
@@ -33,6 +34,9 @@ pub struct Call {
     /// limits its streamed answer.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_visit: bool,
+    /// Asks for an instance of its own instead of a call.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub one_off: Option<Box<OneOff>>,
 }
 
 /// Which redirects of a webhook are followed.
@@ -84,6 +88,7 @@ impl Default for Call {
             redirects: None,
             stream: None,
             is_visit: false,
+            one_off: None,
         }
     }
 }

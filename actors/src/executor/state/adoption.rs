@@ -60,6 +60,7 @@ impl State {
             if pooled.contains(&found.id)
                 || self.stopping.contains_key(&found.id)
                 || self.adopting.contains_key(&found.id)
+                || self.dependencies.budget.is_one_off(&found.key)
             {
                 continue;
             }

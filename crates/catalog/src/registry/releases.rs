@@ -54,6 +54,16 @@ impl Registry {
         self.at(space, id, version.or_else(same))
     }
 
+    /// The record in service: the version of the live release, or the current record of a function without one.
+    pub fn in_service(&self, space: &Space, id: &FunctionId) -> Option<&Arc<Registered>> {
+        let application = self.application_of(space, id);
+        self.at(
+            space,
+            id,
+            application.and_then(|it| it.functions.get(id).copied()),
+        )
+    }
+
     /// The current record and the versions of a function.
     pub fn records_of(
         &self,

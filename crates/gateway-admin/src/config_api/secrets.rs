@@ -1,24 +1,41 @@
 //! Secrets: set, listed without their values, and removed.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use accounts::Caller;
 use axum::Extension;
-use axum::extract::{Request, State};
+use axum::extract::{Query, Request, State};
 use axum::response::{IntoResponse, Response};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use catalog::Versioned;
+use catalog::{Versioned, Written};
 use gateway_core::{Error, Segments, Shared};
 use http::StatusCode;
 use protocol::api::{self, Errors};
 use protocol::event::rfc3339;
-use protocol::{SecretName, SecretRecord, Space};
+use protocol::one_off::OneOff;
+use protocol::{ErrorCode, Failure, Function, SecretName, SecretRecord, Space};
+use serde::Deserialize;
 use serde_json::{Map, Value};
-use utoipa::ToSchema;
+use utoipa::{IntoParams, ToSchema};
 use vault::Plaintext;
 
+use super::run::one_off_request;
 use super::{JsonLine, gone, read_body};
+
+/// Each secret is one of the 128 operations that any etcd takes at once.
+const SET_AT_ONCE_MAX: usize = 100;
+
+const EXPECTED: &str = r#"expected {"value": "TEXT"} or {"base64": "BYTES"}"#;
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct SetOptions {
+    /// Stores the value without a health check.
+    #[serde(default)]
+    force: bool,
+}
 
 /// The value of a secret, in exactly one of the two fields.
 #[derive(ToSchema)]
@@ -36,18 +53,19 @@ pub(super) struct Sent {
 
 /// Set a secret.
 ///
-/// Creates the secret or replaces its value; functions that use it get new instances. No API returns the value.
+/// Creates the secret or replaces its value; functions that use it get new instances. One with `health` must first pass its check
+/// with the new value. No API returns the value.
 #[utoipa::path(
     put,
     operation_id = "set_secret",
     path = "/v1/spaces/{space}/secrets/{name}",
     tag = "config",
-    params(("space" = Space, Path, description = "The space"), ("name" = SecretName, Path, description = "The secret's name")),
+    params(("space" = Space, Path, description = "The space"), ("name" = SecretName, Path, description = "The secret's name"), SetOptions),
     request_body = Sent,
     responses(
         (status = 200, description = "The value is replaced", body = api::Secret),
         (status = 201, description = "The secret is created", body = api::Secret),
-        (status = 409, description = "The space has the maximum number of secrets", body = Errors),
+        (status = 409, description = "A function fails its health check with the value, or the space has the maximum number of secrets", body = Errors),
     ),
 )]
 pub(super) async fn set(
@@ -57,15 +75,121 @@ pub(super) async fn set(
     request: Request,
 ) -> Result<Response, Error> {
     let (space, name) = (parse_id(&space)?, parse_id(&name)?);
+    let is_forced = is_forced(&request)?;
     let (_, body) = read_body(&shared, request).await?;
     let value = read(&body).map_err(Error::invalid)?;
-    let catalog = shared.catalog().on_behalf_of(&caller);
-    let written = catalog.set_secret(&space, &name, &value).await?;
+    let written = store(&shared, &caller, &space, vec![(name, value)], is_forced)
+        .await?
+        .remove(0);
     let status = match written.is_new {
         true => StatusCode::CREATED,
         false => StatusCode::OK,
     };
     Ok((status, JsonLine(shown(&shared, &written.stored))).into_response())
+}
+
+/// Set several secrets, all or none.
+///
+/// The body has up to 100 values by name. Functions with `health` are checked with all new values together. Other secrets stay.
+#[utoipa::path(
+    patch,
+    operation_id = "set_secrets",
+    path = "/v1/spaces/{space}/secrets",
+    tag = "config",
+    params(("space" = Space, Path, description = "The space"), SetOptions),
+    request_body = BTreeMap<String, Sent>,
+    responses(
+        (status = 200, description = "The secrets that were set", body = api::Secrets),
+        (status = 409, description = "A function fails its health check with the values, or the space would have too many secrets", body = Errors),
+    ),
+)]
+pub(super) async fn set_several(
+    State(shared): State<Arc<Shared>>,
+    Segments(space): Segments<String>,
+    Extension(caller): Extension<Caller>,
+    request: Request,
+) -> Result<JsonLine<api::Secrets>, Error> {
+    let (space, is_forced) = (parse_id(&space)?, is_forced(&request)?);
+    let (_, body) = read_body(&shared, request).await?;
+    let sent: BTreeMap<String, Map<String, Value>> =
+        serde_json::from_slice(&body).map_err(|_| {
+            Error::invalid(r#"the body cannot be read, expected {"NAME": {"value": "TEXT"}}"#)
+        })?;
+    if !(1..=SET_AT_ONCE_MAX).contains(&sent.len()) {
+        let count = sent.len();
+        return Err(Error::invalid(format!(
+            "the body has {count} secrets, expected 1 to {SET_AT_ONCE_MAX}"
+        )));
+    }
+    let values = sent.into_iter().map(|(name, fields)| {
+        let name: SecretName = parse_id(&name)?;
+        let value = value_of(fields).map_err(|why| Error::invalid(format!("{name}: {why}")))?;
+        Ok((name, value))
+    });
+    let values = values.collect::<Result<_, Error>>()?;
+    let written = store(&shared, &caller, &space, values, is_forced).await?;
+    let secrets = written
+        .iter()
+        .map(|it| shown(&shared, &it.stored))
+        .collect();
+    Ok(JsonLine(api::Secrets { secrets }))
+}
+
+async fn store(
+    shared: &Shared,
+    caller: &Caller,
+    space: &Space,
+    values: Vec<(SecretName, Plaintext)>,
+    is_forced: bool,
+) -> Result<Vec<Written<SecretRecord>>, Error> {
+    let catalog = shared.catalog().on_behalf_of(caller);
+    let mut secrets = Vec::new();
+    for (name, value) in values {
+        secrets.push(catalog.seal_secret(space, &name, &value).await?);
+    }
+    if !is_forced {
+        for function in catalog.functions_to_check(&secrets) {
+            check(shared, &function, &secrets).await?;
+        }
+    }
+    Ok(catalog.store_secrets(space, &secrets).await?)
+}
+
+/// Starts an instance with new values, which takes no calls.
+async fn check(
+    shared: &Shared,
+    function: &Function,
+    secrets: &[SecretRecord],
+) -> Result<(), Failure> {
+    let used = secrets
+        .iter()
+        .filter(|secret| function.has_secret(secret.name.as_str()));
+    let request = one_off_request(
+        function,
+        OneOff::CheckSecrets(used.cloned().collect()),
+        None,
+    );
+    let outcome = shared.node.run_one_off(request).await;
+    outcome.map(drop).map_err(|mut failure| {
+        let verdict = if failure.code == ErrorCode::StartFailed {
+            failure.code = ErrorCode::Conflict;
+            "fails"
+        } else {
+            "cannot be checked"
+        };
+        failure.message = format!(
+            "nothing was changed, since function {} {verdict} with the new value; force stores it without a check: {}",
+            function.function_id, failure.message
+        );
+        failure
+    })
+}
+
+fn is_forced(request: &Request) -> Result<bool, Error> {
+    let options = Query::<SetOptions>::try_from_uri(request.uri());
+    options
+        .map(|options| options.force)
+        .map_err(|_| Error::invalid("force is not valid, expected true or false"))
 }
 
 /// List the secrets of a space, without their values.
@@ -117,11 +241,14 @@ fn parse_id<T: std::str::FromStr<Err = protocol::id::InvalidId>>(text: &str) -> 
 
 /// Parses the value. Errors quote nothing of the body, which may be the secret.
 fn read(body: &[u8]) -> Result<Plaintext, String> {
-    const EXPECTED: &str = r#"expected {"value": "TEXT"} or {"base64": "BYTES"}"#;
-    let mut fields: Map<String, Value> = serde_json::from_slice(body).map_err(|error| {
+    let fields = serde_json::from_slice(body).map_err(|error| {
         let (line, column) = (error.line(), error.column());
         format!("the body is not a JSON object, {EXPECTED} (line {line}, column {column})")
     })?;
+    value_of(fields)
+}
+
+fn value_of(mut fields: Map<String, Value>) -> Result<Plaintext, String> {
     let mut take = |field: &str| match fields.remove(field) {
         None | Some(Value::Null) => Ok(None),
         Some(Value::String(text)) => Ok(Some(text)),

@@ -89,6 +89,7 @@ impl<L: Launch> SandboxedCompiler<L> {
             secrets: Arc::default(),
             deadline,
             is_for_min: false,
+            terminal: None,
         };
         let invocation = Invocation {
             id: InvocationId::random(),

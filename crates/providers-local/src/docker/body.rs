@@ -87,12 +87,16 @@ pub(super) fn body(
         env: Some(env),
         labels: Some(labels),
         exposed_ports: parameters.published.map(|_| vec![reach::port_name(port)]),
+        tty: spec.terminal.map(|_| true),
         open_stdin: Some(is_stdio),
         stdin_once: Some(is_stdio),
         attach_stdin: Some(is_stdio),
         attach_stdout: Some(is_stdio),
         attach_stderr: Some(is_stdio),
         host_config: Some(HostConfig {
+            console_size: spec
+                .terminal
+                .map(|size| vec![size.rows.into(), size.columns.into()]),
             mounts: (!mounts.is_empty()).then_some(mounts),
             // A container in a sandbox has the hosts of the sandbox.
             extra_hosts: (contract == Contract::Lambda && parameters.sandbox.is_none())

@@ -80,7 +80,7 @@ async fn run_container(
 }
 
 /// Creates a container, attaches to it and starts it, in this order: output from before the attach is lost.
-async fn start(
+pub(super) async fn start(
     docker: &Docker,
     spec: &LaunchSpec,
     phases: &mut Phases,
@@ -90,6 +90,8 @@ async fn start(
         let created = launch::create(docker, spec, Contract::Stdio, attempt, phases).await?;
         let began = Instant::now();
         let options = AttachContainerOptionsBuilder::new()
+            // The default takes Ctrl-P from the command.
+            .detach_keys("ctrl-@,ctrl-]")
             .stream(true)
             .stdin(true)
             .stdout(true)
@@ -148,7 +150,7 @@ async fn exchange_stdio(
 }
 
 /// Returns the exit code of a container, and whether it was killed for its memory.
-async fn read_exit(docker: &Docker, id: &InstanceId) -> Result<(i64, bool), Error> {
+pub(super) async fn read_exit(docker: &Docker, id: &InstanceId) -> Result<(i64, bool), Error> {
     let exit_code = wait(docker, id).await?;
     if exit_code == 0 {
         return Ok((0, false));

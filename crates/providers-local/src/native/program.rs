@@ -162,6 +162,7 @@ fn program(
         passwd_entry: passwd_entry(&spec.function).map(str::to_owned),
         capabilities: sandbox.capabilities,
         reads_stdin: record.contract == Some(Contract::Stdio),
+        terminal: spec.terminal.map(|size| (size.rows, size.columns)),
         volumes: image.volumes().clone().unwrap_or_default(),
         needs_tmp: record.contract == Some(Contract::Lambda),
         read_only_root: sandbox.read_only_root.then_some(WritablePaths {

@@ -12,6 +12,7 @@ use super::disk::DiskUse;
 use super::{Native, instance, program};
 use crate::containers::micros;
 use crate::contract::exit::out_of_memory;
+use crate::contract::session::alongside;
 use crate::contract::stdio;
 use crate::output::RunningInvocations;
 use crate::{Error, LaunchSpec};
@@ -47,19 +48,13 @@ pub(super) async fn run(
     };
     let exchange = async {
         tokio::try_join!(write, run.read(stdout, stderr))?;
-        Ok(instance::wait(&container).await)
+        Ok::<_, Error>(instance::wait(&container).await)
     };
     let kill_when_exceeded = async {
         disk.exceeded.cancelled().await;
         container.kill();
-        std::future::pending().await
     };
-    let exchange = async {
-        tokio::select! {
-            exited = exchange => exited,
-            never = kill_when_exceeded => never,
-        }
-    };
+    let exchange = alongside(exchange, kill_when_exceeded);
     let outcome = match tokio::time::timeout_at(until, exchange).await {
         Ok(exited) => exited.and_then(|exit| {
             let note = exit

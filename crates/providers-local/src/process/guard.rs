@@ -23,17 +23,22 @@ use nix::sys::prctl::set_child_subreaper;
 use nix::sys::signal::{Signal, killpg};
 use nix::sys::wait::{WaitStatus, wait};
 use nix::unistd::Pid;
+use support::terminal::{Relay, Terminal, TerminalSize};
 
 use self::memory::Memory;
 use self::report::{KILLED, Report};
 
 pub use self::report::TERMINATE;
 
-/// The guard's command line: `[--memory-mb N] [--payload-bytes N] -- PROGRAM [ARGUMENT..]`.
+/// The guard's command line: `[--memory-mb N] [--payload-bytes N | --session | --terminal ROWS COLUMNS] -- PROGRAM [ARGUMENT..]`.
 #[derive(Debug, Default)]
 struct Task {
     memory_mb: Option<u64>,
     payload_bytes: Option<usize>,
+    /// Whether standard output is a socket, which also has the command's input.
+    is_session: bool,
+    /// The same, with the frames of a terminal.
+    terminal: Option<TerminalSize>,
     command: Vec<OsString>,
 }
 
@@ -67,8 +72,9 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
         return ExitCode::from(EXIT_USAGE);
     }
     match spawn_command(&task, &mut link) {
-        Ok(command) => {
+        Ok((command, relay)) => {
             let code = watch(&task, &mut link, command);
+            drop(relay);
             send_report(&mut link, Report::Exited(code));
             ExitCode::from(u8::try_from(code).unwrap_or(u8::MAX))
         }
@@ -108,6 +114,14 @@ fn parse(arguments: impl IntoIterator<Item = OsString>) -> Option<Task> {
             "--payload-bytes" => {
                 task.payload_bytes = Some(arguments.next()?.to_str()?.parse().ok()?);
             }
+            "--session" => task.is_session = true,
+            "--terminal" => {
+                let mut number = || arguments.next()?.to_str()?.parse().ok();
+                task.terminal = Some(TerminalSize {
+                    rows: number()?,
+                    columns: number()?,
+                });
+            }
             "--" => break,
             _ => return None,
         }
@@ -116,7 +130,7 @@ fn parse(arguments: impl IntoIterator<Item = OsString>) -> Option<Task> {
     (!task.command.is_empty()).then_some(task)
 }
 
-fn spawn_command(task: &Task, link: &mut UnixStream) -> Result<Child, Report> {
+fn spawn_command(task: &Task, link: &mut UnixStream) -> Result<(Child, Option<Relay>), Report> {
     let mut payload = vec![0; task.payload_bytes.unwrap_or(0)];
     link.read_exact(&mut payload)
         .map_err(|error| failure("reading the payload", &error))?;
@@ -126,17 +140,8 @@ fn spawn_command(task: &Task, link: &mut UnixStream) -> Result<Child, Report> {
         .command
         .split_first()
         .ok_or_else(|| Report::Failed("no command".into()))?;
-    let stdin = if task.payload_bytes.is_some() {
-        Stdio::piped()
-    } else {
-        Stdio::null()
-    };
-    let spawned = Command::new(program)
-        .args(arguments)
-        .stdin(stdin)
-        .process_group(0)
-        .spawn();
-    let mut command =
+    let spawned = spawn(task, Command::new(program).args(arguments));
+    let (mut command, relay) =
         spawned.map_err(|error| failure(&format!("running {}", program.display()), &error))?;
     if let Some(mut stdin) = command.stdin.take() {
         // A command that does not read its input must not keep the guard from noticing that the node is gone.
@@ -150,7 +155,25 @@ fn spawn_command(task: &Task, link: &mut UnixStream) -> Result<Child, Report> {
         "{}",
         Report::Started(i32::try_from(command.id()).unwrap_or(i32::MAX))
     );
-    Ok(command)
+    Ok((command, relay))
+}
+
+fn spawn(task: &Task, command: &mut Command) -> io::Result<(Child, Option<Relay>)> {
+    let socket = || io::stdout().as_fd().try_clone_to_owned();
+    command.process_group(0);
+    if let Some(size) = task.terminal {
+        let terminal = Terminal::open(size)?;
+        terminal.connect(command)?;
+        let child = command.spawn()?;
+        let relay = terminal.relay(&child, socket()?.into(), socket()?.into())?;
+        return Ok((child, Some(relay)));
+    }
+    let stdin = match task.payload_bytes {
+        Some(_) => Stdio::piped(),
+        None if task.is_session => socket()?.into(),
+        None => Stdio::null(),
+    };
+    Ok((command.stdin(stdin).spawn()?, None))
 }
 
 /// The report of a failed step. The limits of the function do not apply to the guard, so a lack of resources is the machine's.

@@ -174,7 +174,7 @@ impl StartingInstance {
             spec,
             (&instance_token, secrets.as_ref()),
             variables,
-            None,
+            Input::Nothing,
         )?;
         let running = Arc::new(RunningInvocations::default());
         instance_token.set_running(&running);
@@ -319,14 +319,23 @@ async fn watch_exit(
     }
 }
 
-/// Spawns a function's command under a guard. With `payload_bytes`, the command reads a payload of that size on stdin, which the
-/// caller writes next; else its stdin is empty.
+/// What a command reads.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Input {
+    Nothing,
+    /// A payload of this size, which the caller writes next.
+    Payload(usize),
+    /// What the caller writes to its standard output, which is a socket.
+    Session,
+}
+
+/// Spawns a function's command under a guard.
 pub(super) fn spawn(
     process: &Process,
     spec: &LaunchSpec,
     (instance_token, secrets): (&InstanceToken, Option<&SecretDir>),
     variables: &[(&'static str, String)],
-    payload_bytes: Option<usize>,
+    input: Input,
 ) -> Result<Spawned, Error> {
     let (setup, function) = (&process.shared.setup, &spec.function);
     let Provider::Process(provider) = &function.provider else {
@@ -354,11 +363,16 @@ pub(super) fn spawn(
         .args(arguments)
         .arg("--memory-mb")
         .arg(function.limits().memory_mb.to_string())
-        .args(
-            payload_bytes
-                .iter()
-                .flat_map(|bytes| ["--payload-bytes".to_owned(), bytes.to_string()]),
-        )
+        .args(match (input, spec.terminal) {
+            (Input::Nothing, _) => Vec::new(),
+            (Input::Payload(bytes), _) => vec!["--payload-bytes".to_owned(), bytes.to_string()],
+            (Input::Session, None) => vec!["--session".to_owned()],
+            (Input::Session, Some(size)) => vec![
+                "--terminal".to_owned(),
+                size.rows.to_string(),
+                size.columns.to_string(),
+            ],
+        })
         .arg("--")
         .args(&provider.command)
         .env_clear()
@@ -374,9 +388,20 @@ pub(super) fn spawn(
         .envs(variables.iter().map(|(name, value)| (name, value)))
         .stdin(Stdio::from(OwnedFd::from(guard_end)))
         .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        // A group of its own: the terminal's interrupt is for the node, which then drains.
-        .process_group(0);
+        .stderr(Stdio::piped());
+    // A group of its own: the terminal's interrupt is for the node, which then drains. For a terminal the guard begins a session,
+    // which the leader of a group cannot.
+    if spec.terminal.is_none() {
+        command.process_group(0);
+    }
+    let mut socket = None;
+    if input == Input::Session {
+        let pair = std::os::unix::net::UnixStream::pair().and_then(|(ours, theirs)| {
+            command.stdout(OwnedFd::from(theirs));
+            ChildStdout::from_std(OwnedFd::from(ours).into())
+        });
+        socket = Some(pair.map_err(|error| failed("making a socket for a command", &error))?);
+    }
     let mut child = command.spawn().map_err(|error| {
         let why = format!("starting the guard {}: {error}", program.display());
         match error.kind() {
@@ -387,7 +412,7 @@ pub(super) fn spawn(
     })?;
     let missing = || failed("starting a guard", &"it has no output");
     let (stdout, stderr) = (
-        child.stdout.take().ok_or_else(missing)?,
+        socket.or_else(|| child.stdout.take()).ok_or_else(missing)?,
         child.stderr.take().ok_or_else(missing)?,
     );
     let (reports, link) = node_end.into_split();

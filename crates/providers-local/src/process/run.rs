@@ -40,7 +40,7 @@ pub(super) async fn run(
         spec,
         (&instance_token, secrets.as_ref()),
         &[],
-        Some(invocation.payload.len()),
+        launch::Input::Payload(invocation.payload.len()),
     ) {
         Ok(spawned) => spawned,
         Err(error) => return (phases, Err(error)),

@@ -60,6 +60,7 @@ pub(crate) fn spec(function: &Arc<Function>) -> LaunchSpec {
         secrets: Arc::default(),
         deadline: within(Duration::from_secs(20)),
         is_for_min: false,
+        terminal: None,
     }
 }
 

@@ -213,6 +213,7 @@ mod tests {
                 secrets: std::sync::Arc::default(),
                 deadline: protocol::Deadline::at(tokio::time::Instant::now().into_std()),
                 is_for_min,
+                terminal: None,
             };
             let api = SocketAddr::from(([127, 0, 0, 1], 9001));
             let env = lambda().for_start(&spec).variables(&spec.function, api);

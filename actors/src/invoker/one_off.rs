@@ -1,0 +1,207 @@
+//! Starts an instance outside a function's pool, here or on a peer: for a user's command, or to check new secrets. See docs/adr/0077.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+use std::time::Duration;
+
+use catalog::Versioned;
+use catalog::registry::Registered;
+use protocol::invocation::Body;
+use protocol::one_off::OneOff;
+use protocol::{
+    Component, Deadline, Effect, ErrorCode, Failure, Feature, Function, InstanceKey, Invocation,
+    NodeId, Reply, SecretRecord,
+};
+use providers::{Launch, LaunchSpec};
+use tokio::time::Instant;
+
+use super::choose::{Detail, shed};
+use super::{Attempt, AttemptOutcome, Invoker, Mode, Request, refusal, session};
+use crate::health::{HealthRequest, start_healthy};
+use crate::instances::Kind;
+use crate::instances::budget::OneOffReservation;
+use crate::router::pick::ShedReason;
+
+/// The most one-off instances of one space on one node.
+const PER_SPACE_MAX: usize = 4;
+
+/// How much longer than a start the node waits for a peer.
+const REPLY_MARGIN: Duration = Duration::from_secs(5);
+
+/// All that a start needs.
+pub(super) struct Prepared {
+    pub(super) launch: Arc<dyn Launch>,
+    pub(super) spec: LaunchSpec,
+    pub(super) reservation: OneOffReservation,
+}
+
+impl Invoker {
+    /// Does what [`protocol::invocation::Call::one_off`] asks for. Another node is tried only while nothing has started.
+    ///
+    /// # Errors
+    /// When no node has room, or the instance fails its check. The failure of a command is in its reply.
+    ///
+    /// # Cancel safety
+    /// Dropping the future, or the body of the reply, removes the instance.
+    pub async fn run_one_off(&self, request: Request) -> Result<Reply, Failure> {
+        let registered = self.registered(&request.space, &request.function_id, request.version)?;
+        let mut attempt = Attempt::new(Mode::Call);
+        let mut invocation = request.into_invocation(attempt.begun);
+        let limit = registered.function.start_timeout(self.parts.start_timeout) + REPLY_MARGIN;
+        let mut last = shed(ShedReason::NoSite, &registered);
+        for node in self.one_off_nodes(&registered, &mut attempt).await? {
+            invocation.deadline = Deadline::at((Instant::now() + limit).into_std());
+            last = match node {
+                None => match self.start_one_off(&registered, &invocation).await {
+                    Ok(reply) => return Ok(reply),
+                    Err(failure) => failure.at_node(&self.parts.node_name),
+                },
+                Some(id) => match self
+                    .forward(&id, true, &registered, &invocation, &mut attempt)
+                    .await
+                {
+                    AttemptOutcome::Done(completed) => return Ok(completed.reply),
+                    AttemptOutcome::Failed(failure) | AttemptOutcome::Retry(failure) => failure,
+                },
+            };
+            let has_started = invocation.request_stream().is_some_and(|it| it.is_taken());
+            if has_started || last.effect != Effect::Refused || last.code == ErrorCode::StartFailed
+            {
+                break;
+            }
+        }
+        Err(last)
+    }
+
+    /// The nodes to try, the best first; `None` is this one.
+    async fn one_off_nodes(
+        &self,
+        registered: &Registered,
+        attempt: &mut Attempt,
+    ) -> Result<Vec<Option<NodeId>>, Failure> {
+        let deadline = Deadline::at((attempt.begun + REPLY_MARGIN).into_std());
+        let pool = match self.open_pool(registered, deadline, attempt).await {
+            Ok(pool) => pool,
+            Err(AttemptOutcome::Failed(failure) | AttemptOutcome::Retry(failure)) => {
+                return Err(failure);
+            }
+            Err(AttemptOutcome::Done(_)) => return Ok(Vec::new()),
+        };
+        let (local, peers, _) = self.view(registered, &pool, attempt, Detail::All);
+        let routes = self.parts.routes.load();
+        let is_supported = |id: &NodeId| {
+            let mut features = routes
+                .peers
+                .get(id)
+                .into_iter()
+                .flat_map(|it| &it.state.features);
+            features.any(|name| name == Feature::OneOffInstances.name())
+        };
+        let peers = peers.into_iter().filter(|peer| is_supported(&peer.id));
+        let mut sites = vec![(None, local.site)];
+        sites.extend(peers.map(|peer| (Some(peer.id), peer.site)));
+        sites.retain(|(_, site)| site.can_run);
+        sites.sort_by_key(|(_, site)| Reverse((!site.has_problem, site.has_room, site.has_image)));
+        sites.truncate(self.parts.refusals_max as usize + 1);
+        Ok(sites.into_iter().map(|(node, _)| node).collect())
+    }
+
+    /// Starts the instance on this node.
+    pub(super) async fn start_one_off(
+        &self,
+        registered: &Registered,
+        invocation: &Invocation,
+    ) -> Result<Reply, Failure> {
+        let invalid = |why| refusal(ErrorCode::InvalidRequest, Component::Gateway, why);
+        let one_off = invocation
+            .call
+            .as_ref()
+            .and_then(|call| call.one_off.as_deref());
+        let body = match one_off.ok_or_else(|| invalid("the call asks for no instance"))? {
+            OneOff::CheckSecrets(secrets) => {
+                self.check_secrets(registered, secrets).await?;
+                Body::default()
+            }
+            OneOff::Command(command) => {
+                let record = registered.function.with_user_command(command).ok_or_else(|| {
+                    invalid("the function has no image and is no process, so it cannot run a command")
+                })?;
+                let mut prepared = self.prepare(registered, Arc::new(record)).await?;
+                prepared.spec.terminal = command.terminal;
+                Body::Stream(session::start(prepared, invocation.clone()))
+            }
+        };
+        Ok(Reply {
+            status: 200,
+            body,
+            ..Reply::default()
+        })
+    }
+
+    async fn check_secrets(
+        &self,
+        registered: &Registered,
+        new: &[SecretRecord],
+    ) -> Result<(), Failure> {
+        let mut candidate = registered.clone();
+        let of_space = new
+            .iter()
+            .filter(|secret| secret.space == registered.function.space);
+        let new = of_space.map(|secret| Versioned::new(secret.clone(), registered.revision));
+        // The first of a name counts.
+        candidate.secrets.splice(..0, new);
+        let function = &registered.function;
+        let Prepared {
+            launch,
+            spec,
+            reservation,
+        } = self.prepare(&candidate, Arc::clone(function)).await?;
+        let health = HealthRequest::of(function, &self.parts.registry.load());
+        let until = Instant::from_std(spec.deadline.instant());
+        let (launched, outcome) = match start_healthy(&*launch, spec, health, until).await {
+            Ok(launched) => (Some(launched.id), Ok(())),
+            Err((error, launched)) => (launched.map(|it| it.id), Err(Failure::from(&error))),
+        };
+        if let Some(id) = launched {
+            // If this fails, or the future was dropped before, the executor's next listing finds the instance.
+            self.parts.tasks.spawn(async move {
+                let _ = launch.stop(&id).await;
+                drop(reservation);
+            });
+        }
+        outcome
+    }
+
+    async fn prepare(
+        &self,
+        registered: &Registered,
+        function: Arc<Function>,
+    ) -> Result<Prepared, Failure> {
+        let launch = self.parts.launchers.get(Kind::of(&function)).cloned();
+        let launch = launch.ok_or_else(|| shed(ShedReason::NoSite, registered))?;
+        let key = InstanceKey::hash([rand::random::<[u8; 16]>().as_slice()]);
+        let (budget, memory_mb) = (&self.parts.site_reader.budget, function.limits().memory_mb);
+        let reservation = budget.reserve_one_off(key, memory_mb, (&function.space, PER_SPACE_MAX));
+        let reservation = reservation.ok_or_else(|| {
+            let why = format!(
+                "the node has no room for one more instance of {memory_mb} MiB, or runs {PER_SPACE_MAX} commands and checks of this space already"
+            );
+            refusal(ErrorCode::Overloaded, Component::Provider, why).retry_after_ms(1000)
+        })?;
+        let secrets = self.parts.secrets.open(registered).await;
+        let until = Instant::now() + function.start_timeout(self.parts.start_timeout);
+        let spec = LaunchSpec {
+            function,
+            key,
+            secrets: secrets.map_err(|error| Failure::from(&error))?,
+            deadline: Deadline::at(until.into_std()),
+            is_for_min: false,
+            terminal: None,
+        };
+        Ok(Prepared {
+            launch,
+            spec,
+            reservation,
+        })
+    }
+}

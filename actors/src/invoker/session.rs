@@ -1,0 +1,103 @@
+//! A user's command as a stream: reads the lines of its input, and writes those of its output.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{StreamExt, stream};
+use protocol::invocation::{BodyStream, RequestPieces, RequestStream};
+use protocol::one_off::{JsonLines, RunInput, RunOutput, json_line};
+use protocol::{Deadline, Invocation};
+use providers::Session;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep_until, timeout};
+
+use super::one_off::Prepared;
+
+/// How long a command may run.
+const DURATION_MAX: Duration = Duration::from_secs(86_400);
+
+/// After this much silence an empty line keeps proxies from closing the connection, and finds a client that has vanished.
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// How long input is read after the last line. A connection that closes with unread input can lose its last output.
+const LINGER: Duration = Duration::from_secs(2);
+
+/// The command runs while the stream is read.
+pub(super) fn start(prepared: Prepared, mut invocation: Invocation) -> BodyStream {
+    let deadline = Deadline::at((Instant::now() + DURATION_MAX + 2 * LINGER).into_std());
+    invocation.deadline = deadline;
+    let (output, printed) = mpsc::channel(4);
+    let lines = stream::unfold(printed, |mut printed| async move {
+        let line = match timeout(KEEP_ALIVE_INTERVAL, printed.recv()).await {
+            Ok(next) => json_line(&next?),
+            Err(_) => Bytes::from_static(b"\n"),
+        };
+        Some((Ok(line), printed))
+    });
+    let running =
+        stream::once(Box::pin(run(prepared, invocation, output))).filter_map(async |()| None);
+    BodyStream::new(None, deadline, stream::select(lines, running))
+}
+
+async fn run(prepared: Prepared, invocation: Invocation, output: mpsc::Sender<RunOutput>) {
+    let Prepared {
+        launch,
+        spec,
+        reservation,
+    } = prepared;
+    let pieces = invocation.request_stream().and_then(RequestStream::take);
+    let (sender, input) = mpsc::channel(4);
+    let mut reading = pin!(read_input(
+        pieces.unwrap_or_else(|| stream::empty().boxed()),
+        sender
+    ));
+    let mut is_read = false;
+    let until = Instant::now() + DURATION_MAX;
+    let session = Session {
+        input,
+        output: output.clone(),
+    };
+    let mut command = launch.attach(spec, &invocation, session);
+    let last = loop {
+        tokio::select! {
+            ended = &mut command => break ended.map_or_else(|error| RunOutput::Error(error.to_string()), RunOutput::Exit),
+            () = sleep_until(until) => break RunOutput::Error("the command was killed after 24 hours, the limit".to_owned()),
+            read = &mut reading, if !is_read => {
+                is_read = true;
+                if let Err(why) = read {
+                    break RunOutput::Error(format!("the command was killed, since its input cannot be read: {why}"));
+                }
+            }
+        }
+    };
+    drop((command, reservation));
+    // The receiver is dropped only with this future.
+    let _ = output.send(last).await;
+    if !is_read {
+        let _ = timeout(LINGER, reading).await;
+    }
+}
+
+async fn read_input(
+    mut pieces: RequestPieces,
+    sender: mpsc::Sender<RunInput>,
+) -> Result<(), String> {
+    let mut lines = JsonLines::default();
+    loop {
+        let piece = pieces
+            .next()
+            .await
+            .transpose()
+            .map_err(|failure| failure.message)?;
+        // The last line needs no line break.
+        lines.push(piece.as_deref().unwrap_or(b"\n"));
+        while let Some(input) = lines.take()? {
+            // Input after the command's end is discarded.
+            let _ = sender.send(input).await;
+        }
+        if piece.is_none() {
+            return Ok(());
+        }
+    }
+}

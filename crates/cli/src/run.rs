@@ -1,0 +1,166 @@
+//! `hearth run`: runs a command in a new instance of a function, with the user's input and terminal.
+
+use std::io::{self, Read};
+use std::time::Duration;
+
+use bytes::Bytes;
+use clap::Args;
+use futures_util::{Stream, StreamExt, stream};
+use protocol::one_off::{
+    CommandExit, JsonLines, RunCommand, RunInput, RunOutput, TerminalSize, json_line,
+};
+use protocol::{Feature, FunctionId};
+use reqwest::Method;
+use support::terminal::{self, RawMode};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, timeout};
+
+use crate::api::{Api, Call};
+use crate::capabilities;
+use crate::console::Console;
+use crate::failure::{Exit, Failure};
+use crate::options::Options;
+
+const EXAMPLES: &str = "\
+The command runs in a new instance of the version in service, on any node, and is never repeated. It gets a terminal if input and
+output are one. It is killed when this program ends, and after 24 hours.
+
+Examples:
+  hearth run web -- python manage.py shell
+  hearth run web -- sh -c 'psql \"$DATABASE_URL\"' < query.sql
+
+Exit codes:
+  That of the command. If it did not run to its end: 1 refused or failed, 64 invalid usage, 69 no response, 77 not authorised";
+
+/// The node sends a line every 10 s.
+const SILENCE_MAX: Duration = Duration::from_secs(60);
+/// How often the terminal is measured.
+const RESIZE_INTERVAL: Duration = Duration::from_millis(200);
+/// After this much silence an empty line keeps proxies from closing the connection.
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Arguments of `hearth run`.
+#[derive(Debug, Clone, Args)]
+#[command(after_help = EXAMPLES)]
+pub struct RunArgs {
+    /// The function
+    #[arg(value_name = "FUNCTION")]
+    function: FunctionId,
+
+    /// The program and its arguments; they replace the image's entry point
+    #[arg(value_name = "COMMAND", last = true, required = true)]
+    command: Vec<String>,
+}
+
+/// Runs the command until it ends.
+///
+/// # Errors
+/// When it does not run, or its exit code is not 0.
+pub(crate) async fn run(
+    options: &Options,
+    args: &RunArgs,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    let features = capabilities::read(options).await?.features;
+    if !features
+        .iter()
+        .any(|name| name == Feature::OneOffInstances.name())
+    {
+        let why = "a node of the cluster is of an earlier version, which runs no commands";
+        return Err(Failure::new(Exit::Failed, why).hint("`hearth cluster` shows the versions"));
+    }
+    let terminal = terminal::own_size().filter(|_| console.is_terminal);
+    let first = json_line(&RunCommand {
+        command: args.command.clone(),
+        terminal,
+    });
+    let lines = stream::iter([first]).chain(input_lines(terminal)?);
+    let body = reqwest::Body::wrap_stream(lines.map(Ok::<_, io::Error>));
+    let path = [
+        "v1",
+        "spaces",
+        options.space.as_str(),
+        "functions",
+        args.function.as_str(),
+        "run",
+    ];
+    let api = Api::config(options)?;
+    let call = Call::new(Method::POST, &path, None).body("application/x-ndjson", body);
+    let response = api.open(call).await?;
+    let _raw = terminal.map(|_| RawMode::enter()).transpose()?;
+    let CommandExit { code, reason } = print_output(&api, response, console).await?;
+    if code == 0 {
+        return Ok(());
+    }
+    let exit = Exit::Command(u8::try_from(code).unwrap_or(u8::MAX));
+    Err(Failure::new(exit, reason.unwrap_or_default()))
+}
+
+async fn print_output(
+    api: &Api,
+    mut response: reqwest::Response,
+    console: &mut Console<'_>,
+) -> Result<CommandExit, Failure> {
+    let lost = |why: &str| {
+        Failure::new(
+            Exit::Unreachable,
+            format!("the command's output broke off: {why}"),
+        )
+        .hint("the command may have run in part; it is not repeated")
+    };
+    let mut lines = JsonLines::default();
+    loop {
+        let (stream, bytes) = match lines.take().map_err(|why| lost(&why))? {
+            Some(RunOutput::Stdout(bytes)) => (&mut *console.out, bytes),
+            Some(RunOutput::Stderr(bytes)) => (&mut *console.err, bytes),
+            Some(RunOutput::Exit(exit)) => return Ok(exit),
+            Some(RunOutput::Error(why)) => return Err(Failure::new(Exit::Failed, why)),
+            None => {
+                let piece = api.next_chunk(&mut response, SILENCE_MAX).await;
+                let piece = piece.map_err(|failure| lost(&failure.message))?;
+                lines.push(&piece.ok_or_else(|| lost("the node closed the connection"))?);
+                continue;
+            }
+        };
+        stream.write_all(&bytes)?;
+        stream.flush()?;
+    }
+}
+
+/// The lines for standard input, and for changes of the terminal's size.
+fn input_lines(
+    size: Option<TerminalSize>,
+) -> io::Result<impl Stream<Item = Bytes> + Send + 'static> {
+    let (sender, receiver) = mpsc::channel(4);
+    // The runtime would wait for a blocking task of its own, and so for a key, before the program could end.
+    std::thread::Builder::new().spawn(move || {
+        let mut buffer = [0; 16 * 1024];
+        while let Ok(length @ 1..) = io::stdin().read(&mut buffer) {
+            if sender
+                .blocking_send(Bytes::copy_from_slice(&buffer[..length]))
+                .is_err()
+            {
+                return;
+            }
+        }
+    })?;
+    Ok(stream::unfold(
+        (receiver, size),
+        |(mut receiver, size)| async move {
+            let silent_since = Instant::now();
+            loop {
+                if let Some(new) =
+                    size.and_then(|old| terminal::own_size().filter(|new| *new != old))
+                {
+                    return Some((json_line(&RunInput::Resize(new)), (receiver, Some(new))));
+                }
+                let line = match timeout(RESIZE_INTERVAL, receiver.recv()).await {
+                    Ok(bytes) => json_line(&RunInput::Stdin(bytes?)),
+                    Err(_) if silent_since.elapsed() < KEEP_ALIVE_INTERVAL => continue,
+                    Err(_) => Bytes::from_static(b"\n"),
+                };
+                return Some((line, (receiver, size)));
+            }
+        },
+    ))
+}

@@ -1,0 +1,157 @@
+//! Runs a user's command with the image, variables and secrets of a function. See docs/adr/0077.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use accounts::Caller;
+use actors::invoker;
+use axum::Extension;
+use axum::body::{Body, BodyDataStream, Bytes};
+use axum::extract::{Request, State};
+use axum::response::{IntoResponse, Response};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use gateway_core::{Error, Segments, Shared};
+use http::header;
+use http1::server::FullDuplex;
+use protocol::api::Errors;
+use protocol::id::InvalidId;
+use protocol::invocation::{self, Call, RequestStream, StreamKind, TraceContext};
+use protocol::one_off::{JsonLines, OneOff, RunCommand, RunOutput, json_line};
+use protocol::{Function, FunctionId, InvocationId, Space};
+
+const FIRST_LINE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The most bytes of a command with its arguments, which must fit into the head of a message to a peer.
+const COMMAND_BYTES_MAX: usize = 32 * 1024;
+
+/// Run a command in a new instance of the version in service.
+///
+/// Request and response are lines of JSON, which flow at the same time; empty lines mean nothing. After the first line, the request
+/// has `{"stdin": "BASE64"}` and `{"resize": {"rows": 24, "columns": 80}}`. The response has `{"stdout": "BASE64"}` and
+/// `{"stderr": "BASE64"}`, and ends with `{"exit": {"code": 0}}` or `{"error": "TEXT"}`. Closing the connection kills the command.
+#[utoipa::path(
+    post,
+    operation_id = "run_command",
+    path = "/v1/spaces/{space}/functions/{id}/run",
+    tag = "config",
+    params(("space" = Space, Path, description = "The space"), ("id" = FunctionId, Path, description = "The function's id")),
+    request_body(content = RunCommand, content_type = "application/x-ndjson"),
+    responses(
+        (status = 200, description = "The command's output and its end", content_type = "application/x-ndjson", body = String),
+        (status = 400, description = "The first line is not valid, or the function cannot run commands", body = Errors),
+        (status = 404, description = "There is no such function", body = Errors),
+        (status = 503, description = "No node has room", body = Errors),
+    ),
+)]
+pub(super) async fn run(
+    State(shared): State<Arc<Shared>>,
+    Segments((space, id)): Segments<(String, String)>,
+    Extension(caller): Extension<Caller>,
+    request: Request,
+) -> Result<Response, Error> {
+    let not_found = |_: InvalidId| Error::function_not_found(&id);
+    let (space, function_id) = (
+        space.parse().map_err(not_found)?,
+        id.parse().map_err(not_found)?,
+    );
+    let mut body = request.into_body().into_data_stream();
+    let read = tokio::time::timeout(FIRST_LINE_TIMEOUT, read_command(&mut body)).await;
+    let (command, rest) = read.map_err(|_| Error::body_slow(FIRST_LINE_TIMEOUT))??;
+    let function = shared
+        .node
+        .registry()
+        .in_service(&space, &function_id)
+        .map(|it| Arc::clone(&it.function));
+    let function = function.ok_or_else(|| Error::function_not_found(&id))?;
+    shared
+        .catalog()
+        .on_behalf_of(&caller)
+        .authorize_command(&function)?;
+    if function.with_user_command(&command).is_none() {
+        return Err(Error::invalid(format!(
+            "function {id} cannot run a command, expected a function with an image or of type process"
+        )));
+    }
+    let pieces = body.map_err(|error| Error::body_broken(&error).into_failure());
+    let input = RequestStream::new(
+        StreamKind::Chunked,
+        stream::iter([Ok(rest)]).chain(pieces).boxed(),
+    );
+    let request = one_off_request(&function, OneOff::Command(command), Some(input));
+    let invocation::Body::Stream(output) = shared.node.run_one_off(request).await?.body else {
+        return Err(Error::lost());
+    };
+    let lines = output.map(|piece| {
+        // Ends a line that was cut.
+        let failed = |why| {
+            [&b"\n"[..], &json_line(&RunOutput::Error(why))]
+                .concat()
+                .into()
+        };
+        Ok::<Bytes, std::convert::Infallible>(
+            piece.unwrap_or_else(|failure| failed(failure.to_string())),
+        )
+    });
+    let headers = [(header::CONTENT_TYPE, "application/x-ndjson")];
+    Ok((headers, Extension(FullDuplex), Body::from_stream(lines)).into_response())
+}
+
+/// The request for an instance of exactly this record.
+pub(super) fn one_off_request(
+    function: &Function,
+    one_off: OneOff,
+    stream: Option<RequestStream>,
+) -> invoker::Request {
+    let call = Call {
+        one_off: Some(Box::new(one_off)),
+        may_stream: stream.is_some(),
+        stream,
+        ..Call::default()
+    };
+    invoker::Request {
+        id: InvocationId::random(),
+        space: function.space.clone(),
+        function_id: function.function_id.clone(),
+        version: function.version,
+        payload: Bytes::new(),
+        content_type: String::new(),
+        call: Some(Arc::new(call)),
+        trace: TraceContext::default(),
+        begun: None,
+    }
+}
+
+/// Returns the first line, and the bytes that were read after it.
+async fn read_command(body: &mut BodyDataStream) -> Result<(RunCommand, Bytes), Error> {
+    let invalid = |why: &str| {
+        Error::invalid(format!(
+            r#"the first line cannot be read, expected {{"command": ["PROGRAM", "ARGUMENT"]}}: {why}"#
+        ))
+    };
+    let mut lines = JsonLines::default();
+    let run: RunCommand = loop {
+        let piece = body
+            .try_next()
+            .await
+            .map_err(|error| Error::body_broken(&error))?;
+        lines.push(piece.as_deref().unwrap_or(b"\n"));
+        match lines.take().map_err(|why| invalid(&why))? {
+            Some(run) => break run,
+            None if piece.is_none() => return Err(invalid("the body is empty")),
+            None => {}
+        }
+    };
+    if run.command.first().is_none_or(String::is_empty) {
+        return Err(invalid("command names no program"));
+    }
+    if run.command.iter().any(|word| word.contains('\0')) {
+        return Err(invalid("command has a NUL character"));
+    }
+    let bytes: usize = run.command.iter().map(|word| word.len() + 1).sum();
+    if bytes > COMMAND_BYTES_MAX {
+        return Err(invalid(&format!(
+            "command has {bytes} bytes, the limit is {COMMAND_BYTES_MAX}"
+        )));
+    }
+    Ok((run, lines.into_rest()))
+}

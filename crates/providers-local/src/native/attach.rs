@@ -1,0 +1,63 @@
+//! A container for one command of a user.
+
+use std::sync::Arc;
+
+use protocol::one_off::CommandExit;
+use protocol::{Invocation, Phases};
+use providers::Session;
+use tokio::net::unix::pipe::Sender;
+
+use super::background::DropInBackground;
+use super::disk::DiskUse;
+use super::{Native, instance, program};
+use crate::contract::exit::out_of_memory;
+use crate::contract::session::{alongside, relay};
+use crate::output::{Pipes, RunningInvocations};
+use crate::{Error, LaunchSpec};
+
+pub(super) async fn run(
+    native: &Native,
+    spec: &LaunchSpec,
+    invocation: &Invocation,
+    session: Session,
+) -> Result<CommandExit, Error> {
+    let limits = spec.function.limits();
+    // Holds the image and the token until the command ends.
+    let program = program::start(native, spec, &mut Phases::default()).await?;
+    let container = DropInBackground::new(program.started.container, &native.0.setup.tasks);
+    let disk = DiskUse::track(native, &container, limits.disk_mb);
+    let (stdout, stderr) = instance::open_output(program.started.output)?;
+    let stdin =
+        Sender::from_owned_fd_unchecked(program.started.stdin).map_err(Error::node_fault)?;
+    let running = Arc::new(RunningInvocations::default());
+    let _run = running.enter_call(
+        &invocation.id,
+        &invocation.trace,
+        invocation.deadline.instant().into(),
+    );
+    if let Some(token) = &program.token {
+        token.set_running(&running);
+    }
+    let exchange = async {
+        relay(
+            session,
+            spec.terminal.is_some(),
+            stdin,
+            Pipes::new(stdout, stderr),
+        )
+        .await;
+        instance::wait(&container).await
+    };
+    let kill_when_exceeded = async {
+        disk.exceeded.cancelled().await;
+        container.kill();
+    };
+    let exit = alongside(exchange, kill_when_exceeded).await;
+    let reason = exit
+        .is_out_of_memory
+        .then(|| out_of_memory(limits.memory_mb));
+    Ok(CommandExit {
+        code: exit.code.into(),
+        reason: reason.or_else(|| disk.why.get().cloned()),
+    })
+}

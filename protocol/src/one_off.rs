@@ -1,0 +1,170 @@
+//! Work that gets an instance of its own, outside a function's pool, and the lines of `POST …/run`. See docs/adr/0077.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::{Bytes, BytesMut};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use utoipa::ToSchema;
+
+use crate::SecretRecord;
+
+/// The longest line of a command's request or response.
+pub const LINE_BYTES_MAX: usize = 128 * 1024;
+
+/// What a one-off instance is for.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum OneOff {
+    /// It runs a command. The call's stream has lines of [`RunInput`], and its reply lines of [`RunOutput`].
+    Command(RunCommand),
+    /// It gets these sealed values in place of the stored ones, and must pass the function's health check.
+    CheckSecrets(Vec<SecretRecord>),
+}
+
+/// The first line of the request.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct RunCommand {
+    /// The program and its arguments.
+    pub command: Vec<String>,
+    /// Gives the command a terminal of this size, which merges its two outputs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub terminal: Option<TerminalSize>,
+}
+
+/// The size of a terminal, in characters.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct TerminalSize {
+    /// Its height.
+    pub rows: u16,
+    /// Its width.
+    pub columns: u16,
+}
+
+/// A further line of the request. The request's end is that of the command's input.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RunInput {
+    /// Bytes for standard input.
+    Stdin(#[serde(serialize_with = "to_base64", deserialize_with = "from_base64")] Bytes),
+    /// The terminal's new size.
+    Resize(TerminalSize),
+}
+
+/// A line of the response.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RunOutput {
+    /// Bytes of standard output.
+    Stdout(#[serde(serialize_with = "to_base64", deserialize_with = "from_base64")] Bytes),
+    /// Bytes of standard error.
+    Stderr(#[serde(serialize_with = "to_base64", deserialize_with = "from_base64")] Bytes),
+    /// The last line, if the command ran to its end.
+    Exit(CommandExit),
+    /// The last line otherwise.
+    Error(String),
+}
+
+/// How a command ended.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CommandExit {
+    /// Its exit code, or 128 plus its signal.
+    pub code: i64,
+    /// The limit for which it was killed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
+}
+
+/// Splits a stream into lines of JSON. Empty lines only keep a connection open.
+#[derive(Debug, Default)]
+pub struct JsonLines {
+    buffer: BytesMut,
+    /// The bytes of the buffer that are known to have no line break.
+    searched: usize,
+}
+
+impl JsonLines {
+    /// Adds the next piece of the stream.
+    pub fn push(&mut self, piece: &[u8]) {
+        self.buffer.extend_from_slice(piece);
+    }
+
+    /// Takes the next value; `None` if no line is complete.
+    ///
+    /// # Errors
+    /// When the line is too long, or is no such value.
+    pub fn take<T: DeserializeOwned>(&mut self) -> Result<Option<T>, String> {
+        loop {
+            let end = self.buffer[self.searched..]
+                .iter()
+                .position(|byte| *byte == b'\n');
+            self.searched = end.map_or(self.buffer.len(), |end| self.searched + end);
+            if self.searched > LINE_BYTES_MAX {
+                return Err(format!("a line has more than {LINE_BYTES_MAX} bytes"));
+            }
+            if end.is_none() {
+                return Ok(None);
+            }
+            let line = self.buffer.split_to(std::mem::take(&mut self.searched) + 1);
+            if !line.trim_ascii().is_empty() {
+                return serde_json::from_slice(&line)
+                    .map(Some)
+                    .map_err(|error| error.to_string());
+            }
+        }
+    }
+
+    /// The bytes that were not taken.
+    pub fn into_rest(self) -> Bytes {
+        self.buffer.freeze()
+    }
+}
+
+/// Encodes a value as a line.
+///
+/// # Panics
+/// When it has no JSON form, as no type of this module.
+pub fn json_line(value: &impl Serialize) -> Bytes {
+    let mut line = serde_json::to_vec(value).expect("lines have maps with string keys only");
+    line.push(b'\n');
+    line.into()
+}
+
+fn to_base64<S: Serializer>(bytes: &Bytes, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(&STANDARD.encode(bytes))
+}
+
+fn from_base64<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Bytes, D::Error> {
+    let bytes = STANDARD.decode(String::deserialize(deserializer)?);
+    bytes
+        .map(Bytes::from)
+        .map_err(|_| serde::de::Error::custom("expected padded base64"))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn lines_survive_any_split(inputs in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..40), 0..6), size in 1..50usize) {
+            let sent: Vec<_> = inputs.into_iter().map(|bytes| RunInput::Stdin(bytes.into())).collect();
+            let wire: Vec<u8> = sent.iter().flat_map(|it| [&json_line(it)[..], b"\r\n"].concat()).collect();
+            let (mut lines, mut read) = (JsonLines::default(), Vec::new());
+            for piece in wire.chunks(size) {
+                lines.push(piece);
+                read.extend(std::iter::from_fn(|| lines.take::<RunInput>().unwrap()));
+            }
+            prop_assert_eq!(read, sent);
+        }
+    }
+
+    #[test]
+    fn endless_line_is_refused() {
+        let mut lines = JsonLines::default();
+        lines.push(&vec![b' '; LINE_BYTES_MAX + 1]);
+        assert!(lines.take::<RunInput>().unwrap_err().contains("more than"));
+    }
+}

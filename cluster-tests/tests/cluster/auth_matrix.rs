@@ -103,7 +103,9 @@ impl Operation {
         }
         match self.tag.as_str() {
             "config" | "spaceless" | "executions" | "events" => match self.name.as_str() {
-                "list_spaces" | "show_access" | "list_cluster_addresses" => None,
+                "list_spaces" | "show_access" | "list_cluster_addresses" | "read_capabilities" => {
+                    None
+                }
                 _ => Some(403),
             },
             "users" if self.path.contains("/functions") && self.path.contains("{id}") => Some(404),

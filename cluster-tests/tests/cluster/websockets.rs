@@ -45,7 +45,7 @@ impl Scene {
             .max(1);
         sandbox.register(&record).await;
         let entry = sandbox.node(0);
-        let domain = json!({"name": HOST, "functionId": "web"});
+        let domain = json!({"name": HOST, "functionId": "web", "debugHeaders": true});
         let path = "/v1/spaces/default/domains";
         let answer = entry.config(Method::POST, path, Some(&domain)).await;
         assert_eq!(answer.status, 201, "{answer:?}");

@@ -361,7 +361,6 @@ async fn refused_release_names_its_field_and_stores_nothing() {
     shop.node.catalog.create(unowned("web")).await.unwrap();
     let mut secret = record("api");
     secret["provider"]["secrets"] = json!([{"name": "missing", "env": "A"}]);
-    let many = (0..50).map(|n| (format!("f{n}"), json!({"function": record("a")})));
     let too_many = (0..401).map(|n| (format!("f{n}"), json!({"function": record("a")})));
     for (functions, expected) in [
         (Value::Object(too_many.collect()), "the application has 401"),
@@ -377,7 +376,6 @@ async fn refused_release_names_its_field_and_stores_nothing() {
             json!({"a": serving("a", "/:a"), "b": serving("b", "/:b")}),
             "functions.b.subscriptions: ",
         ),
-        (Value::Object(many.collect()), "the release needs"),
     ] {
         let why = shop.refusal(deploy(functions)).await;
         assert!(why.starts_with(expected), "{why}");

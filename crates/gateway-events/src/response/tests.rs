@@ -28,7 +28,11 @@ fn shown(response: &Response<AnswerBody>) -> (u16, Bytes, String) {
 }
 
 fn check(object: &str, status: u16, body: &'static [u8], headers: &str) {
-    let response = from_object(object.as_bytes(), fields()).expect(object);
+    let reply = Reply {
+        body: Bytes::copy_from_slice(object.as_bytes()).into(),
+        ..Reply::default()
+    };
+    let response = from_reply(AnswerFormat::Object, reply, fields(), false).expect(object);
     let expected = (status, Bytes::from_static(body), headers.to_owned());
     assert_eq!(shown(&response), expected, "{object}");
 }

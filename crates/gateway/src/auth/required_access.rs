@@ -303,6 +303,7 @@ mod tests {
         requires("GET /v1/spaces", RequiredAccess::Credential);
         requires("GET /v1/spaces/", RequiredAccess::Credential);
         requires("GET /v1/addresses", RequiredAccess::Nothing);
+        requires("GET /v1/capabilities", RequiredAccess::Credential);
         requires("GET /v1/cluster/addresses", RequiredAccess::Credential);
         requires("GET /v1/spaces/team", space("team", Scope::Read));
         requires("PUT /v1/spaces/team", RequiredAccess::Admin);

@@ -23,7 +23,7 @@ use tokio_util::task::TaskTracker;
 use crate::clock::Clock;
 use crate::machines::{Machine, Site, wait_healthy};
 use crate::process::with_environment;
-use application::Application;
+use application::{Application, COPIES};
 use checks::{Check, History, KNOWN_FAILURES};
 pub use plan::Plan;
 
@@ -152,6 +152,12 @@ impl Life {
                 .into_iter()
                 .filter(|it| !live.starts_with(&format!("{it} ")));
             old.find(|release| self.application.is_running(release))
+        })
+        .await;
+        self.expect(Check::WorkerRuns, SETTLED, || async {
+            let release = live.split(' ').next().unwrap_or_default();
+            let count = self.application.count_processes("consumer", release);
+            (count != COPIES).then(|| format!("{count} copies of {release:?}, expected {COPIES}"))
         })
         .await;
         self.history.lock().ended_ms = now_ms();

@@ -1,7 +1,8 @@
-//! The web server and the worker of the scenario `life`.
+//! The web server, the jobs and the worker of the scenario `life`.
 //!
 //! `GET` answers with `RELEASE` and `PASSWORD`; it does not start if one of them is `broken`. `POST` is a job or the slot of a
-//! schedule, and appends `TIME job NAME` or `TIME slot TIME` to the file `LIFE_RECORD`.
+//! schedule, and appends `TIME job NAME` or `TIME slot TIME` to the file `LIFE_RECORD`. With the argument `consume` it only
+//! runs, without a port.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -19,6 +20,11 @@ fn main() -> io::Result<()> {
     let page = format!("{} {}", variable("RELEASE"), variable("PASSWORD"));
     if page.contains("broken") {
         return Err(io::Error::other("cannot reach the database"));
+    }
+    if env::args().any(|word| word == "consume") {
+        loop {
+            thread::park();
+        }
     }
     let port: u16 = variable("PORT").parse().map_err(io::Error::other)?;
     let record = File::options().append(true).open(variable("LIFE_RECORD"))?;

@@ -10,7 +10,7 @@ use tokio::sync::Mutex;
 use super::checks::{Check, Disturbance, Window};
 use super::clients::{LONG_WAIT_SECONDS, job, workflow};
 use super::plan::{Action, Step};
-use super::{Life, now_ms};
+use super::{Life, SETTLED, now_ms};
 use crate::machines::{Machine, Outcome, WAIT_MAX, wait_healthy};
 use crate::wait::{eventually, outage};
 
@@ -119,7 +119,8 @@ impl Life {
         } else if outcome.is_ok() {
             self.expect_page("a deploy", |page| page.starts_with(&format!("{release} ")))
                 .await;
-            self.expect(Check::CommandHasEffect, EFFECTIVE, || async {
+            // A dropped function stays for the workflows of its release, and then until a sweep.
+            self.expect(Check::CommandHasEffect, SETTLED, || async {
                 let is_known = machine.node().knows("report").await;
                 (is_known != *has_report)
                     .then(|| format!("{release}: the function report exists: {is_known}"))
@@ -152,7 +153,11 @@ impl Life {
         );
         let (begun_ms, is_broken) = (now_ms(), step.action == Action::SecretBroken);
         if is_broken {
-            self.set_secret(machine, "broken").await;
+            let outcome = self.set_secret(machine, "broken").await;
+            if outcome.is_ok() {
+                let accepted = (Check::BrokenSecretIsHarmless, outcome.to_string());
+                self.history.lock().broken.push(accepted);
+            }
             outage(step.length).await;
         }
         let value = format!("s{}", step.at.as_millis());

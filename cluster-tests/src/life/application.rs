@@ -1,4 +1,4 @@
-//! The files of the application: a web server, a worker with a schedule, and a workflow.
+//! The files of the application: a web server, a function for jobs and a schedule, a workflow, and the worker `consumer`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,6 +7,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use crate::process::with_environment;
 
 pub(super) const DOMAIN: &str = "shop.example.com";
+
+/// The `scaling.min` of the worker.
+pub(super) const COPIES: usize = 2;
 
 #[derive(Debug)]
 pub(super) struct Application {
@@ -37,9 +40,19 @@ impl Application {
         (0..count).map(|number| format!("r{number}")).collect()
     }
 
-    /// Whether a web server of this release runs.
+    /// Whether a web server or a worker of this release runs.
     pub(super) fn is_running(&self, release: &str) -> bool {
-        !with_environment(&format!("{}/web/{release}/", self.dir.display())).is_empty()
+        self.count_processes("web", release) + self.count_processes("consumer", release) > 0
+    }
+
+    /// The instances of a function with this release, without their guards.
+    pub(super) fn count_processes(&self, function: &str, release: &str) -> usize {
+        let program = format!("{}/shop", self.programs.display());
+        let all = with_environment(&format!("{}/{function}/{release}/", self.dir.display()));
+        let commands = all.iter().filter_map(|line| line.split_once(' '));
+        commands
+            .filter(|(_, command)| command.starts_with(&program))
+            .count()
     }
 
     pub(super) fn write_manifest(&self, release: &str, has_report: bool) {
@@ -67,6 +80,13 @@ secrets = [{{ name = "password", env = "PASSWORD" }}]
 
 {worker}
 schedules = [{{ scheduleId = "tick", every = "2s" }}]
+
+[functions.consumer]
+worker = true
+process.command = ["{programs}/shop", "consume"]
+limits.memoryMb = 64
+scaling.min = {COPIES}
+env = {{ RELEASE = "{release}", OWNER = "{dir}/consumer/{release}/" }}
 
 [functions.checkout]
 durable = true

@@ -23,19 +23,20 @@ pub(super) enum Check {
     CommandSucceeds,
     CommandHasEffect,
     OldReleaseStops,
+    WorkerRuns,
     ActionEnds,
     DoctorIsClean,
     NothingIsLeft,
 }
 
-pub(super) const PROMISES: [(Check, &str); 13] = [
+pub(super) const PROMISES: [(Check, &str); 14] = [
     (
         Check::VisitSucceeds,
         "visits fail only during a fault, and not in a pause of up to 4 s",
     ),
     (
         Check::BrokenSecretIsHarmless,
-        "a secret with which the site does not start leaves it in service",
+        "a secret with which the site does not start is refused, and leaves it in service",
     ),
     (
         Check::WorkIsAccepted,
@@ -61,7 +62,11 @@ pub(super) const PROMISES: [(Check, &str); 13] = [
     ),
     (
         Check::OldReleaseStops,
-        "the web server of an old release stops",
+        "the web server and the worker of an old release stop",
+    ),
+    (
+        Check::WorkerRuns,
+        "the worker has its copies after the last repair",
     ),
     (Check::ActionEnds, "every action and repair ends"),
     (
@@ -72,8 +77,7 @@ pub(super) const PROMISES: [(Check, &str); 13] = [
 ];
 
 /// The promises that Hearth does not keep yet. They are reported, and fail no run.
-pub(super) const KNOWN_FAILURES: [Check; 2] =
-    [Check::BrokenSecretIsHarmless, Check::OldReleaseStops];
+pub(super) const KNOWN_FAILURES: [Check; 0] = [];
 
 #[derive(Debug, Default)]
 pub(super) struct History {

@@ -84,17 +84,23 @@ pub(super) fn read(archive: &File) -> io::Result<Vec<Part>> {
 }
 
 impl Part {
-    /// Copies it to a temporary file, compressed unless it is small or compressed already.
+    /// Copies it to a temporary file, compressed with gzip unless it is small. Nodes take no other compression.
     pub(super) fn extract(&self, archive: &File) -> io::Result<File> {
         let mut content = BufReader::new(self.place.open(archive)?);
-        let is_gzip = content.fill_buf()?.starts_with(&[0x1f, 0x8b]);
+        let head = content.fill_buf()?;
+        let is_gzip = head.starts_with(&[0x1f, 0x8b]);
+        // A frame, or a skippable frame.
+        let is_zstd = matches!(
+            head,
+            [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..]
+        );
         let mut file = tempfile::tempfile()?;
-        if is_gzip || self.place.size < COMPRESSED_BYTES_MIN {
+        if is_zstd {
+            compress(zstd::Decoder::with_buffer(content)?, &file)?;
+        } else if is_gzip || self.place.size < COMPRESSED_BYTES_MIN {
             io::copy(&mut content, &mut file)?;
         } else {
-            let mut encoder = GzEncoder::new(&file, Compression::fast());
-            io::copy(&mut content, &mut encoder)?;
-            encoder.finish()?;
+            compress(content, &file)?;
         }
         file.rewind()?;
         Ok(file)
@@ -113,6 +119,12 @@ impl Place {
         content.take(DOCUMENT_BYTES_MAX).read_to_end(&mut bytes)?;
         Ok(bytes)
     }
+}
+
+fn compress(mut content: impl Read, file: &File) -> io::Result<()> {
+    let mut encoder = GzEncoder::new(file, Compression::fast());
+    io::copy(&mut content, &mut encoder)?;
+    encoder.finish().map(drop)
 }
 
 #[cfg(test)]
@@ -158,5 +170,24 @@ pub(crate) mod tests {
         assert_eq!(io::read_to_string(compressed).unwrap(), large);
         let plain = parts[2].extract(&archive).unwrap();
         assert_eq!(io::read_to_string(plain).unwrap(), "small");
+    }
+
+    #[test]
+    fn zstd_layer_is_sent_as_gzip() {
+        let frame = |text: &str| zstd::encode_all(text.as_bytes(), 1).unwrap();
+        let skippable = b"\x50\x2a\x4d\x18\0\0\0\0".to_vec();
+        for bytes in [
+            frame("one two"),
+            [skippable, frame("one "), frame("two")].concat(),
+        ] {
+            let mut archive = tempfile::tempfile().unwrap();
+            let size = io::copy(&mut &bytes[..], &mut archive).unwrap();
+            let part = Part {
+                sha256: Digest(Sha256::digest("one two").into()),
+                place: Place { offset: 0, size },
+            };
+            let sent = GzDecoder::new(part.extract(&archive).unwrap());
+            assert_eq!(io::read_to_string(sent).unwrap(), "one two");
+        }
     }
 }

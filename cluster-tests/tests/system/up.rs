@@ -7,7 +7,7 @@ use std::time::Duration;
 use cluster_tests::api::function_path;
 use cluster_tests::load::assert_all_ok;
 use cluster_tests::node::hearth;
-use cluster_tests::{Load, Node, Sandbox, Targets, program};
+use cluster_tests::{Engine, Load, Node, Sandbox, Targets, program};
 use reqwest::Method;
 use serde_json::{Value, json};
 use tokio::process::Command;
@@ -39,7 +39,7 @@ impl Project {
         project
     }
 
-    async fn hearth(&self, sandbox: &Sandbox, words: &[&str]) -> Output {
+    fn command(&self, sandbox: &Sandbox, words: &[&str]) -> Command {
         let mut command = Command::from(hearth());
         command
             .args(words)
@@ -48,6 +48,11 @@ impl Project {
             .env("HEARTH_FUNCTIONS_API", self.node.functions_url(""))
             // The developer who runs the tests may be logged in.
             .env("HEARTH_CREDENTIALS_FILE", sandbox.dir().join("no-login"));
+        command
+    }
+
+    async fn hearth(&self, sandbox: &Sandbox, words: &[&str]) -> Output {
+        let command = self.command(sandbox, words);
         program::output(&format!("hearth {words:?}"), command, WAIT_MAX).await
     }
 
@@ -145,4 +150,55 @@ async fn broken_version_does_not_replace_running_function() {
     let answer = project.node.invoke("greet", json!(1)).await;
     assert_eq!(answer.result(), json!({"goodbye": 1}));
     project.assert_no_candidate().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn functions_share_a_built_image_beside_a_ready_one() {
+    let engine = Engine::suite();
+    let builder = Sandbox::builder().nodes(1).embedded();
+    let sandbox = builder.engine(engine.clone()).start().await;
+    // Other tests import the image again, which gives it a new ID.
+    let shell = "hearth-test-inputs:base";
+    let imported = engine.shell_image(sandbox.dir()).await;
+    engine.docker(&["tag", imported, shell]).await;
+    let project = Project {
+        dir: sandbox.dir().join("inputs"),
+        node: sandbox.node(0),
+    };
+    std::fs::create_dir(&project.dir).expect("make a directory");
+    let dockerfile = format!(
+        "FROM {shell} AS wanted\nARG COLOUR\nENV COLOUR=$COLOUR\nFROM wanted\nENV COLOUR=last\n"
+    );
+    project.write("Dockerfile", &dockerfile);
+    let inputs = "image = { target = 'wanted', args = { COLOUR = 'green' } }";
+    let manifest = format!(
+        "app = 'inputs'\n\
+         [functions.first]\ntrial = false\ncommand = ['/busybox', 'false']\n{inputs}\n\
+         [functions.second]\ntrial = false\ncommand = ['/busybox', 'true']\n{inputs}\n\
+         [functions.ready]\ntrial = false\ncommand = ['/busybox', 'true']\nimage.from = '{shell}'\n"
+    );
+    project.write("hearth.toml", &manifest);
+    let up = async || {
+        let mut command = project.command(&sandbox, &["up", "inputs"]);
+        command.env("DOCKER_HOST", engine.host());
+        let output = program::output("hearth up", command, WAIT_MAX).await;
+        assert!(output.status.success(), "{}", printed(&output));
+        printed(&output)
+    };
+
+    let said = up().await;
+    assert_eq!(said.matches("built hearth/inputs-").count(), 2, "{said}");
+    let (first, second) = (
+        sandbox.stored("first").await,
+        sandbox.stored("second").await,
+    );
+    assert_eq!(first["provider"]["image"], second["provider"]["image"]);
+    let image = first["provider"]["image"]
+        .as_str()
+        .expect("it has an image");
+    let inspect = ["image", "inspect", "--format", "{{.Config.Env}}", image];
+    let variables = engine.docker(&inspect).await;
+    assert!(variables.contains("COLOUR=green"), "{variables}");
+    let said = up().await;
+    assert!(said.contains("nothing changed for inputs"), "{said}");
 }

@@ -1,11 +1,12 @@
 //! `hearth build`: builds the images of a function or an application.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use protocol::FunctionId;
 use tokio::time::Instant;
 
 use crate::console::Console;
@@ -27,6 +28,9 @@ For an application, each function has an image, named hearth/APP-NAME.
 
 Exit codes:
   0 built, 1 the build failed, 64 invalid usage or hearth.toml, 69 no container engine";
+
+/// The image of each function.
+pub(crate) type Images = BTreeMap<FunctionId, String>;
 
 /// Arguments of `hearth build`.
 #[derive(Debug, Clone, Args)]
@@ -80,24 +84,25 @@ pub(crate) async fn run(
     let manifest = match Project::read(&args.source.dir, None, console)? {
         Project::Function(manifest) => manifest,
         Project::Application(application) => {
-            let mut images = BTreeMap::new();
             for function in &application.functions {
                 function.check_buildable(false)?;
             }
-            for function in &application.functions {
-                let built = image(function, &args.source, &args.how, console).await?;
-                if !options.json {
-                    console.text(&built)?;
-                }
-                images.insert(function.id(), built);
-            }
+            let (source, how) = (&args.source, &args.how);
+            let built = images(&application.functions, source, how, None, console).await?;
+            push(&built, source, how, console).await?;
+            let names = names_for_nodes(&built, how);
             if options.json {
-                console.json(&serde_json::json!({ "images": images }).to_string())?;
+                console.json(&serde_json::json!({ "images": names }).to_string())?;
+            } else {
+                for name in names.values() {
+                    console.text(name)?;
+                }
             }
             return Ok(());
         }
     };
-    let image = image(&manifest, &args.source, &args.how, console).await?;
+    manifest.check_build_secrets()?;
+    let image = image(&manifest, &args.source, &args.how, None, console).await?;
     if options.json {
         let built = serde_json::json!({ "image": image });
         return Ok(console.json(&built.to_string())?);
@@ -113,28 +118,96 @@ pub(crate) async fn image(
     manifest: &Manifest,
     source: &Source,
     how: &ImageOptions,
+    platform: Option<&str>,
     console: &mut Console<'_>,
 ) -> Result<String, Failure> {
-    let name = manifest.image_name()?;
+    let functions = std::slice::from_ref(manifest);
+    let built = images(functions, source, how, platform, console).await?;
+    push(&built, source, how, console).await?;
+    Ok(names_for_nodes(&built, how)[manifest.id()].clone())
+}
+
+/// Builds the images of the functions for a platform, or for the engine's own. A shared image has the name of its first function.
+///
+/// # Errors
+/// When there is no engine, or a build fails.
+pub(crate) async fn images(
+    functions: &[Manifest],
+    source: &Source,
+    how: &ImageOptions,
+    mut platform: Option<&str>,
+    console: &mut Console<'_>,
+) -> Result<Images, Failure> {
     let engine = Engine::find(how.engine.as_deref()).await?;
-    let began = Instant::now();
-    let limit = source.build_timeout;
-    let image = engine
-        .build(&manifest.dir, manifest.dockerfile(), &name, limit)
-        .await?;
-    writeln!(console.err, "built {image} in {:.1?}", began.elapsed())?;
+    if let Some(wanted) = platform
+        && engine.defaults_to(wanted).await
+    {
+        platform = None;
+    }
+    let mut built = Images::new();
+    for (index, function) in functions.iter().enumerate() {
+        let earlier = &functions[..index];
+        if let Some(first) = earlier.iter().find(|it| it.shares_image_with(function)) {
+            let image = built[first.id()].clone();
+            built.insert(function.id().clone(), image);
+            continue;
+        }
+        let (origin, name) = (function.image_origin(), function.image_name()?);
+        let began = Instant::now();
+        let image = Box::pin(engine.build(&origin, &name, platform, source.build_timeout)).await;
+        let image = image.map_err(|failure| hint_at_emulation(failure, platform))?;
+        writeln!(console.err, "built {image} in {:.1?}", began.elapsed())?;
+        built.insert(function.id().clone(), image);
+    }
+    Ok(built)
+}
+
+/// Pushes each image once, if `--push` is given.
+///
+/// # Errors
+/// When there is no engine, or the registry refuses an image.
+pub(crate) async fn push(
+    built: &Images,
+    source: &Source,
+    how: &ImageOptions,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
     let Some(target) = &how.push else {
-        return Ok(image);
+        return Ok(());
     };
-    let pushed = pushed_name(target, &image);
-    engine.tag(&image, &pushed).await?;
-    engine.push(&pushed, limit).await?;
-    writeln!(console.err, "pushed {pushed}")?;
-    Ok(pushed)
+    let engine = Engine::find(how.engine.as_deref()).await?;
+    let distinct: BTreeSet<_> = built.values().collect();
+    for image in distinct {
+        let pushed = pushed_name(target, image);
+        engine.tag(image, &pushed).await?;
+        engine.push(&pushed, source.build_timeout).await?;
+        writeln!(console.err, "pushed {pushed}")?;
+    }
+    Ok(())
+}
+
+/// The names that nodes use for the images.
+pub(crate) fn names_for_nodes(built: &Images, how: &ImageOptions) -> Images {
+    let mut names = built.clone();
+    if let Some(target) = &how.push {
+        for name in names.values_mut() {
+            *name = pushed_name(target, name);
+        }
+    }
+    names
+}
+
+fn hint_at_emulation(failure: Failure, platform: Option<&str>) -> Failure {
+    match platform {
+        Some(platform) => failure.hint(format!(
+            "the image is for the cluster's platform, {platform}; after \"exec format error\", install QEMU for the engine"
+        )),
+        None => failure,
+    }
 }
 
 /// The name of an image in the repository of `--push`.
-pub(crate) fn pushed_name(target: &str, image: &str) -> String {
+fn pushed_name(target: &str, image: &str) -> String {
     let tag = image.rsplit_once(':').map_or("latest", |(_, tag)| tag);
     format!("{target}:{tag}")
 }

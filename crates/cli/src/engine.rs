@@ -3,8 +3,10 @@
 //! The program finds the engine by its contexts and variables, and can log in to registries. A client of the engine's API would have to
 //! repeat all of that.
 
+use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
-use std::path::Path;
+use std::io;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -23,6 +25,39 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
 #[derive(Debug)]
 pub(crate) struct Engine {
     program: OsString,
+}
+
+/// What an image is made from.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Origin {
+    /// An image of a registry or of the engine.
+    Ready(String),
+    /// A Dockerfile.
+    Built(Build),
+}
+
+/// The inputs of a build.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Build {
+    /// The context.
+    pub(crate) dir: PathBuf,
+    /// The path of the Dockerfile, relative to `dir`.
+    pub(crate) dockerfile: String,
+    /// The values of its `ARG`s.
+    pub(crate) args: BTreeMap<String, String>,
+    /// The stage to build.
+    pub(crate) target: Option<String>,
+    /// The secrets by their IDs.
+    pub(crate) secrets: BTreeMap<String, SecretSource>,
+}
+
+/// Where the engine's program reads a build secret. Hearth never reads the value.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum SecretSource {
+    /// An environment variable.
+    Variable(String),
+    /// A file.
+    File(PathBuf),
 }
 
 impl Engine {
@@ -67,38 +102,107 @@ impl Engine {
         )))
     }
 
-    /// Builds the image of a directory, tags it with `latest` and with its content's hash, and returns the name with the hash.
+    /// Whether it builds for a platform such as `linux/amd64` without being told to.
+    pub(crate) async fn defaults_to(&self, platform: &str) -> bool {
+        if std::env::var_os("DOCKER_DEFAULT_PLATFORM").is_some() {
+            return false;
+        }
+        let of_docker = ["version", "--format", "{{.Server.Arch}}"];
+        let of_podman = ["info", "--format", "{{.Host.Arch}}"];
+        for query in [of_docker, of_podman] {
+            if let Some(architecture) = self.query(&query).await {
+                return platform.strip_prefix("linux/") == Some(architecture.as_str());
+            }
+        }
+        false
+    }
+
+    /// Builds or pulls an image, tags it with `latest` and with its content's hash, and returns the name with the hash.
     ///
     /// # Errors
     /// When the build fails, or does not finish within `limit`.
     pub(crate) async fn build(
         &self,
-        dir: &Path,
-        dockerfile: &str,
+        origin: &Origin,
         name: &str,
+        platform: Option<&str>,
         limit: Duration,
     ) -> Result<String, Failure> {
-        let failed = |error| {
-            Failure::new(
-                Exit::Failed,
-                format!("cannot use a temporary file: {error}"),
-            )
+        let reference = match origin {
+            Origin::Built(build) => return self.run_build(build, name, platform, limit).await,
+            Origin::Ready(reference) => reference,
         };
-        let id_file = tempfile::NamedTempFile::new().map_err(failed)?;
+        // After `pull`, the containerd image store may have several platforms under the name, and `save` prefers the engine's own.
+        // The result of a build has only one.
+        let dir = tempfile::tempdir().map_err(temporary_file_failure)?;
+        let build = Build {
+            dir: dir.path().to_owned(),
+            dockerfile: "Dockerfile".to_owned(),
+            ..Build::default()
+        };
+        let dockerfile = build.dir.join(&build.dockerfile);
+        std::fs::write(dockerfile, format!("FROM {reference}\n"))
+            .map_err(temporary_file_failure)?;
+        let built = self.run_build(&build, name, platform, limit).await;
+        built.map_err(|failure| {
+            failure.hint(format!(
+                "image.from is {reference}; check the name, and log in to its registry if it is private"
+            ))
+        })
+    }
+
+    async fn run_build(
+        &self,
+        build: &Build,
+        name: &str,
+        platform: Option<&str>,
+        limit: Duration,
+    ) -> Result<String, Failure> {
+        let id_file = tempfile::NamedTempFile::new().map_err(temporary_file_failure)?;
         let latest = format!("{name}:latest");
-        let mut build = Command::new(&self.program);
-        build
-            .args(["build", "--file", dockerfile, "--tag", &latest])
+        let mut command = Command::new(&self.program);
+        command
+            .args(["build", "--file", &build.dockerfile, "--tag", &latest])
+            .args(build.options(platform))
             .arg("--iidfile")
             .arg(id_file.path())
             .arg(".")
-            .current_dir(dir);
-        program::run(build, limit).await?;
-        let id = std::fs::read_to_string(id_file.path()).map_err(failed)?;
+            // With the containerd image store, the ID would cover an attestation that is new at each build.
+            .env("BUILDX_NO_DEFAULT_ATTESTATIONS", "1")
+            .current_dir(&build.dir);
+        program::run(command, limit).await?;
+        let written = std::fs::read_to_string(id_file.path()).map_err(temporary_file_failure)?;
+        let id = self.find_id(written.trim(), &latest).await;
         let image = format!("{name}:{}", content_tag(&id)?);
-        // Another build may have moved `latest` since.
-        self.tag(id.trim(), &image).await?;
+        self.tag(&id, &image).await?;
         Ok(image)
+    }
+
+    /// The ID of the image that was just built.
+    ///
+    /// With the containerd image store, buildx may write the digest of the configuration, by which the engine finds no image.
+    /// The tag is only the second choice, because another build may have moved it.
+    async fn find_id(&self, written: &str, tag: &str) -> String {
+        for image in [written, tag] {
+            let inspect = ["image", "inspect", "--format", "{{.Id}}", image];
+            if let Some(id) = self.query(&inspect).await {
+                return id;
+            }
+        }
+        written.to_owned()
+    }
+
+    /// What the program prints; `None` if it fails or prints nothing.
+    async fn query(&self, arguments: &[&str]) -> Option<String> {
+        let mut command = Command::new(&self.program);
+        command
+            .args(arguments)
+            .stdin(Stdio::null())
+            .kill_on_drop(true);
+        let output = tokio::time::timeout(ANSWER_TIMEOUT, Box::pin(command.output())).await;
+        let output = output.ok()?.ok().filter(|it| it.status.success())?;
+        let text = String::from_utf8_lossy(&output.stdout).trim().to_owned();
+        (!text.is_empty()).then_some(text)
     }
 
     /// Adds a name to an image.
@@ -135,6 +239,38 @@ impl Engine {
         push.args(["push", image]);
         program::run(push, limit).await
     }
+}
+
+impl Build {
+    /// The options of `build` that not every build has.
+    fn options(&self, platform: Option<&str>) -> Vec<String> {
+        let mut options = Vec::new();
+        let mut add = |name: &str, value: String| options.extend([name.to_owned(), value]);
+        if let Some(platform) = platform {
+            add("--platform", platform.to_owned());
+        }
+        if let Some(target) = &self.target {
+            add("--target", target.clone());
+        }
+        for (name, value) in &self.args {
+            add("--build-arg", format!("{name}={value}"));
+        }
+        for (id, source) in &self.secrets {
+            let secret = match source {
+                SecretSource::Variable(name) => format!("id={id},env={name}"),
+                SecretSource::File(path) => format!("id={id},src={}", path.display()),
+            };
+            add("--secret", secret);
+        }
+        options
+    }
+}
+
+fn temporary_file_failure(error: io::Error) -> Failure {
+    Failure::new(
+        Exit::Failed,
+        format!("cannot use a temporary file: {error}"),
+    )
 }
 
 /// The first 12 digits of an image's ID, as engines show it. The tag changes only with the content.

@@ -14,11 +14,13 @@ use serde_json::{Map, Value, json};
 
 use self::application::Route;
 use self::document::{Locator, unknown_field};
+use self::image::Image;
 use crate::console::Console;
 use crate::failure::Failure;
 
 mod application;
 mod document;
+mod image;
 pub(crate) mod schema;
 mod server;
 
@@ -116,14 +118,6 @@ struct File {
     schedules: Vec<Map<String, Value>>,
     #[serde(default)]
     release: Vec<String>,
-}
-
-/// How to build the image.
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields, expecting = "a table")]
-struct Image {
-    name: Option<String>,
-    dockerfile: Option<String>,
 }
 
 /// How to run the function without a container.
@@ -277,6 +271,7 @@ impl Manifest {
                 "durable is {value}, expected true, false or a table"
             )));
         }
+        self.check_image()?;
         self.record(&space, Runs::Image(&self.image_name()?))?;
         if file.process.is_some() {
             self.record(&space, Runs::Process("checked"))?;
@@ -335,36 +330,6 @@ impl Manifest {
             Some(VersionCheck::Invoke(
                 file.payload.clone().unwrap_or_default(),
             ))
-        }
-    }
-
-    /// The path of the Dockerfile, relative to the directory.
-    pub(crate) fn dockerfile(&self) -> &str {
-        self.file
-            .image
-            .dockerfile
-            .as_deref()
-            .unwrap_or("Dockerfile")
-    }
-
-    /// The image name without a tag: `image.name`, or a name derived from those of application and function.
-    ///
-    /// # Errors
-    /// When an engine would refuse the name.
-    pub(crate) fn image_name(&self) -> Result<String, Failure> {
-        let Some(name) = &self.file.image.name else {
-            let name = match &self.application {
-                Some(application) => format!("{application}-{}", self.id),
-                None => self.id.to_string(),
-            };
-            return Ok(format!("hearth/{}", image_part(&name)));
-        };
-        match is_image_name(name) {
-            true => Ok(name.clone()),
-            false => Err(self.wrong(&format!(
-                "image.name is \"{name}\", expected a name such as hearth/hello: lower case letters, digits, '.', '-' and \
-                 '_' between slashes, without a tag"
-            ))),
         }
     }
 

@@ -131,6 +131,8 @@ pub(crate) async fn run(
     }
     if args.process {
         manifest.process()?;
+    } else {
+        manifest.check_build_secrets()?;
     }
     let trial = match &args.payload {
         Some(text) => Some(Trial::Invoke(invoke::json(text, "the payload")?)),
@@ -155,7 +157,16 @@ pub(crate) async fn run(
             None,
         )
     } else {
-        let image = build::image(&manifest, &args.source, &args.how, console).await?;
+        let platform = capabilities::read(options).await?.platform;
+        let (source, how) = (&args.source, &args.how);
+        let image = Box::pin(build::image(
+            &manifest,
+            source,
+            how,
+            platform.as_deref(),
+            console,
+        ))
+        .await?;
         let record = manifest.record(&options.space, Runs::Image(&image))?;
         (record, args.how.push.is_none().then_some(image))
     };

@@ -293,7 +293,7 @@ impl Manifest {
     /// Checks that the directory has what a build needs.
     ///
     /// # Errors
-    /// When the directory, the Dockerfile or the `process` table is missing.
+    /// When the directory, the Dockerfile, a build secret or the `process` table is missing.
     pub(crate) fn check_buildable(&self, is_process: bool) -> Result<(), Failure> {
         if !self.dir.is_dir() {
             let dir = self.dir.display();
@@ -303,13 +303,14 @@ impl Manifest {
             return self.process().map(drop);
         }
         let dockerfile = self.dir.join(self.dockerfile());
-        if dockerfile.is_file() {
-            return Ok(());
+        if self.has_ready_image() || dockerfile.is_file() {
+            return self.check_build_secrets();
         }
         let dockerfile = dockerfile.display();
         let message = format!("image.dockerfile is {dockerfile}, expected a file that exists");
         Err(self
             .wrong(&message)
+            .hint("name a ready image with `image.from`")
             .hint("without a container, run `process.command` with `hearth up --process`"))
     }
 

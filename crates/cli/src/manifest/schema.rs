@@ -33,6 +33,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use crate::manifest::application::{Root, Route, SCHEDULE_FIELDS};
+    use crate::manifest::image::BuildSecret;
     use crate::manifest::{APPLICATION_FIELDS, File, Image, Process};
     use crate::testing::run_line;
 
@@ -65,6 +66,7 @@ mod tests {
             &without(fields::<File>(), &APPLICATION_FIELDS),
         );
         check("image", fields::<Image>());
+        check("buildSecret", fields::<BuildSecret>());
         check("process", fields::<Process>());
         check("route", fields::<Route>());
         check("schedule", &SCHEDULE_FIELDS);

@@ -1,6 +1,6 @@
 //! `hearth up` for an application: builds its functions, and asks the cluster for a release.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
@@ -14,12 +14,12 @@ use tokio::time::{Instant, sleep};
 use super::{UpArgs, compile, hint_at_secret, send_image};
 use crate::api::{Api, Call, is_loopback};
 use crate::app::release;
-use crate::build::{self, ImageOptions};
+use crate::build::{self, Images};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::manifest::{self, Application, Runs};
 use crate::options::Options;
-use crate::{placement, sources};
+use crate::{capabilities, placement, sources};
 
 /// Checks everything but whether the images exist, and stores nothing.
 const DRY_RUN: &str = "dryRun=true&unbuilt=true";
@@ -79,10 +79,11 @@ pub(super) async fn run(
         .await;
     let explain = |failure: Failure| hint_at_secret(options, application.locate(failure));
     let checked = checked.map_err(explain)?;
-    let builds = if args.process {
-        deploy.build_programs(console).await?
+    let (builds, images) = if args.process {
+        (deploy.build_programs(console).await?, Images::new())
     } else {
-        deploy.build_images(console).await?
+        let images = Box::pin(deploy.build_images(console)).await?;
+        (build::names_for_nodes(&images, &args.how), images)
     };
     let mut spec = deploy.spec(&builds)?;
     if is_loopback(&options.api) {
@@ -95,7 +96,7 @@ pub(super) async fn run(
     let plan = if args.dry_run {
         deploy.post(&spec, Some(DRY_RUN), console).await
     } else {
-        Box::pin(deploy.send(&spec, builds, console)).await
+        Box::pin(deploy.send(&spec, images, console)).await
     };
     let plan = plan.map_err(explain)?;
     release::finish(options, &application.name, plan, console).await?;
@@ -179,38 +180,41 @@ impl Deploy<'_> {
         hashes.collect()
     }
 
-    async fn build_images(&self, console: &mut Console<'_>) -> Result<Builds, Failure> {
-        let args = self.args;
-        let how = ImageOptions {
-            engine: args.how.engine.clone(),
-            push: args.how.push.clone().filter(|_| !args.dry_run),
-        };
-        let mut builds = Builds::new();
-        for function in &self.application.functions {
-            let mut image = build::image(function, &args.source, &how, console).await?;
-            if let Some(target) = args.how.push.as_ref().filter(|_| args.dry_run) {
-                image = build::pushed_name(target, &image);
-            }
-            builds.insert(function.id().clone(), image);
-        }
-        Ok(builds)
+    async fn build_images(&self, console: &mut Console<'_>) -> Result<Images, Failure> {
+        let platform = capabilities::read(self.options).await?.platform;
+        let (functions, args) = (&self.application.functions, self.args);
+        build::images(
+            functions,
+            &args.source,
+            &args.how,
+            platform.as_deref(),
+            console,
+        )
+        .await
     }
 
-    /// Sends the images that the cluster lacks, and begins the release.
+    /// Pushes the images, or sends those that the cluster lacks, and begins the release.
     async fn send(
         &self,
         spec: &ApplicationSpec,
-        mut unsent: Builds,
+        mut unsent: Images,
         console: &mut Console<'_>,
     ) -> Result<ReleasePlan, Failure> {
         let (options, args) = (self.options, self.args);
-        if args.process || args.how.push.is_some() {
+        if !unsent.is_empty() {
+            // The first dry run took all images for unchanged. New ones can make the release too large.
+            self.post(spec, Some(DRY_RUN), console).await?;
+        }
+        if args.how.push.is_some() {
+            build::push(&unsent, &args.source, &args.how, console).await?;
             unsent.clear();
         }
         // A node of this machine usually has the images in its engine.
         if !unsent.is_empty() && !is_loopback(&options.api) {
             let stored = self.list("images").await;
-            for image in unsent.values().filter(|image| !is_stored(&stored, image)) {
+            let missing = unsent.values().filter(|image| !is_stored(&stored, image));
+            let missing: BTreeSet<_> = missing.collect();
+            for image in missing {
                 send_image(options, args, image, console).await?;
             }
         }
@@ -224,6 +228,7 @@ impl Deploy<'_> {
             let Some(image) = lacking.and_then(|(function, _)| unsent.remove(function.id())) else {
                 return Err(failure);
             };
+            unsent.retain(|_, other| *other != image);
             if !send_image(options, args, &image, console).await? {
                 return Err(failure);
             }

@@ -13,6 +13,10 @@ const OURS: &str = r#"{"functionId":"greet","metadata":{"madeBy":"hearth up"}}"#
 const ANSWER: &str = r#"{"result":{"hello":"Ada"}}"#;
 const HEADERS: &[&str] = &["x-hearth-node: n2", "x-hearth-start: cold"];
 
+const CAPABILITIES: &str = "GET /v1/capabilities";
+/// The response of an earlier version to that request.
+const NO_CAPABILITIES: (&str, &[&str], &str) = ("404 Not Found", &[], "404 page not found\n");
+
 /// A function's directory, and a fake program of an engine.
 struct Work {
     dir: TempDir,
@@ -89,6 +93,7 @@ fn body(request: &Request) -> Value {
 }
 
 mod application;
+mod image;
 mod trial;
 mod workflow;
 
@@ -99,6 +104,7 @@ fn new_function_is_built_registered_and_invoked() {
     let work = Work::new(SHORT);
     let server = Server::new(&[
         ("404 Not Found", &[], MISSING),
+        NO_CAPABILITIES,
         ("201 Created", &[], OURS),
         ("200 OK", HEADERS, ANSWER),
     ]);
@@ -119,20 +125,26 @@ fn new_function_is_built_registered_and_invoked() {
     let requests = server.requests();
     let asked = [
         &format!("GET {FUNCTION}"),
+        CAPABILITIES,
         "POST /v1/spaces/default/functions",
         "POST /invoke",
     ];
     assert_eq!(lines(&requests), asked);
     assert_eq!(
-        body(&requests[1])["provider"]["image"],
+        body(&requests[2])["provider"]["image"],
         "hearth/greet:0123456789ab"
     );
-    assert_eq!(body(&requests[2])["payload"], "Ada");
+    assert_eq!(body(&requests[3])["payload"], "Ada");
     assert_eq!(
         work.engine_calls(),
         [
             "version",
             "build --file Dockerfile --tag hearth/greet:latest --iidfile .",
+            &format!(
+                "image inspect --format {{{{.Id}}}} sha256:{}",
+                "0123456789abcdef".repeat(4)
+            ),
+            "image inspect --format {{.Id}} hearth/greet:latest",
             &format!(
                 "tag sha256:{} hearth/greet:0123456789ab",
                 "0123456789abcdef".repeat(4)
@@ -205,7 +217,11 @@ fn unknown_image_hints_at_the_push_option() {
         ("404 Not Found", missing),
         ("503 Service Unavailable", offline),
     ] {
-        let server = Server::new(&[("404 Not Found", &[], MISSING), (status, &[], body)]);
+        let server = Server::new(&[
+            ("404 Not Found", &[], MISSING),
+            NO_CAPABILITIES,
+            (status, &[], body),
+        ]);
         let outcome = work.with_engine(&server, "up", "");
         assert_ne!(outcome.code, 0, "{}", outcome.err);
         assert!(
@@ -244,6 +260,7 @@ fn wrong_listener_is_not_taken_for_an_earlier_version() {
     ] {
         let server = Server::new(&[
             ("404 Not Found", &[], MISSING),
+            NO_CAPABILITIES,
             ("404 Not Found", &[], UNKNOWN_IMAGE),
             (status, &[], body),
         ]);
@@ -259,6 +276,7 @@ fn node_without_the_image_is_sent_the_missing_layers() {
     let missing = format!(r#"{{"blobs":["{}"]}}"#, digests[2]);
     let server = Server::new(&[
         ("404 Not Found", &[], MISSING),
+        NO_CAPABILITIES,
         ("404 Not Found", &[], UNKNOWN_IMAGE),
         ("200 OK", &[], missing.as_str()),
         ("200 OK", &[], "{}"),
@@ -275,11 +293,11 @@ fn node_without_the_image_is_sent_the_missing_layers() {
         "PUT /v1/spaces/default/images?name=hearth%2Fgreet%3A0123456789ab",
         "POST /v1/spaces/default/functions",
     ];
-    assert_eq!(lines(&requests[2..]), asked);
-    assert_eq!(requests[3].body, "code");
+    assert_eq!(lines(&requests[3..]), asked);
+    assert_eq!(requests[4].body, "code");
     let digest = format!("sha256:{}", digests[0]);
     let image = serde_json::json!({"digest": digest, "keep": false});
-    assert_eq!(body(&requests[4]), image);
+    assert_eq!(body(&requests[5]), image);
 }
 
 #[test]

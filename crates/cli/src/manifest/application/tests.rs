@@ -206,3 +206,43 @@ fn release_checks_a_durable_function_only_with_a_payload() {
     assert!(!has_check("domains = ['pay.example.com']"));
     assert!(has_check("payload = {}"));
 }
+
+#[test]
+fn fields_of_servers_and_workers_reach_the_record() {
+    let of = |fields: &str, runs: Runs<'_>| {
+        let text = format!("app = 'a'\n[functions.f]\n{fields}");
+        Value::Object(spec(&text, None, runs).function)
+    };
+    let fields = "domains = ['a.example']\naffinity = 'cookie'\nhealth = '/h'\n\
+                  limits = { startTimeoutSeconds = 120, stopTimeoutSeconds = 60 }";
+    let web = of(fields, Runs::Image("i"));
+    assert_eq!(web["affinity"], "cookie");
+    assert_eq!(web["health"], "/h");
+    assert_eq!(web["limits"]["startTimeoutSeconds"], 120);
+    assert_eq!(web["limits"]["stopTimeoutSeconds"], 60);
+    let fields = "worker = true\ncommand = ['celery', 'worker']\nprocess.command = ['./work']";
+    let worker = of(fields, Runs::Image("i"));
+    assert_eq!(worker["worker"], true);
+    assert_eq!(worker["provider"]["command"], json!(["celery", "worker"]));
+    let process = of(fields, Runs::Process("hash"));
+    assert_eq!(process["provider"]["command"][4], "./work");
+}
+
+#[test]
+fn senseless_fields_of_servers_and_workers_name_their_line() {
+    #[rustfmt::skip]
+    let cases = [
+        ("worker = true\ndomains = ['a.example']", "f:4: functions.f.domains is set, expected none: a worker takes no calls"),
+        ("worker = true\nevents = ['a.b']", "f:4: functions.f.events is set, expected none"),
+        ("worker = true\nhealth = '/h'", "f:4: functions.f.health is set, expected none"),
+        ("affinity = 'cookie'", "f:3: functions.f.affinity is set, expected domains"),
+        ("affinity = 'ip'", "f:3: functions.f.affinity: unknown variant"),
+        ("command = []", "f:3: functions.f.command"),
+        ("limits.startTimeoutSeconds = 0", "f:3: functions.f.limits.startTimeoutSeconds is 0"),
+        ("limits.stopTimeoutSeconds = 3601", "f:3: functions.f.limits.stopTimeoutSeconds is 3601"),
+    ];
+    for (fields, expected) in cases {
+        let failure = parse(&format!("app = 'a'\n[functions.f]\n{fields}"), None).unwrap_err();
+        assert!(failure.message.starts_with(expected), "{fields}: {failure}");
+    }
+}

@@ -4,7 +4,7 @@ use std::fs;
 
 use serde_json::json;
 
-use super::{Work, body, lines, work_with_image};
+use super::{CAPABILITIES, NO_CAPABILITIES, Work, body, lines, work_with_image};
 use crate::testing::{Server, check_ok};
 
 type Response = (&'static str, &'static [&'static str], &'static str);
@@ -108,8 +108,8 @@ fn dry_run_sends_and_pushes_nothing() {
     let expected = "delete domain a.example\ndry run: shop in space default stays as it is\n";
     check_ok(&outcome, expected);
     let requests = server.requests();
-    assert_eq!(lines(&requests), [CHECK, CHECK]);
-    let sent = body(&requests[1]);
+    assert_eq!(lines(&requests), [CHECK, CAPABILITIES, CHECK]);
+    let sent = body(&requests[2]);
     let provider = &sent["functions"]["web"]["function"]["provider"];
     assert_eq!(provider["image"], "r.example/shop:0123456789ab");
     assert!(!work.engine_calls().join("\n").contains("push"));
@@ -126,13 +126,16 @@ fn image_that_the_node_lacks_is_sent_once() {
         r#"{"errors":[{"message":"functions.web.function.provider.image: not found"}]}"#,
     );
     let done: Response = ("200 OK", &[], r#"{"blobs":[]}"#);
-    let server = Server::new(&[SAME, lacking, done, done, lacking]);
+    let server = Server::new(&[SAME, NO_CAPABILITIES, SAME, lacking, done, done, lacking]);
     let outcome = work.with_engine(&server, "up", "");
     let expected = "hearth.toml:2: functions.web.image: not found";
     assert!(outcome.err.contains(expected), "{}", outcome.err);
     let blobs = "POST /v1/spaces/default/missing-blobs";
     let put = "PUT /v1/spaces/default/images?name=hearth%2Fshop-web%3A0123456789ab";
-    assert_eq!(lines(&server.requests()), [CHECK, POST, blobs, put, POST]);
+    assert_eq!(
+        lines(&server.requests()),
+        [CHECK, CAPABILITIES, CHECK, POST, blobs, put, POST]
+    );
 }
 
 #[test]
@@ -176,4 +179,39 @@ fn only_wait_outlasts_another_release() {
         let outcome = Work::new(SHOP).run(&server, "up", flags);
         assert_eq!(outcome.code, code, "{outcome:?}");
     }
+}
+
+#[test]
+fn functions_of_one_directory_share_one_build_and_push() {
+    let work = Work::new(&format!(
+        "{SHOP}[functions.work]\nworker = true\ncommand = ['work']"
+    ));
+    fs::write(work.path("Dockerfile"), "").unwrap();
+    let server = Server::new(&[SAME]);
+    let outcome = work.with_engine(&server, "up", "--push r.example/shop");
+    assert_eq!(outcome.code, 0, "{outcome:?}");
+    let calls = work.engine_calls();
+    for verb in ["build ", "push "] {
+        let count = calls.iter().filter(|it| it.starts_with(verb)).count();
+        assert_eq!(count, 1, "{calls:?}");
+    }
+    let requests = server.requests();
+    assert_eq!(lines(&requests[..4]), [CHECK, CAPABILITIES, CHECK, POST]);
+    let sent = body(&requests[3]);
+    for id in ["web", "work"] {
+        let provider = &sent["functions"][id]["function"]["provider"];
+        assert_eq!(provider["image"], "r.example/shop:0123456789ab");
+    }
+}
+
+#[test]
+fn release_that_new_images_make_too_large_pushes_nothing() {
+    let work = Work::new(SHOP);
+    fs::write(work.path("Dockerfile"), "").unwrap();
+    let large = r#"{"errors":[{"message":"the release needs 400 operations"}]}"#;
+    let server = Server::new(&[SAME, NO_CAPABILITIES, ("400 Bad Request", &[], large)]);
+    let outcome = work.with_engine(&server, "up", "--push r.example/shop");
+    assert!(outcome.err.contains("400 operations"), "{outcome:?}");
+    assert_eq!(lines(&server.requests()), [CHECK, CAPABILITIES, CHECK]);
+    assert!(!work.engine_calls().join("\n").contains("push"));
 }

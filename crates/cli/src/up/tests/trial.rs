@@ -195,10 +195,18 @@ fn concurrent_change_is_not_overwritten() {
 #[test]
 fn unchanged_function_keeps_its_instances() {
     let same = r#"{"space":"default","functionId":"greet","type":"container","provider":{"image":"hearth/greet:0123456789ab","digest":"sha256:1"},"metadata":{"madeBy":"hearth up"}}"#;
-    let server = Server::new(&[("200 OK", &["etag: \"41\""], same), UPDATED, ANSWERED]);
+    let server = Server::new(&[
+        ("200 OK", &["etag: \"41\""], same),
+        super::NO_CAPABILITIES,
+        UPDATED,
+        ANSWERED,
+    ]);
     let outcome = Work::new(SHORT).with_engine(&server, "up", "");
     assert_eq!(outcome.code, 0, "{}", outcome.err);
-    assert_eq!(lines(&server.requests()), [GET, PUT, INVOKE]);
+    assert_eq!(
+        lines(&server.requests()),
+        [GET, super::CAPABILITIES, PUT, INVOKE]
+    );
 }
 
 #[test]
@@ -245,12 +253,21 @@ fn web_application_is_tried_with_get() {
     ] {
         let work = Work::new(&SHORT.replace("payload = \"Ada\"", field));
         let empty: Response = ("200 OK", &[], "");
-        let server = Server::new(&[EXISTING, REGISTERED, ("200 OK", &[], answer), empty]);
+        let responses: [Response; 5] = [
+            super::NO_CAPABILITIES,
+            EXISTING,
+            REGISTERED,
+            ("200 OK", &[], answer),
+            empty,
+        ];
+        // Only `health` makes the command ask for the capabilities.
+        let asked = usize::from(field.starts_with("health"));
+        let server = Server::new(&responses[1 - asked..]);
         let outcome = work.run(&server, "up", "--process");
         assert_eq!(outcome.code, code, "{field}, {answer}: {}", outcome.err);
         let requests = server.requests();
-        assert_eq!(requests[2].line, check);
-        assert_eq!(body(&requests[2]), json!({ "path": path }));
+        assert_eq!(requests[2 + asked].line, check);
+        assert_eq!(body(&requests[2 + asked]), json!({ "path": path }));
         assert_eq!(lines(&requests).contains(&PUT), code == 0);
     }
 }

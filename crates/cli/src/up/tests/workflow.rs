@@ -164,6 +164,7 @@ fn image_is_published_and_unused_versions_of_earlier_deploys_are_deleted() {
     let listed = serde_json::json!({ "versions": versions }).to_string();
     let server = Server::new(&[
         EXISTING,
+        super::NO_CAPABILITIES,
         REGISTERED,
         ("201 Created", &[], r#"{"version":6}"#),
         ok(&listed),
@@ -181,5 +182,5 @@ fn image_is_published_and_unused_versions_of_earlier_deploys_are_deleted() {
         format!("DELETE {path}/3"),
         format!("DELETE {path}/2"),
     ];
-    assert_eq!(lines(&server.requests())[2..], asked);
+    assert_eq!(lines(&server.requests())[3..], asked);
 }

@@ -1,0 +1,256 @@
+//! The table `image` of a manifest: what an image is made from, and its name.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use ignore::gitignore::GitignoreBuilder;
+use serde::Deserialize;
+
+use super::{Manifest, image_part, is_image_name};
+use crate::engine::{Build, Origin, SecretSource};
+use crate::failure::Failure;
+
+#[cfg(test)]
+mod tests;
+
+/// How to get the image.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, expecting = "a table")]
+pub(super) struct Image {
+    name: Option<String>,
+    dockerfile: Option<String>,
+    #[serde(default)]
+    args: BTreeMap<String, String>,
+    target: Option<String>,
+    #[serde(default)]
+    secrets: Vec<BuildSecret>,
+    from: Option<String>,
+}
+
+/// A value of this machine that only the build can read.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields, expecting = "a table with name, and env or file")]
+pub(super) struct BuildSecret {
+    name: String,
+    env: Option<String>,
+    file: Option<String>,
+}
+
+impl Manifest {
+    /// The path of the Dockerfile, relative to the directory.
+    pub(crate) fn dockerfile(&self) -> &str {
+        let image = &self.file.image;
+        image.dockerfile.as_deref().unwrap_or("Dockerfile")
+    }
+
+    /// The image name without a tag: `image.name`, or a name derived from those of application and function.
+    ///
+    /// # Errors
+    /// When an engine would refuse the name.
+    pub(crate) fn image_name(&self) -> Result<String, Failure> {
+        let Some(name) = &self.file.image.name else {
+            let name = match &self.application {
+                Some(application) => format!("{application}-{}", self.id),
+                None => self.id.to_string(),
+            };
+            return Ok(format!("hearth/{}", image_part(&name)));
+        };
+        if is_image_name(name) {
+            return Ok(name.clone());
+        }
+        Err(self.wrong(&format!(
+            "image.name is \"{name}\", expected a name such as hearth/hello: lower case letters, digits, '.', '-' and \
+             '_' between slashes, without a tag"
+        )))
+    }
+
+    /// What the image is made from.
+    pub(crate) fn image_origin(&self) -> Origin {
+        let image = &self.file.image;
+        if let Some(reference) = &image.from {
+            return Origin::Ready(reference.clone());
+        }
+        let secrets = image.secrets.iter();
+        let secrets = secrets.filter_map(|it| Some((it.name.clone(), it.source(&self.dir)?)));
+        Origin::Built(Build {
+            dir: self.dir.canonicalize().unwrap_or_else(|_| self.dir.clone()),
+            dockerfile: self.dockerfile().to_owned(),
+            args: image.args.clone(),
+            target: image.target.clone(),
+            secrets: secrets.collect(),
+        })
+    }
+
+    /// Whether one image serves both functions.
+    pub(crate) fn shares_image_with(&self, other: &Self) -> bool {
+        self.file.image.name == other.file.image.name && self.image_origin() == other.image_origin()
+    }
+
+    /// Whether it has `image.from`, and so needs no Dockerfile.
+    pub(super) fn has_ready_image(&self) -> bool {
+        self.file.image.from.is_some()
+    }
+
+    /// Checks that this machine has the build secrets, and that the Dockerfile cannot copy them.
+    ///
+    /// # Errors
+    /// When a variable or file is missing, or a file is a part of the build's context.
+    pub(crate) fn check_build_secrets(&self) -> Result<(), Failure> {
+        for (index, secret) in self.file.image.secrets.iter().enumerate() {
+            let field = format!("image.secrets[{index}]");
+            match secret.source(&self.dir) {
+                Some(SecretSource::Variable(name)) if std::env::var_os(&name).is_none() => {
+                    return Err(self.wrong(&format!(
+                        "{field}.env is \"{name}\", expected a variable that is set"
+                    )));
+                }
+                Some(SecretSource::File(path)) => self.check_secret_file(&field, &path)?,
+                Some(SecretSource::Variable(_)) | None => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks the table by itself, without a look at this machine.
+    pub(super) fn check_image(&self) -> Result<(), Failure> {
+        let image = &self.file.image;
+        let checked = image.check_from().and_then(|()| image.check_build());
+        checked.map_err(|why| self.wrong(&why))
+    }
+
+    fn check_secret_file(&self, field: &str, path: &Path) -> Result<(), Failure> {
+        let shown = path.display();
+        let Some(file) = path.canonicalize().ok().filter(|file| file.is_file()) else {
+            return Err(self.wrong(&format!(
+                "{field}.file is {shown}, expected a file that exists"
+            )));
+        };
+        let dir = self.dir.canonicalize().unwrap_or_else(|_| self.dir.clone());
+        match file.strip_prefix(&dir) {
+            Ok(relative) if !is_ignored(&dir, self.dockerfile(), relative) => {
+                let message = format!(
+                    "{field}.file is {shown}, expected a file that COPY cannot put into the image"
+                );
+                Err(self.wrong(&message).hint(format!(
+                    "add the line {} to .dockerignore, or move the file out of the function's directory",
+                    relative.display()
+                )))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+impl Image {
+    fn check_from(&self) -> Result<(), String> {
+        let Some(reference) = &self.from else {
+            return Ok(());
+        };
+        if !is_word(reference, b"._-/:@") {
+            return Err(format!(
+                "image.from is {reference:?}, expected an image such as postgres:17"
+            ));
+        }
+        let of_builds = [
+            ("dockerfile", self.dockerfile.is_some()),
+            ("args", !self.args.is_empty()),
+            ("target", self.target.is_some()),
+            ("secrets", !self.secrets.is_empty()),
+        ];
+        match of_builds.into_iter().find(|(_, is_set)| *is_set) {
+            Some((field, _)) => Err(format!(
+                "image.{field} is set, expected none: the image of image.from is not built"
+            )),
+            None => Ok(()),
+        }
+    }
+
+    fn check_build(&self) -> Result<(), String> {
+        if let Some(name) = self.args.keys().find(|name| !is_name(name)) {
+            return Err(format!(
+                "image.args has {name:?}, expected the name of an ARG of the Dockerfile"
+            ));
+        }
+        if let Some(target) = self.target.as_ref().filter(|target| !is_name(target)) {
+            return Err(format!(
+                "image.target is {target:?}, expected the name of a stage of the Dockerfile"
+            ));
+        }
+        for (index, secret) in self.secrets.iter().enumerate() {
+            let field = format!("image.secrets[{index}]");
+            secret.check(&field)?;
+            let name = &secret.name;
+            if self.secrets[..index].iter().any(|it| it.name == *name) {
+                return Err(format!("{field}.name is {name:?}, expected each name once"));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl BuildSecret {
+    fn check(&self, field: &str) -> Result<(), String> {
+        let name = &self.name;
+        if !is_name(name) {
+            return Err(format!(
+                "{field}.name is {name:?}, expected letters, digits, '.', '-' and '_'"
+            ));
+        }
+        match (&self.env, &self.file) {
+            // The message omits the text, which may be the secret itself.
+            (Some(env), None) if !is_word(env, b"_") => Err(format!(
+                "{field}.env is not valid, expected the name of a variable"
+            )),
+            // Engines read the option as comma-separated values.
+            (None, Some(file)) if file.is_empty() || file.contains([',', '"']) => Err(format!(
+                "{field}.file is {file:?}, expected a path without commas and quotes"
+            )),
+            (Some(_), None) | (None, Some(_)) => Ok(()),
+            (Some(_), Some(_)) => Err(format!("{field} has env and file, expected one of them")),
+            (None, None) => Err(format!("{field} has no source, expected env or file")),
+        }
+    }
+
+    fn source(&self, dir: &Path) -> Option<SecretSource> {
+        if let Some(name) = &self.env {
+            return Some(SecretSource::Variable(name.clone()));
+        }
+        let file = self.file.as_deref()?;
+        let path = match (file.strip_prefix("~/"), std::env::var_os("HOME")) {
+            (Some(rest), Some(home)) => PathBuf::from(home).join(rest),
+            _ => dir.join(file),
+        };
+        Some(SecretSource::File(path))
+    }
+}
+
+/// Whether the engine leaves a file of the directory out of the build's context.
+fn is_ignored(dir: &Path, dockerfile: &str, relative: &Path) -> bool {
+    let read = |name: &str| std::fs::read_to_string(dir.join(name));
+    let text = read(&format!("{dockerfile}.dockerignore")).or_else(|_| read(".dockerignore"));
+    let text = text.unwrap_or_default();
+    let mut patterns = GitignoreBuilder::new(dir);
+    let lines = text.lines().map(str::trim);
+    for line in lines.filter(|line| !line.is_empty() && !line.starts_with('#')) {
+        let (negation, pattern) = line.strip_prefix('!').map_or(("", line), |it| ("!", it));
+        // Unlike git, engines match each pattern from the top of the directory.
+        let pattern = pattern.trim_start_matches("./").trim_matches('/');
+        let anchored = format!("{negation}/{pattern}");
+        if patterns.add_line(None, &anchored).is_err() {
+            return false;
+        }
+    }
+    patterns
+        .build()
+        .is_ok_and(|it| it.matched_path_or_any_parents(relative, false).is_ignore())
+}
+
+fn is_name(text: &str) -> bool {
+    is_word(text, b"._-")
+}
+
+/// Whether the text has only letters, digits and these signs, and cannot be taken for an option.
+fn is_word(text: &str, signs: &[u8]) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || signs.contains(&byte);
+    !text.is_empty() && !text.starts_with('-') && text.bytes().all(is_allowed)
+}

@@ -182,7 +182,7 @@ pub(crate) fn start_timeout_error(phases: &Phases) -> Error {
     }
 }
 
-/// Builds the error of a failed start. Names the sandbox setting that may be the cause.
+/// Builds the error of a failed start. Names the setting that may be the cause.
 pub(crate) fn start_failed(function: &Function, why: &str, tail: &str) -> Error {
     let output = match tail.is_empty() {
         true => String::new(),
@@ -216,8 +216,45 @@ pub(crate) fn start_failed(function: &Function, why: &str, tail: &str) -> Error 
         hints.push_str("; the sandbox may be the reason: ");
         hints.push_str(hint);
     }
+    // Not `why`, which may tell of the node's own refused connection to the container.
+    if sandbox.network && shows_refused_connection(tail) {
+        hints.push_str(
+            "; if it connects to a service on the node's machine, the firewall refuses that unless the node's setting docker.host_ports lists the port",
+        );
+    }
     Error::NotReady {
         why: format!("{why}{output}{hints}"),
         cause: format!("{why}{hints}"),
+    }
+}
+
+fn shows_refused_connection(output: &str) -> bool {
+    let output = output.to_lowercase();
+    output.contains("connection refused") || output.contains("econnrefused")
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn refused_connection_in_the_output_names_host_ports() {
+        let why = "nothing listened on port 8080 in time (Connection refused)";
+        for (network, tail, has_hint) in [
+            (true, "nc: can't connect: Connection refused", true),
+            (true, "Error: connect ECONNREFUSED 192.0.2.1:5432", true),
+            (true, "starting", false),
+            (false, "Connection refused", false),
+        ] {
+            let record = json!({
+                "space": "default", "functionId": "f", "type": "container",
+                "sandbox": {"network": network}, "provider": {"image": "i"},
+            });
+            let function: Function = serde_json::from_value(record).unwrap();
+            let error = start_failed(&function, why, tail).to_string();
+            assert_eq!(error.contains("docker.host_ports"), has_hint, "{error}");
+        }
     }
 }

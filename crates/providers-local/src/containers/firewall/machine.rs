@@ -1,7 +1,7 @@
 //! The rules about what containers reach on their own machine: the node's inner listener, DNS, the ports of `docker.host_ports`,
 //! the Runtime APIs of instances with the `lambda` contract, and nothing else.
 //!
-//! They are in one chain per bridge, to which the first rule of `INPUT` jumps. The chain accepts or drops each packet itself, since
+//! They are in one chain per bridge, to which the first rule of `INPUT` jumps. The chain decides on each packet itself, since
 //! the rest of `INPUT` may drop everything, as that of ufw does.
 
 use std::collections::HashSet;
@@ -36,7 +36,39 @@ pub(super) async fn block(tables: Tables, bridge: &str, ports: &[u16]) -> Result
     }
     tables
         .ensure(Position::First, "INPUT", &["-i", bridge, "-j", &chain])
-        .await
+        .await?;
+    // A kernel may lack the target REJECT. The chain then drops the packets.
+    if let Err(error) = reject_connections(tables, &chain).await {
+        tracing::debug!(bridge, %error, "blocked connections will time out instead of being refused");
+    }
+    Ok(())
+}
+
+/// Makes blocked TCP connections fail at once, by a rule between those that accept and the one that drops.
+async fn reject_connections(tables: Tables, chain: &str) -> Result<(), Error> {
+    if rejects_before_drop(&tables.run(&["-S", chain]).await?) {
+        return Ok(());
+    }
+    // Only `--syn`: a reset for a stray packet of a permitted connection would end that connection.
+    let rule = [
+        "-p",
+        "tcp",
+        "--syn",
+        "-j",
+        "REJECT",
+        "--reject-with",
+        "tcp-reset",
+    ];
+    tables.ensure(Position::Last, chain, &rule).await?;
+    // Rule numbers shift when other nodes open ports, so DROP moves to the end instead. `-D` deletes the first of the two.
+    tables.run(&["-A", chain, "-j", "DROP"]).await?;
+    tables.run(&["-D", chain, "-j", "DROP"]).await.map(drop)
+}
+
+/// Whether the first rule that blocks, in a chain as `iptables -S` writes it, is one that rejects.
+fn rejects_before_drop(rules: &str) -> bool {
+    let mut targets = rules.lines().filter_map(|rule| option(rule, "-j"));
+    targets.find(|target| matches!(*target, "REJECT" | "DROP")) == Some("REJECT")
 }
 
 /// Whether `INPUT` still jumps to the chain of the bridge, and nothing has emptied that.
@@ -126,6 +158,16 @@ mod tests {
             expected,
             "{rule}"
         );
+    }
+
+    #[test]
+    fn reject_rule_counts_only_before_the_drop() {
+        let accept = "-N C\n-A C -p tcp -m tcp --dport 53 -j ACCEPT\n";
+        let reject = "-A C -p tcp -j REJECT --reject-with tcp-reset\n";
+        let discard = "-A C -j DROP\n";
+        assert!(rejects_before_drop(&[accept, reject, discard].concat()));
+        assert!(!rejects_before_drop(&[accept, discard, reject].concat()));
+        assert!(!rejects_before_drop(&[accept, discard].concat()));
     }
 
     #[test]

@@ -12,6 +12,12 @@ pub fn unix_ms(moment: SystemTime) -> u64 {
     duration_ms(moment.duration_since(UNIX_EPOCH).unwrap_or_default())
 }
 
+/// Reads a time of RFC 3339 with any offset, as milliseconds since 1970; 0 before that.
+pub fn parse_rfc3339_ms(text: &str) -> Option<u64> {
+    let time: jiff::Timestamp = text.parse().ok()?;
+    Some(u64::try_from(time.as_millisecond()).unwrap_or(0))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

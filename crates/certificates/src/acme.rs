@@ -1,25 +1,24 @@
 //! Orders a certificate by ACME (RFC 8555), with the challenge HTTP-01.
 
 use std::error::Error as StdError;
-use std::pin::Pin;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use bytes::Bytes;
-use http_body_util::{BodyExt, Limited};
-use http_client::{ChosenBy, proxy_for};
 use instant_acme::{
-    Account, AuthorizationStatus, BodyWrapper, BytesResponse, ChallengeStatus, ChallengeType,
-    Error, HttpClient, Identifier, Key, NewOrder, Order, OrderStatus, Problem, RetryPolicy,
+    Account, AuthorizationStatus, ChallengeStatus, ChallengeType, Error, Identifier, Key, NewOrder,
+    Order, OrderStatus, Problem, RetryPolicy,
 };
 use protocol::certificate::AcmeSettings;
 use rcgen::{CertificateParams, DistinguishedName, KeyPair};
 use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 
-use crate::authority::{Authority, Issued, OrderRequest, Responder};
+use self::client::Client;
+use crate::authority::{Authority, AuthorityError, Issued, OrderRequest, RenewalAdvice, Responder};
 
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-const RESPONSE_BYTES_MAX: usize = 1 << 20;
+mod client;
+mod renewal_info;
+
+const UNAUTHORIZED: &str = "urn:ietf:params:acme:error:unauthorized";
 /// How the authority is asked for the end of a validation, and for the certificate.
 const POLLING: RetryPolicy = RetryPolicy::new()
     .backoff(1.5)
@@ -32,26 +31,44 @@ pub struct Acme;
 
 #[async_trait]
 impl Authority for Acme {
-    async fn order(&self, request: &OrderRequest<'_>) -> Result<Issued, String> {
-        let result = Box::pin(issue(request)).await;
-        result.map_err(|error| match error {
-            Error::Api(problem) => describe(&problem),
-            other => other.to_string(),
-        })
+    async fn order(&self, request: &OrderRequest<'_>) -> Result<Issued, AuthorityError> {
+        let client = Client::new(request.settings).map_err(|error| error.to_string())?;
+        let account = Box::pin(open_account(&client, request)).await;
+        let account = account.map_err(|error| match error {
+            // RFC 8555, section 7.3.6. Later in an order, this type means that the validation of the host has failed.
+            Error::Api(problem) if problem.r#type.as_deref() == Some(UNAUTHORIZED) => {
+                AuthorityError::AccountRefused(describe(&problem))
+            }
+            error => classify(&error, client.requested_pause()),
+        })?;
+        let result = Box::pin(issue(&account, request)).await;
+        result.map_err(|error| classify(&error, client.requested_pause()))
+    }
+
+    async fn renewal_advice(
+        &self,
+        settings: &AcmeSettings,
+        certificate_id: &str,
+    ) -> Result<Option<RenewalAdvice>, AuthorityError> {
+        let client = Client::new(settings).map_err(|error| error.to_string())?;
+        let result = renewal_info::fetch(&client, &settings.directory, certificate_id).await;
+        result.map_err(|error| classify(&error, client.requested_pause()))
     }
 }
 
-async fn issue(request: &OrderRequest<'_>) -> Result<Issued, Error> {
-    let client = Client::new(request.settings).map_err(failed_request)?;
+async fn open_account(client: &Client, request: &OrderRequest<'_>) -> Result<Account, Error> {
     // An authority may refuse one of two registrations of a key that arrive together.
-    let first = Box::pin(register(&client, request)).await;
-    let account = match first {
-        Err(Error::Api(_)) => {
+    let first = Box::pin(register(client, request)).await;
+    match first {
+        Err(Error::Api(_)) if client.requested_pause().is_none() => {
             tokio::time::sleep(REGISTRATION_PAUSE).await;
-            Box::pin(register(&client, request)).await?
+            Box::pin(register(client, request)).await
         }
-        result => result?,
-    };
+        result => result,
+    }
+}
+
+async fn issue(account: &Account, request: &OrderRequest<'_>) -> Result<Issued, Error> {
     let contact = format!("mailto:{}", request.settings.email);
     account.update_contacts(&[contact.as_str()]).await?;
 
@@ -125,6 +142,22 @@ fn signing_request(host: &str) -> Result<(Vec<u8>, vault::Plaintext), rcgen::Err
     ))
 }
 
+fn classify(error: &Error, requested_pause: Option<Duration>) -> AuthorityError {
+    let reason = match error {
+        Error::Api(problem) => describe(problem),
+        // The body of such a response may be a proxy's page.
+        _ if requested_pause.is_some() => "the authority is busy, and asks for a pause".to_owned(),
+        error => error.to_string(),
+    };
+    match requested_pause {
+        Some(retry_after) => AuthorityError::Throttled {
+            reason,
+            retry_after,
+        },
+        None => AuthorityError::Failed(reason),
+    }
+}
+
 fn describe(problem: &Problem) -> String {
     problem
         .to_string()
@@ -133,54 +166,4 @@ fn describe(problem: &Problem) -> String {
 
 fn other(error: impl Into<Box<dyn StdError + Send + Sync>>) -> Error {
     Error::Other(error.into())
-}
-
-/// An error with its causes, since only the last one says what to correct.
-fn failed_request(error: reqwest::Error) -> Error {
-    let causes = support::error_chain(&error);
-    let text = match error.url().and_then(proxy_for) {
-        Some(proxy) => {
-            format!("the authority cannot be reached through the proxy {proxy}: {causes}")
-        }
-        None => format!("the authority cannot be reached: {causes}"),
-    };
-    other(text)
-}
-
-#[derive(Clone)]
-struct Client(reqwest::Client);
-
-impl Client {
-    fn new(settings: &AcmeSettings) -> Result<Self, reqwest::Error> {
-        http_client::build(&ChosenBy::Operator, |mut builder| {
-            if let Some(pem) = &settings.directory_ca {
-                let roots = reqwest::Certificate::from_pem_bundle(pem.as_bytes())?;
-                builder = builder.tls_certs_only(roots);
-            }
-            let builder = builder.https_only(true).timeout(REQUEST_TIMEOUT);
-            builder.build().map(Self)
-        })
-    }
-}
-
-impl HttpClient for Client {
-    fn request(
-        &self,
-        request: http::Request<BodyWrapper<Bytes>>,
-    ) -> Pin<Box<dyn Future<Output = Result<BytesResponse, Error>> + Send>> {
-        let (parts, mut body) = request.into_parts();
-        let builder = self.0.request(parts.method, parts.uri.to_string());
-        let mut builder = builder.headers(parts.headers);
-        Box::pin(async move {
-            // The body has at most one frame.
-            let frame = body.frame().await.and_then(Result::ok);
-            if let Some(bytes) = frame.and_then(|frame| frame.into_data().ok()) {
-                builder = builder.body(bytes);
-            }
-            let response = builder.send().await.map_err(failed_request)?;
-            let response = http::Response::<reqwest::Body>::from(response);
-            let response = response.map(|body| Limited::new(body, RESPONSE_BYTES_MAX));
-            Ok(BytesResponse::from(response))
-        })
-    }
 }

@@ -1,6 +1,8 @@
 //! What an order needs of a certificate authority.
 
 use std::fmt::Debug;
+use std::ops::Range;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use protocol::certificate::AcmeSettings;
@@ -13,7 +15,51 @@ pub trait Authority: Debug + Send + Sync + 'static {
     ///
     /// # Errors
     /// The reason, for the members of the host's space.
-    async fn order(&self, request: &OrderRequest<'_>) -> Result<Issued, String>;
+    async fn order(&self, request: &OrderRequest<'_>) -> Result<Issued, AuthorityError>;
+
+    /// Asks when to renew the certificate with this identifier (RFC 9773). `None` if the authority gives no such advice.
+    ///
+    /// # Errors
+    /// The reason, for the log.
+    async fn renewal_advice(
+        &self,
+        settings: &AcmeSettings,
+        certificate_id: &str,
+    ) -> Result<Option<RenewalAdvice>, AuthorityError>;
+}
+
+/// Why an authority has not done what it was asked.
+#[derive(Debug, thiserror::Error)]
+pub enum AuthorityError {
+    /// It is busy, or a rate limit is reached.
+    #[error("{reason}")]
+    Throttled {
+        /// Its message.
+        reason: String,
+        /// The pause that it asks for.
+        retry_after: Duration,
+    },
+    /// It refuses the key of the account for good.
+    #[error("{0}")]
+    AccountRefused(String),
+    /// Any other reason.
+    #[error("{0}")]
+    Failed(String),
+}
+
+impl From<String> for AuthorityError {
+    fn from(reason: String) -> Self {
+        Self::Failed(reason)
+    }
+}
+
+/// When an authority wants a certificate renewed.
+#[derive(Debug)]
+pub struct RenewalAdvice {
+    /// The suggested times, in milliseconds since 1970.
+    pub window_ms: Range<u64>,
+    /// When to ask again.
+    pub retry_after: Option<Duration>,
 }
 
 /// Makes all nodes answer a challenge.

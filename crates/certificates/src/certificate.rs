@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use protocol::event::rfc3339;
 use rustls::client::verify_server_name;
 use rustls::crypto::ring::default_provider;
@@ -10,6 +12,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::server::ParsedCertificate;
 use rustls::sign::CertifiedKey;
 use vault::Plaintext;
+use x509_parser::extensions::ParsedExtension;
 
 /// The limit of each PEM text. A chain of three RSA certificates has about 6 KiB.
 const PEM_BYTES_MAX: usize = 32 * 1024;
@@ -21,8 +24,10 @@ const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 #[derive(Debug)]
 pub(crate) struct Certificate {
     pub(crate) key: Arc<CertifiedKey>,
-    begins_at_ms: u64,
+    pub(crate) begins_at_ms: u64,
     pub(crate) expires_at_ms: u64,
+    /// Its identifier for `renewalInfo`; `None` if it does not name the key of its issuer.
+    pub(crate) renewal_id: Option<String>,
 }
 
 impl Certificate {
@@ -30,6 +35,7 @@ impl Certificate {
     pub(crate) fn parse(chain: &str, key: &Plaintext) -> Result<Self, String> {
         let chain = parse_certificates("chain", chain)?;
         let (begins_at_ms, expires_at_ms) = validity(&chain[0])?;
+        let renewal_id = renewal_id(&chain[0]);
         check_size("key", key.expose().len())?;
         let key = PrivateKeyDer::from_pem_slice(key.expose()).map_err(|_| {
             "key: expected a private key as PEM (-----BEGIN PRIVATE KEY-----), without a password"
@@ -41,6 +47,7 @@ impl Certificate {
             key: Arc::new(key),
             begins_at_ms,
             expires_at_ms,
+            renewal_id,
         })
     }
 
@@ -65,7 +72,7 @@ impl Certificate {
         now_ms > self.expires_at_ms
     }
 
-    /// When an issued certificate is renewed.
+    /// When an issued certificate is renewed at the latest.
     pub(crate) fn renews_at_ms(&self) -> u64 {
         self.expires_at_ms - self.lifetime_ms() / 3
     }
@@ -116,6 +123,19 @@ fn validity(der: &[u8]) -> Result<(u64, u64), String> {
         ms(validity.not_before.timestamp()),
         ms(validity.not_after.timestamp()),
     ))
+}
+
+/// RFC 9773, section 4.1.
+fn renewal_id(der: &[u8]) -> Option<String> {
+    let (_, parsed) = x509_parser::parse_x509_certificate(der).ok()?;
+    let serial = URL_SAFE_NO_PAD.encode(parsed.raw_serial());
+    for extension in parsed.extensions() {
+        if let ParsedExtension::AuthorityKeyIdentifier(issuer) = extension.parsed_extension() {
+            let key_id = URL_SAFE_NO_PAD.encode(issuer.key_identifier.as_ref()?.0);
+            return Some(format!("{key_id}.{serial}"));
+        }
+    }
+    None
 }
 
 #[cfg(test)]

@@ -19,13 +19,14 @@ use support::{Backoff, with_jitter};
 use tokio::time::{Instant, sleep, timeout};
 use vault::Plaintext;
 
-use crate::authority::{Issued, OrderRequest, Responder};
+use crate::authority::{AuthorityError, Issued, OrderRequest, Responder};
 use crate::certificate::Certificate;
 use crate::challenges::Challenge;
 use crate::error::Error;
+use crate::ledger::{Ledger, base_domain};
 use crate::records::{
     ACCOUNT_KEY, CertificateRecord, ORDERS_PREFIX, Order, OrderFailure, challenge_key, encode,
-    issued_key, order_key,
+    issued_key, ledger_key, order_key,
 };
 use crate::service::Inner;
 
@@ -45,6 +46,9 @@ const FAILURE_BACKOFF: Backoff = Backoff::capped(
 /// share one account, for which Let's Encrypt allows 300 orders in three hours.
 pub(crate) const FAILED_HOSTS_MAX: usize = 10;
 const FAILURE_WINDOW_MS: u64 = 60 * 60 * 1000;
+/// The bounds of a pause that the authority asks for. The longest window of a limit of Let's Encrypt is a week.
+const THROTTLE_PAUSE_MIN: Duration = Duration::from_secs(60);
+const THROTTLE_PAUSE_MAX: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 const ERROR_CHARS_MAX: usize = 1000;
 
 /// Orders certificates until the future is dropped.
@@ -94,12 +98,23 @@ fn plan<'a>(inner: &'a Inner, running: &BTreeSet<String>) -> Vec<Attempt<'a>> {
         let failures = of.failure(now_ms).map_or(0, |failure| failure.count);
         (of.issued.is_none(), failures, *host)
     });
+    // Of two claims that change one ledger, only one would succeed.
+    let mut spaces = BTreeSet::new();
+    due.retain(|(space, _, of)| !of.is_first_order(now_ms) || spaces.insert(*space));
     due.truncate(ORDERS_MAX.saturating_sub(busy.len()));
     let mut attempts = Vec::new();
     for (space, host, of) in due {
         let Some((settings, revision)) = of.settings else {
             continue;
         };
+        let ledger = of.is_first_order(now_ms).then(|| {
+            let is_shared = hosts
+                .iter()
+                .any(|(owner, other)| owner != space && base_domain(other) == base_domain(host));
+            let mut ledger = of.ledger.map(|(it, _)| it.clone()).unwrap_or_default();
+            ledger.record(host, is_shared, now_ms);
+            (ledger, of.ledger.map(|(_, revision)| *revision))
+        });
         attempts.push(Attempt {
             inner,
             space: space.clone(),
@@ -110,6 +125,7 @@ fn plan<'a>(inner: &'a Inner, running: &BTreeSet<String>) -> Vec<Attempt<'a>> {
             issued_revision: of.issued.map(|stored| stored.revision),
             order_revision: of.order.map(|stored| stored.revision),
             failure: of.failure(now_ms).cloned(),
+            ledger,
         });
     }
     attempts
@@ -127,6 +143,8 @@ struct Attempt<'a> {
     issued_revision: Option<Revision>,
     order_revision: Option<Revision>,
     failure: Option<OrderFailure>,
+    /// For a first order: the ledger of the space with this order, and the revision that it replaces.
+    ledger: Option<(Ledger, Option<Revision>)>,
 }
 
 /// The record of the cluster's account.
@@ -151,7 +169,7 @@ impl Attempt<'_> {
     async fn take_claim(&self) -> Result<(), Error> {
         // A node that could not seal the result must not order.
         self.inner.args.vault.cached_key().await?;
-        let transaction = Transaction {
+        let mut transaction = Transaction {
             preconditions: vec![
                 unchanged(AcmeSettings::KEY.to_owned(), Some(self.settings_revision)),
                 unchanged(issued_key(&self.host), self.issued_revision),
@@ -159,6 +177,13 @@ impl Attempt<'_> {
             ],
             writes: vec![self.claim_write()],
         };
+        if let Some((ledger, revision)) = &self.ledger {
+            let key = ledger_key(self.space.as_str());
+            transaction
+                .preconditions
+                .push(unchanged(key.clone(), *revision));
+            transaction.writes.push(Write::Put(key, encode(ledger)));
+        }
         self.inner.args.store.commit(transaction).await?;
         Ok(())
     }
@@ -176,7 +201,7 @@ impl Attempt<'_> {
         tracing::info!(host, "ordering certificate");
         let result = tokio::select! {
             result = timeout(ORDER_TIMEOUT, self.obtain()) => {
-                result.unwrap_or_else(|_| Err("the authority has not finished in time".to_owned()))
+                result.unwrap_or_else(|_| Err("the authority has not finished in time".to_owned().into()))
             }
             () = claim::renew_until_lost(|| self.renew_claim()) => {
                 tracing::info!(host, "certificate order taken over by another node");
@@ -210,16 +235,19 @@ impl Attempt<'_> {
         }
     }
 
-    async fn obtain(&self) -> Result<Issued, String> {
-        let account_key = self.account_key().await;
-        let account_key = account_key.map_err(|error| error.to_string())?;
-        let request = OrderRequest {
-            host: &self.host,
-            settings: &self.settings,
-            account_key: &account_key,
-            responder: self,
+    async fn obtain(&self) -> Result<Issued, AuthorityError> {
+        let key = self.account_key(None).await;
+        let key = key.map_err(|error| error.to_string())?;
+        let first = self.request_with(&key).await;
+        let issued = match first {
+            Err(AuthorityError::AccountRefused(reason)) => {
+                tracing::warn!(%reason, "ACME account refused; replacing its key");
+                let successor = self.account_key(Some(&key)).await;
+                let successor = successor.map_err(|error| error.to_string())?;
+                self.request_with(&successor).await?
+            }
+            result => result?,
         };
-        let issued = self.inner.args.authority.order(&request).await?;
         let (certificate, now_ms) = (
             Certificate::parse(&issued.chain, &issued.key)?,
             self.inner.now_ms(),
@@ -228,21 +256,32 @@ impl Attempt<'_> {
         // Otherwise this node would order without a pause.
         if certificate.renews_at_ms() <= now_ms {
             let node = &self.inner.args.node;
-            return Err(format!(
+            return Err(AuthorityError::Failed(format!(
                 "the new certificate is due for renewal already: check the clock of node {node}"
-            ));
+            )));
         }
         Ok(issued)
     }
 
-    /// Reads the key of the cluster's account. The first order makes it, as does one that finds it damaged.
-    async fn account_key(&self) -> Result<Plaintext, Error> {
+    async fn request_with(&self, account_key: &Plaintext) -> Result<Issued, AuthorityError> {
+        let request = OrderRequest {
+            host: &self.host,
+            settings: &self.settings,
+            account_key,
+            responder: self,
+        };
+        self.inner.args.authority.order(&request).await
+    }
+
+    /// Reads the key of the cluster's account. The first order makes it, as does one that finds it damaged or `refused`.
+    async fn account_key(&self, refused: Option<&Plaintext>) -> Result<Plaintext, Error> {
         let (store, vault) = (&self.inner.args.store, &self.inner.args.vault);
         let data_key = vault.key().await?;
         let open = |value: &[u8]| {
             let record: AccountRecord = serde_json::from_slice(value).ok()?;
             let sealed = STANDARD.decode(record.sealed).ok()?;
-            data_key.open(ACCOUNT_KEY, &sealed).map(Plaintext::from)
+            let key = data_key.open(ACCOUNT_KEY, &sealed).map(Plaintext::from);
+            key.filter(|key| Some(key) != refused)
         };
         let entry = store.get(ACCOUNT_KEY).await?;
         if let Some(key) = entry.as_ref().and_then(|entry| open(&entry.value)) {
@@ -294,6 +333,8 @@ impl Attempt<'_> {
             chain: issued.chain.clone(),
             sealed: STANDARD.encode(data_key.seal(&key, issued.key.expose())),
             directory: Some(self.settings.directory.clone()),
+            issued_at_ms: Some(self.inner.now_ms()),
+            renews_at_ms: None,
         };
         let transaction = Transaction {
             preconditions: Vec::new(),
@@ -307,18 +348,27 @@ impl Attempt<'_> {
         Ok(())
     }
 
-    async fn store_failure(&self, error: &str) -> Result<(), Error> {
+    async fn store_failure(&self, error: &AuthorityError) -> Result<(), Error> {
         let earlier = self.failure.as_ref().map_or(0, |failure| failure.count);
         let at_ms = self.inner.now_ms();
+        // A pause that the authority asks for is no fault of the host or its space.
+        let (pause, is_throttled) = match error {
+            AuthorityError::Throttled { retry_after, .. } => (
+                (*retry_after).clamp(THROTTLE_PAUSE_MIN, THROTTLE_PAUSE_MAX),
+                true,
+            ),
+            _ => (FAILURE_BACKOFF.pause_at(earlier), false),
+        };
         let order = Order {
             claim: None,
             failure: Some(OrderFailure {
-                count: earlier.saturating_add(1),
-                error: error.chars().take(ERROR_CHARS_MAX).collect(),
+                count: earlier.saturating_add(u32::from(!is_throttled)),
+                error: error.to_string().chars().take(ERROR_CHARS_MAX).collect(),
                 at_ms,
-                next_attempt_at_ms: at_ms + duration_ms(FAILURE_BACKOFF.pause_at(earlier)),
+                next_attempt_at_ms: at_ms + duration_ms(pause),
                 settings: self.settings_revision,
-                space: Some(self.space.clone()),
+                space: (!is_throttled).then(|| self.space.clone()),
+                is_throttled,
             }),
         };
         let writes = vec![

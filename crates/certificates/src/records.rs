@@ -12,16 +12,19 @@ use protocol::{Record, Space};
 use serde::{Deserialize, Serialize};
 
 use crate::certificate::Certificate;
+use crate::ledger::{Ledger, Wait};
 use crate::settings;
 
 pub(crate) const PREFIX: &str = "certificates/";
 pub(crate) const ACCOUNT_KEY: &str = "certificates/account";
 pub(crate) const ISSUED_PREFIX: &str = "certificates/issued/";
 pub(crate) const ORDERS_PREFIX: &str = "certificates/orders/";
+pub(crate) const LEDGERS_PREFIX: &str = "certificates/ledgers/";
 pub(crate) const CHALLENGES_PREFIX: &str = "certificates/challenges/";
 
 /// The record of an issued certificate. That of an uploaded one has the same `chain` and `sealed`.
 #[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub(crate) struct CertificateRecord {
     pub(crate) chain: String,
     /// The sealed PEM of the private key, in base64.
@@ -29,6 +32,12 @@ pub(crate) struct CertificateRecord {
     /// The directory of the authority that issued it.
     #[serde(default)]
     pub(crate) directory: Option<String>,
+    /// When the cluster received it. An authority may backdate the certificate itself.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) issued_at_ms: Option<u64>,
+    /// The time of its renewal, if the authority wants that early.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) renews_at_ms: Option<u64>,
 }
 
 /// The record of an order that runs or has failed.
@@ -50,9 +59,12 @@ pub(crate) struct OrderFailure {
     pub(crate) next_attempt_at_ms: u64,
     /// The revision of the settings. With other settings, the failure no longer counts.
     pub(crate) settings: Revision,
-    /// The space that had the host.
+    /// The space that had the host; `None` if the failure counts against no space.
     #[serde(default)]
     pub(crate) space: Option<Space>,
+    /// Whether the authority has named the time of the next attempt.
+    #[serde(default)]
+    pub(crate) is_throttled: bool,
 }
 
 /// A node's copy of the records.
@@ -63,6 +75,8 @@ pub(crate) struct Records {
     pub(crate) certificates: BTreeMap<String, StoredCertificate>,
     /// The orders, by their keys.
     pub(crate) orders: BTreeMap<String, StoredOrder>,
+    /// The ledgers, by the names of their spaces.
+    pub(crate) ledgers: BTreeMap<String, (Ledger, Revision)>,
 }
 
 #[derive(Debug)]
@@ -70,6 +84,8 @@ pub(crate) struct StoredCertificate {
     /// `None` if the record is damaged.
     pub(crate) certificate: Option<Certificate>,
     pub(crate) directory: Option<String>,
+    /// The time of an early renewal.
+    pub(crate) renews_at_ms: Option<u64>,
     pub(crate) value: Bytes,
     pub(crate) revision: Revision,
 }
@@ -116,6 +132,7 @@ impl Records {
             uploaded: uploaded.and_then(|stored| stored.certificate.as_ref()),
             issued: self.certificates.get(&issued_key(host)),
             order: self.orders.get(&order_key(host)),
+            ledger: self.ledgers.get(space.as_str()),
         }
     }
 }
@@ -129,6 +146,7 @@ pub(crate) struct HostRecords<'a> {
     uploaded: Option<&'a Certificate>,
     pub(crate) issued: Option<&'a StoredCertificate>,
     pub(crate) order: Option<&'a StoredOrder>,
+    pub(crate) ledger: Option<&'a (Ledger, Revision)>,
 }
 
 impl<'a> HostRecords<'a> {
@@ -143,18 +161,27 @@ impl<'a> HostRecords<'a> {
         candidates.min_by_key(|(_, certificate)| certificate.is_expired(now_ms))
     }
 
-    /// From when on the host needs an order; `None` if ACME does not apply.
-    fn due_at_ms(&self) -> Option<u64> {
+    /// The issued certificate, if it is from the authority of the settings.
+    pub(crate) fn current_issued(&self) -> Option<&'a StoredCertificate> {
         let (settings, _) = self.settings?;
-        let issued = self
-            .issued
+        self.issued
             .filter(|stored| stored.directory.as_ref() == Some(&settings.directory))
-            .and_then(|stored| stored.certificate.as_ref());
-        let renews_at_ms = issued.map_or(0, Certificate::renews_at_ms);
-        Some(renews_at_ms.max(self.uploaded.map_or(0, Certificate::falls_back_at_ms)))
     }
 
-    fn needs_order(&self, now_ms: u64) -> bool {
+    /// From when on the host needs an order; `None` if ACME does not apply.
+    fn due_at_ms(&self) -> Option<u64> {
+        let renews_at_ms = self.current_issued().map_or(0, |stored| {
+            let latest_ms = stored
+                .certificate
+                .as_ref()
+                .map_or(0, Certificate::renews_at_ms);
+            latest_ms.min(stored.renews_at_ms.unwrap_or(u64::MAX))
+        });
+        let falls_back_at_ms = self.uploaded.map_or(0, Certificate::falls_back_at_ms);
+        self.settings.map(|_| renews_at_ms.max(falls_back_at_ms))
+    }
+
+    pub(crate) fn needs_order(&self, now_ms: u64) -> bool {
         self.due_at_ms()
             .is_some_and(|due_at_ms| due_at_ms <= now_ms)
     }
@@ -166,12 +193,27 @@ impl<'a> HostRecords<'a> {
         (failure.settings == *revision && self.needs_order(now_ms)).then_some(failure)
     }
 
+    /// Whether the next order counts in the ledger of the space. One that the authority has postponed was counted already.
+    pub(crate) fn is_first_order(&self, now_ms: u64) -> bool {
+        self.issued.is_none() && self.failure(now_ms).is_none_or(|it| !it.is_throttled)
+    }
+
+    /// Why the ledger of the space holds back the order that the host needs.
+    fn wait(&self, now_ms: u64) -> Option<Wait> {
+        let (ledger, _) = self.ledger?;
+        if !self.needs_order(now_ms) || !self.is_first_order(now_ms) {
+            return None;
+        }
+        ledger.wait(self.host, now_ms)
+    }
+
     /// Whether a node should claim the host now.
     pub(crate) fn is_claimable(&self, now_ms: u64) -> bool {
         let failure = self.failure(now_ms);
         self.needs_order(now_ms)
             && !self.order.is_some_and(StoredOrder::is_claimed)
             && failure.is_none_or(|failure| failure.next_attempt_at_ms <= now_ms)
+            && self.wait(now_ms).is_none()
     }
 
     pub(crate) fn status(&self, now_ms: u64) -> CertificateStatus {
@@ -190,14 +232,23 @@ impl<'a> HostRecords<'a> {
             None => CertificateSource::None,
         };
         let is_issued = served.is_some() && source == CertificateSource::Acme;
+        let mut error = failure.map(|failure| failure.error.clone());
+        let mut next_attempt_at_ms = failure.map(|failure| failure.next_attempt_at_ms);
+        if let Some(Wait { reason, until_ms }) = self.wait(now_ms).filter(|_| !is_claimed) {
+            next_attempt_at_ms = next_attempt_at_ms.max(Some(until_ms));
+            error = Some(match error {
+                Some(error) => format!("{error}; {reason}"),
+                None => reason,
+            });
+        }
         CertificateStatus {
             host: self.host.to_owned(),
             source,
             state,
             expires_at_ms: served.map(|(_, certificate)| certificate.expires_at_ms),
             renews_at_ms: self.due_at_ms().filter(|&at_ms| is_issued && at_ms > 0),
-            error: failure.map(|failure| failure.error.clone()),
-            next_attempt_at_ms: failure.map(|failure| failure.next_attempt_at_ms),
+            error,
+            next_attempt_at_ms,
         }
     }
 }
@@ -208,6 +259,10 @@ pub(crate) fn issued_key(host: &str) -> String {
 
 pub(crate) fn order_key(host: &str) -> String {
     format!("{ORDERS_PREFIX}{host}")
+}
+
+pub(crate) fn ledger_key(space: &str) -> String {
+    format!("{LEDGERS_PREFIX}{space}")
 }
 
 pub(crate) fn challenge_key(host: &str) -> String {

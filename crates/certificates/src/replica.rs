@@ -19,9 +19,10 @@ use tokio::time::{Instant, sleep};
 use vault::{Plaintext, Vault};
 
 use crate::certificate::Certificate;
+use crate::ledger::Ledger;
 use crate::records::{
-    CertificateRecord, ISSUED_PREFIX, ORDERS_PREFIX, PREFIX, Records, StoredCertificate,
-    StoredOrder, encode,
+    CertificateRecord, ISSUED_PREFIX, LEDGERS_PREFIX, ORDERS_PREFIX, PREFIX, Records,
+    StoredCertificate, StoredOrder, encode,
 };
 use crate::service::Inner;
 
@@ -79,6 +80,8 @@ enum Parsed {
     Settings(Option<(AcmeSettings, Revision)>),
     Certificate(String, StoredCertificate),
     Order(String, StoredOrder),
+    /// With the name of its space.
+    Ledger(String, Ledger, Revision),
     Deleted(String),
     Other,
 }
@@ -117,7 +120,13 @@ fn insert(records: &mut Records, parsed: Parsed) {
         Parsed::Order(key, stored) => {
             records.orders.insert(key, stored);
         }
+        Parsed::Ledger(space, ledger, revision) => {
+            records.ledgers.insert(space, (ledger, revision));
+        }
         Parsed::Deleted(key) => {
+            if let Some(space) = key.strip_prefix(LEDGERS_PREFIX) {
+                records.ledgers.remove(space);
+            }
             records.certificates.remove(&key);
             records.orders.remove(&key);
         }
@@ -147,14 +156,18 @@ async fn parse(vault: &Vault, entry: Entry) -> Parsed {
         };
         return Parsed::Order(key, stored);
     }
+    if let Some(space) = key.strip_prefix(LEDGERS_PREFIX) {
+        let ledger = serde_json::from_slice(&value).unwrap_or_default();
+        return Parsed::Ledger(space.to_owned(), ledger, revision);
+    }
     if !is_certificate(&key) {
         return Parsed::Other;
     }
-    let (certificate, directory) = match open(vault, &key, &value).await {
-        Ok((certificate, directory)) => (Some(certificate), directory),
+    let (certificate, directory, renews_at_ms) = match open(vault, &key, &value).await {
+        Ok((certificate, record)) => (Some(certificate), record.directory, record.renews_at_ms),
         Err(error) => {
             tracing::error!(record = %key, %error, "certificate cannot be read");
-            (None, None)
+            (None, None, None)
         }
     };
     // A listing may have thousands, and an RSA key takes a millisecond.
@@ -162,6 +175,7 @@ async fn parse(vault: &Vault, entry: Entry) -> Parsed {
     let stored = StoredCertificate {
         certificate,
         directory,
+        renews_at_ms,
         value,
         revision,
     };
@@ -172,13 +186,13 @@ async fn open(
     vault: &Vault,
     key: &str,
     value: &[u8],
-) -> Result<(Certificate, Option<String>), String> {
+) -> Result<(Certificate, CertificateRecord), String> {
     let record: CertificateRecord =
         serde_json::from_slice(value).map_err(|error| error.to_string())?;
     let sealed = STANDARD.decode(&record.sealed).unwrap_or_default();
     let private_key = open_key(vault, key, &sealed).await?;
     let certificate = Certificate::parse(&record.chain, &private_key)?;
-    Ok((certificate, record.directory))
+    Ok((certificate, record))
 }
 
 /// Waits for a node that lacks the data key, which must not take the record for damaged and order again.

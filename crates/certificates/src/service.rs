@@ -21,7 +21,7 @@ use crate::certificate::Certificate;
 use crate::challenges::Challenges;
 use crate::error::Error;
 use crate::records::{Order, Records, encode, order_key};
-use crate::{orders, replica, settings, sweep};
+use crate::{orders, renewals, replica, settings, sweep};
 
 mod rotation;
 
@@ -91,6 +91,7 @@ impl Service {
         tokio::join!(
             Box::pin(replica::follow(inner)),
             Box::pin(orders::run(inner)),
+            Box::pin(renewals::run(inner)),
             Box::pin(sweep::run(inner)),
         );
     }
@@ -146,7 +147,7 @@ impl Service {
         )))
     }
 
-    /// Repeats a failed order now, or a minute after the failure.
+    /// Repeats a failed order now, or a minute after the failure. A time that the authority has named stays.
     ///
     /// # Errors
     /// When the space has no such host, no order for it has failed, or the store does not answer.
@@ -163,6 +164,7 @@ impl Service {
         // A write would extend a claim.
         if order.claim.is_none()
             && let Some(failure) = &mut order.failure
+            && !failure.is_throttled
         {
             let earliest_ms = failure.at_ms.saturating_add(RETRY_PAUSE_MIN_MS);
             failure.next_attempt_at_ms = earliest_ms.max(self.0.now_ms());

@@ -1,4 +1,4 @@
-//! Removes the records of hosts that have had no domain for a while, and counts the certificates for the metrics.
+//! Removes the records of hosts that have had no domain for a while and expired ledgers, and counts the certificates for the metrics.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use protocol::Record;
 use protocol::certificate::{CertificateState, UploadedCertificate};
 use tokio::time::{Instant, sleep};
 
-use crate::records::{ISSUED_PREFIX, ORDERS_PREFIX, challenge_key};
+use crate::records::{ISSUED_PREFIX, ORDERS_PREFIX, challenge_key, ledger_key};
 use crate::service::Inner;
 
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -73,10 +73,13 @@ fn unused(inner: &Inner) -> Vec<(String, Revision)> {
     let certificates = certificates.map(|(key, stored)| (key, stored.revision));
     let orders = records.orders.iter();
     let orders = orders.map(|(key, stored)| (key, stored.revision));
+    let (ledgers, now_ms) = (records.ledgers.iter(), inner.now_ms());
+    let expired = ledgers.filter(|(_, (ledger, _))| ledger.is_expired(now_ms));
     certificates
         .chain(orders)
         .filter(|(key, _)| !is_used(key.as_str()))
         .map(|(key, revision)| (key.clone(), revision))
+        .chain(expired.map(|(space, (_, revision))| (ledger_key(space), *revision)))
         .collect()
 }
 

@@ -1,6 +1,7 @@
 //! Nodes in one process, with a fake authority and a clock that follows the paused one.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep};
 use vault::{Plaintext, Vault};
 
-use crate::{Args, Authority, Hosts, Issued, OrderRequest, Service};
+use crate::{Args, Authority, AuthorityError, Hosts, Issued, OrderRequest, RenewalAdvice, Service};
 
 pub(crate) const START_MS: u64 = 1_800_000_000_000;
 /// The lifetime of the fake authority's certificates.
@@ -42,6 +43,7 @@ pub(crate) fn acme() -> AcmeSettings {
 pub(crate) fn self_signed(name: &str, begins_at_ms: u64, lifetime_ms: u64) -> Issued {
     let time = |ms: u64| rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(ms / 1000);
     let mut params = CertificateParams::new([name.to_owned()]).unwrap();
+    params.use_authority_key_identifier_extension = true;
     params.not_before = time(begins_at_ms);
     params.not_after = time(begins_at_ms + lifetime_ms);
     let key = KeyPair::generate().unwrap();
@@ -79,6 +81,14 @@ pub(crate) struct FakeAuthority {
     pub(crate) orders: Mutex<Vec<SeenOrder>>,
     /// The reason with which it refuses orders.
     pub(crate) refusal: Mutex<Option<&'static str>>,
+    /// The pause that it asks for in place of an order.
+    pub(crate) retry_after: Mutex<Option<Duration>>,
+    /// The key of an account that it refuses.
+    pub(crate) deactivated: Mutex<Option<Plaintext>>,
+    /// The renewal window of all certificates.
+    pub(crate) window_ms: Mutex<Option<Range<u64>>>,
+    /// Replaces [`LIFETIME_MS`].
+    pub(crate) lifetime_ms: Mutex<Option<u64>>,
     /// How long a validation takes.
     pub(crate) delay: Mutex<Duration>,
     /// The nodes, each of which must answer a challenge.
@@ -91,29 +101,53 @@ struct Connection(Arc<FakeAuthority>, usize);
 
 #[async_trait]
 impl Authority for Connection {
-    async fn order(&self, request: &OrderRequest<'_>) -> Result<Issued, String> {
+    async fn order(&self, request: &OrderRequest<'_>) -> Result<Issued, AuthorityError> {
         let Self(authority, node) = self;
         authority.orders.lock().push(SeenOrder {
             node: *node,
             at_ms: now_ms(),
             account_key: request.account_key.clone(),
         });
+        if authority.deactivated.lock().as_ref() == Some(request.account_key) {
+            return Err(AuthorityError::AccountRefused("deactivated".to_owned()));
+        }
+        let retry_after = *authority.retry_after.lock();
+        if let Some(retry_after) = retry_after {
+            let reason = "too many orders".to_owned();
+            return Err(AuthorityError::Throttled {
+                reason,
+                retry_after,
+            });
+        }
         let token = rand::random::<u64>().to_string();
         request.responder.publish(&token, "proof").await?;
         let nodes = authority.nodes.lock().clone();
         for node in nodes {
             let response = node.challenge_response(request.host, &token).await;
             if response.as_deref() != Some("proof") {
-                return Err(format!("a node answered {response:?}"));
+                return Err(format!("a node answered {response:?}").into());
             }
         }
         let delay = *authority.delay.lock();
         sleep(delay).await;
         let refusal = *authority.refusal.lock();
+        let lifetime_ms = authority.lifetime_ms.lock().unwrap_or(LIFETIME_MS);
         match refusal {
-            Some(reason) => Err(reason.to_owned()),
-            None => Ok(self_signed(request.host, now_ms(), LIFETIME_MS)),
+            Some(reason) => Err(reason.to_owned().into()),
+            None => Ok(self_signed(request.host, now_ms(), lifetime_ms)),
         }
+    }
+
+    async fn renewal_advice(
+        &self,
+        _: &AcmeSettings,
+        _: &str,
+    ) -> Result<Option<RenewalAdvice>, AuthorityError> {
+        let window_ms = self.0.window_ms.lock().clone();
+        Ok(window_ms.map(|window_ms| RenewalAdvice {
+            window_ms,
+            retry_after: Some(Duration::from_secs(60)),
+        }))
     }
 }
 

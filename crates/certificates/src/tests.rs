@@ -13,6 +13,8 @@ use crate::orders::{FAILED_HOSTS_MAX, ORDERS_MAX};
 use crate::testing::{Cluster, LIFETIME_MS, acme, now_ms, self_signed, until};
 use crate::{Error, Service, records, replica, sweep};
 
+mod authority_rules;
+
 const HOST: &str = "shop.dev";
 const MINUTE: Duration = Duration::from_secs(60);
 const YEAR_MS: u64 = 365 * 24 * 60 * 60 * 1000;
@@ -80,10 +82,15 @@ async fn one_order_gives_all_nodes_one_sealed_certificate() {
     }
     let entries = cluster.store.list(records::PREFIX).await.unwrap().entries;
     let keys: Vec<_> = entries.iter().map(|entry| entry.key.as_str()).collect();
-    let issued = records::issued_key(HOST);
+    let (issued, ledger) = (records::issued_key(HOST), records::ledger_key("shop"));
     assert_eq!(
         keys,
-        [records::ACCOUNT_KEY, issued.as_str(), AcmeSettings::KEY]
+        [
+            records::ACCOUNT_KEY,
+            issued.as_str(),
+            ledger.as_str(),
+            AcmeSettings::KEY
+        ]
     );
     assert!(!String::from_utf8_lossy(&entries[1].value).contains("PRIVATE KEY"));
 }
@@ -308,11 +315,16 @@ async fn certificates_are_removed_a_day_after_their_domain() {
         .unwrap();
     cluster.domains.0.lock().remove(HOST);
     sleep(MINUTE).await;
-    // The account, and three certificates.
-    assert_eq!(cluster.store.count(records::PREFIX).await.unwrap(), 4);
+    // The account, the ledger, and three certificates.
+    assert_eq!(cluster.store.count(records::PREFIX).await.unwrap(), 5);
 
     advance(sweep::UNUSED_MAX).await;
     sleep(MINUTE).await;
-    assert_eq!(cluster.store.count(records::PREFIX).await.unwrap(), 2);
+    assert_eq!(cluster.store.count(records::PREFIX).await.unwrap(), 3);
     assert!(node.find("kept.dev").is_some());
+
+    // The ledger goes a day after its last order has ceased to count.
+    advance(sweep::UNUSED_MAX).await;
+    sleep(MINUTE).await;
+    assert_eq!(cluster.store.count(records::PREFIX).await.unwrap(), 2);
 }

@@ -41,6 +41,8 @@ nav:
   - Guides:
       - guides/write-a-function.md
       - guides/applications.md
+      - guides/web-servers.md
+      - guides/workers.md
       - guides/functions.md
       - guides/invocations.md
       - guides/executions.md

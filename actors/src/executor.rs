@@ -79,6 +79,8 @@ pub(crate) enum Message {
     PeerLeaves(AckGuard),
     ReconcileDue(AckGuard),
     ProviderUpdated(Kind, ProviderEvent, AckGuard),
+    /// It waits for its first health check to pass.
+    InstanceListens(InstanceKey),
     InstanceStarted(
         InstanceKey,
         Box<Result<Launched, Failure>>,
@@ -272,6 +274,10 @@ impl Incarnation {
                 // The provider has already logged this, with the reason.
                 tracing::debug!(?kind, "provider unreachable");
                 Vec::new()
+            }
+            Message::InstanceListens(key) => {
+                self.state.on_listening(key);
+                self.state.on_capacity_freed(now, &placement)
             }
             Message::InstanceStarted(key, result, reservation) => {
                 self.state

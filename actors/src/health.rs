@@ -114,11 +114,13 @@ pub(crate) async fn start_healthy(
     spec: LaunchSpec,
     health: Option<HealthRequest>,
     until: Instant,
+    on_listening: impl FnOnce(),
 ) -> Result<Launched, (Error, Option<Box<Launched>>)> {
     let mut launched = launch.start(spec).await.map_err(|error| (error, None))?;
     let Some(health) = health else {
         return Ok(launched);
     };
+    on_listening();
     let began = Instant::now();
     if let Err(why) = health.wait_until_passed(&*launched.invoke, until).await {
         return Err((

@@ -10,6 +10,7 @@ pub mod browser;
 pub mod chaos;
 pub mod clock;
 pub mod clouds;
+pub mod commands;
 pub mod disk;
 pub mod doctor;
 pub mod engine;

@@ -48,7 +48,10 @@ impl Incarnation {
                     terminal: None,
                 };
                 let health = HealthRequest::of(&record, &registry.load());
-                let started = start_healthy(&*launch, spec, health, ready_by).await;
+                let on_listening = || {
+                    actor.cast(Message::InstanceListens(key));
+                };
+                let started = start_healthy(&*launch, spec, health, ready_by, on_listening).await;
                 started.map_err(|(error, unhealthy)| {
                     // Those who wait learn the cause at once. If the stop fails, the next listing finds the instance.
                     if let Some(launched) = unhealthy {

@@ -105,6 +105,8 @@ pub(super) struct State {
     listed: HashSet<Kind>,
     /// The starts under way, each with its space.
     starting: Vec<(InstanceKey, Space)>,
+    /// The starts that only wait for a health check, and so no longer count for `executor.starts_max`.
+    warming: Vec<InstanceKey>,
     /// Pools that lacked room since the last sweep began. The claims of others end with that sweep.
     short_of_room: HashSet<InstanceKey>,
     is_draining: bool,
@@ -172,6 +174,7 @@ impl State {
             first_listing: HashSet::new(),
             listed: HashSet::new(),
             starting: Vec::new(),
+            warming: Vec::new(),
             short_of_room: HashSet::new(),
             is_draining: false,
             memory_use: MemoryUse::new(),
@@ -343,9 +346,7 @@ impl State {
         now: Instant,
         placement: &dyn InstancePlacement,
     ) -> Vec<Action> {
-        if let Some(index) = self.starting.iter().position(|(it, _)| *it == key) {
-            self.starting.swap_remove(index);
-        }
+        self.on_start_ended(key);
         let mut actions = Vec::new();
         match self.entries.get_mut(&key) {
             Some(entry) => {
@@ -548,7 +549,7 @@ impl State {
             .filter_map(|(_, entry)| entry.pool.pool())
             .map(|pool| pool.instance_ids().len())
             .sum();
-        up + self.starting.len() + self.adopting.len() + self.stopping.len()
+        up + self.starting.len() + self.warming.len() + self.adopting.len() + self.stopping.len()
     }
 
     fn open(&mut self, registered: &Registered) -> PoolKind {

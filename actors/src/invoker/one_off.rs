@@ -158,7 +158,7 @@ impl Invoker {
         } = self.prepare(&candidate, Arc::clone(function)).await?;
         let health = HealthRequest::of(function, &self.parts.registry.load());
         let until = Instant::from_std(spec.deadline.instant());
-        let (launched, outcome) = match start_healthy(&*launch, spec, health, until).await {
+        let (launched, outcome) = match start_healthy(&*launch, spec, health, until, || ()).await {
             Ok(launched) => (Some(launched.id), Ok(())),
             Err((error, launched)) => (launched.map(|it| it.id), Err(Failure::from(&error))),
         };

@@ -276,7 +276,10 @@ impl Invoker {
 /// Whether an instance stays in service after a call that broke: it listens, and has overrun no deadline but that of a visitor.
 fn survives(checkout: &Checkout, failure: &Failure, is_visit: bool) -> bool {
     let is_lost = match failure.code {
-        ErrorCode::DeadlineExceeded => !is_visit,
+        ErrorCode::DeadlineExceeded => {
+            checkout.note_timeout();
+            !is_visit
+        }
         code => code == ErrorCode::Unreachable,
     };
     !is_lost && checkout.invoke().is_listening()

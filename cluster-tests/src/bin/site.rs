@@ -90,6 +90,11 @@ impl Site {
         let mut status = 200;
         match head.split(' ').nth(1).unwrap_or_default() {
             "/healthz" => status = self.health(head)?,
+            "/password" => page["password"] = variable("PASSWORD")?.into(),
+            "/hang" => {
+                self.note(&format!("sick-{}", self.pid), "")?;
+                self.hold()?;
+            }
             "/upload" => return Ok(response(200, "server-timing: db;dur=1", "<html>")),
             "/wait" => self.hold()?,
             "/wait-and-call" => {
@@ -104,7 +109,7 @@ impl Site {
         Ok(response(status, fields, &page.to_string()))
     }
 
-    /// Fails while the file `sick` or `sick-PID` exists, and notes its process in `refused` then.
+    /// Fails while the file `sick` or `sick-PID` exists, and notes its process in `refused` then. Also fails if two secrets differ.
     fn health(&self, head: &str) -> io::Result<u16> {
         let of_visitor = ["host: site.example.com", "x-forwarded-proto: https"];
         if !of_visitor
@@ -112,6 +117,9 @@ impl Site {
             .all(|it| head.lines().any(|line| line == *it))
         {
             return Ok(400);
+        }
+        if env::var("PASSWORD").ok() != env::var("USER_OF_PASSWORD").ok() {
+            return Ok(500);
         }
         if self.exists("sick") || self.exists(&format!("sick-{}", self.pid)) {
             self.note("refused", &self.pid.to_string())?;

@@ -1,5 +1,6 @@
 //! Applications of local processes, deployed over the config API. All their functions run `src/bin/site.rs`.
 
+mod one_offs;
 mod releases;
 mod servers;
 mod workers;

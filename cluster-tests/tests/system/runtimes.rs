@@ -32,6 +32,7 @@ macro_rules! conformance {
 
 conformance! {
     contracts::all_contracts_answer,
+    contracts::commands_get_input_and_a_terminal,
     contracts::failed_starts_name_their_cause,
     disk::container_over_its_limit_is_stopped,
     environment::defaults_are_those_of_a_linux_system,

@@ -3,12 +3,10 @@
 mod given;
 mod leaks;
 
-use std::io::Write;
 use std::path::Path;
-use std::process::{Output, Stdio};
+use std::process::Output;
 use std::time::Duration;
 
-use cluster_tests::node::hearth;
 use cluster_tests::{Node, Record, Sandbox};
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -52,19 +50,7 @@ async fn set(node: &Node, name: &str, value: &str) -> Value {
 
 /// Runs `hearth` with this standard input.
 fn command(node: &Node, words: &[&str], input: &str) -> Output {
-    let mut command = hearth();
-    command
-        .args(["--api", &node.config_url("")])
-        .args(words)
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped());
-    let mut running = command.spawn().expect("run hearth");
-    let mut stdin = running.stdin.take().expect("it is piped");
-    // A command may fail before it reads the input; its output shows that.
-    let _ = stdin.write_all(input.as_bytes());
-    drop(stdin);
-    running.wait_with_output().expect("it ends")
+    cluster_tests::commands::run_with_input(node, words, input.as_bytes())
 }
 
 fn printed(output: &Output) -> String {

@@ -46,7 +46,7 @@ section! {
         /// Time without a byte in either direction after which a WebSocket is closed.
         #[serde(with = "humantime_serde")]
         pub websocket_idle_timeout: Duration = Duration::from_secs(600),
-        /// Time for which a WebSocket stays open after its node began to drain, or its instance or version was replaced.
+        /// Time for which a WebSocket, or an event stream of a domain, stays open after its node began to drain, or its instance or version was replaced.
         #[serde(with = "humantime_serde")]
         pub websocket_grace: Duration = Duration::from_secs(10),
         /// Maximum client invocations in flight on this node. Further ones get 503.

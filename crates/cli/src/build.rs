@@ -24,7 +24,7 @@ Examples:
   hearth function register hello --image \"$(hearth build)\"
 
 Docker builds the image, or podman if docker is not installed. The image is named hearth/NAME, and its tag is the hash of its content.
-For an application, each function has an image, named hearth/APP-NAME.
+For an application, each image is named hearth/APP-NAME, after the first function that uses it.
 
 Exit codes:
   0 built, 1 the build failed, 64 invalid usage or hearth.toml, 69 no container engine";

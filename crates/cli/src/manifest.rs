@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use protocol::application::VersionCheck;
+use protocol::function::IN_DIRECTORY;
 use protocol::function::{
     Affinity, DeliverySpec, DurableSpec, LimitsSpec, SandboxSpec, ScalingSpec,
 };
@@ -50,9 +51,6 @@ pub(crate) const MADE_BY: (&str, &str) = ("madeBy", "hearth up");
 
 /// The environment variable that names the build. A new value makes the node start new instances.
 const BUILD_VARIABLE: &str = "FUNCTION_BUILD";
-
-/// Runs the command in the function's directory, because `provider.command` has no working directory.
-const IN_DIRECTORY: [&str; 3] = ["sh", "-c", r#"cd "$0" && exec "$@""#];
 
 /// What a `hearth.toml` describes.
 #[derive(Debug)]

@@ -14,6 +14,22 @@ use super::{Action, InstancePlacement, PoolEntry, State};
 const LOSSES_FORGOTTEN_AFTER: Duration = Duration::from_secs(120);
 
 impl State {
+    /// Frees the place of a start among `executor.starts_max`, so that servers whose database is away keep no other from starting.
+    pub(in crate::executor) fn on_listening(&mut self, key: protocol::InstanceKey) {
+        if let Some(index) = self.starting.iter().position(|(it, _)| *it == key) {
+            self.starting.swap_remove(index);
+            self.warming.push(key);
+        }
+    }
+
+    pub(super) fn on_start_ended(&mut self, key: protocol::InstanceKey) {
+        if let Some(index) = self.warming.iter().position(|it| *it == key) {
+            self.warming.swap_remove(index);
+        } else if let Some(index) = self.starting.iter().position(|(it, _)| *it == key) {
+            self.starting.swap_remove(index);
+        }
+    }
+
     pub(super) fn begin_health_checks(&self, key: InstanceKey, now: Instant) -> Option<Action> {
         let entry = self.entries.get(&key)?;
         let pool = entry.pool.pool()?;

@@ -80,6 +80,11 @@ impl Checkout {
         }
     }
 
+    /// Has the instance's health checked, even if all its slots stay busy.
+    pub(crate) fn note_timeout(&self) {
+        self.pool.note_timeout(&self.id);
+    }
+
     /// Notes how long the call took, and whether it failed.
     pub fn note_outcome(&self, micros: u64, has_failed: bool) {
         self.pool.stats.add(micros, has_failed);

@@ -25,6 +25,8 @@ pub(super) struct Health {
     /// `None` while a check runs.
     due: Option<Instant>,
     failures: u32,
+    /// Whether a request has timed out since the last check that passed.
+    has_timed_out: bool,
 }
 
 /// A check that is due. It takes no slot, and does not count as a call.
@@ -42,6 +44,7 @@ impl Health {
         Self {
             due: Some(Instant::now() + pause),
             failures: 0,
+            has_timed_out: false,
         }
     }
 
@@ -51,13 +54,14 @@ impl Health {
 }
 
 impl Pool {
-    /// Begins the checks that are due. A frozen instance is not woken for one, and one without a free slot could not answer.
+    /// Begins the checks that are due. A frozen instance is not woken for one. One without a free slot may be unable to answer, so
+    /// it is checked only after a timeout: otherwise waiting visitors would keep a hung server full for ever.
     pub(crate) fn begin_health_checks(self: &Arc<Self>, now: Instant) -> Vec<HealthCheck> {
         let mut slots = self.slots.lock();
         let able = slots.instances.iter_mut().filter(|it| {
             it.state != PooledInstanceState::Draining
                 && it.frozen.is_none()
-                && it.busy < self.concurrency
+                && (it.busy < self.concurrency || it.health.has_timed_out)
         });
         let due = able.filter_map(|instance| {
             instance.health.due.take_if(|due| *due <= now)?;
@@ -68,6 +72,19 @@ impl Pool {
             })
         });
         due.collect()
+    }
+
+    /// Notes that an instance did not answer a request in time.
+    pub(super) fn note_timeout(&self, id: &InstanceId) {
+        if let Some(instance) = self
+            .slots
+            .lock()
+            .instances
+            .iter_mut()
+            .find(|it| it.id == *id)
+        {
+            instance.health.has_timed_out = true;
+        }
     }
 
     /// Forgets all results, as the function has no `health` any more.
@@ -123,6 +140,7 @@ impl HealthCheck {
             return false;
         };
         let (health, is_frozen) = (&mut instance.health, instance.frozen.is_some());
+        health.has_timed_out &= !has_passed;
         let was_failing = health.is_failing();
         health.failures = if has_passed {
             0

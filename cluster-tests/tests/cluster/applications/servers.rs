@@ -183,3 +183,25 @@ async fn cookie_keeps_a_visitor_with_its_instance_through_any_node() {
         assert!(set.is_some(), "{value} names no instance, and is replaced");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unhealthy_instance_is_replaced_although_visitors_keep_it_full() {
+    let site = Site::start(1).await;
+    let mut web = site.server("one");
+    web["function"]["health"] = json!("/healthz");
+    web["function"]["limits"]["concurrency"] = json!(1);
+    web["function"]["limits"]["timeoutMs"] = json!(1000);
+    web["function"]["scaling"] = json!({"min": 1, "max": 1});
+    site.deploy(json!({"web": web})).await;
+    site.wait_served("one").await;
+    let first = site.page("/").await["pid"].to_string();
+
+    let visitor = || async {
+        while site.notes("waiting").iter().all(|pid| *pid == first) {
+            visit(&site.node, "/hang").await;
+        }
+    };
+    let visitors = async { tokio::join!(Box::pin(visitor()), Box::pin(visitor())) };
+    let replaced = tokio::time::timeout(WAIT_MAX, visitors).await;
+    assert!(replaced.is_ok(), "only process {first} got visitors");
+}

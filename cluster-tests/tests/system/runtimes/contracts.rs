@@ -66,3 +66,15 @@ pub(crate) async fn failed_starts_name_their_cause(host: &Host) {
     let record = json!({"provider": {"image": image, "command": ["true"]}, "sandbox": {"capabilities": ["FLY"]}});
     assert_fails_with(&host.call("capability", record).await, "FLY");
 }
+
+pub(crate) async fn commands_get_input_and_a_terminal(host: &Host) {
+    let image = host
+        .image(&["USER app", r#"ENTRYPOINT ["httpd", "-f"]"#])
+        .await;
+    host.register(
+        "web",
+        json!({"provider": {"image": image, "env": {"RELEASE": "one"}}}),
+    )
+    .await;
+    cluster_tests::commands::check(&host.node, "web").await;
+}

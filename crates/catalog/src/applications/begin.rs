@@ -158,7 +158,7 @@ impl Catalog {
         })
     }
 
-    /// Ends the release that is under way, unless the rollback has nothing to restore.
+    /// Ends the release that is under way, unless the rollback would be refused.
     async fn cancel_release(&self, request: &ReleaseRequest) -> Result<(), Error> {
         let (space, name) = (&request.space, &request.name);
         retry_on_conflict!(describe::<Application>(name.as_str()), {
@@ -167,7 +167,12 @@ impl Catalog {
             else {
                 return Ok(());
             };
-            self.release_to_restore(request, &owners).boxed().await?;
+            let mut release = self.release_to_restore(request, &owners).boxed().await?;
+            release.number = owners.application.last_release + 1;
+            match self.prepare_release(&owners, &mut release).boxed().await {
+                Ok(_) | Err(Error::Contended(_)) => {}
+                Err(refusal) => return Err(refusal),
+            }
             let Some(lease) = self.take_claim(entry, Change::default()).await? else {
                 continue;
             };

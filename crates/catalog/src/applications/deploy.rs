@@ -211,13 +211,22 @@ impl Deploy {
         });
         let candidates = changed.filter_map(|(_, wanted)| {
             let domain = wanted.domains.first();
+            // Nothing else would show that a worker does not stay up.
+            let of_worker = || {
+                wanted
+                    .record
+                    .worker
+                    .then_some(protocol::application::VersionCheck::Invoke(
+                        serde_json::Value::Null,
+                    ))
+            };
             Some(Candidate {
                 function: Function {
                     version: wanted.version,
                     ..wanted.record.clone()
                 },
                 release: release.release_id(),
-                check: wanted.check.clone()?,
+                check: wanted.check.clone().or_else(of_worker)?,
                 host: domain.map(|domain| domain.name.host().to_owned()),
             })
         });

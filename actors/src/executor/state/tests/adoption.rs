@@ -134,7 +134,10 @@ impl Action {
         match self {
             Self::Stop { id, .. } => id.as_str(),
             Self::Adopt { found, .. } => found.id.as_str(),
-            Self::Start { .. } | Self::Forget { .. } | Self::Freezer { .. } => "",
+            Self::Start { .. }
+            | Self::Forget { .. }
+            | Self::Freezer { .. }
+            | Self::CheckHealth(..) => "",
         }
     }
 }

@@ -1,0 +1,154 @@
+//! Instances outside a function's pool: the commands of `hearth run`, and the trial of a new secret.
+
+use std::process::{Output, Stdio};
+
+use cluster_tests::commands::{self, run_with_input};
+use cluster_tests::node::hearth;
+use cluster_tests::process::with_environment;
+use cluster_tests::{NodeOptions, Record, Sandbox, until};
+use reqwest::Method;
+use serde_json::json;
+
+use super::{Site, WAIT_MAX};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn command_runs_here_or_on_a_peer_and_ends_with_its_client() {
+    let labelled = NodeOptions {
+        env: vec![("HEARTH_NODE__LABELS__DISK".into(), "ssd".into())],
+        ..NodeOptions::default()
+    };
+    let sandbox = Sandbox::builder()
+        .node(NodeOptions::default())
+        .node(labelled)
+        .start()
+        .await;
+    let (other, own) = (sandbox.node(0), sandbox.node(1));
+    let owner = format!("{}/command/", sandbox.dir().display());
+    let record = Record::command("web", ["false"])
+        .env("RELEASE", "one")
+        .env("OWNER", &owner);
+    let record = sandbox.record(&record.on_nodes_with("disk", "ssd"));
+    let made = own
+        .config(Method::POST, "/v1/spaces/default/functions", Some(&record))
+        .await;
+    assert_eq!(made.status, 201, "{made:?}");
+    sandbox.wait_known("web").await;
+    for node in [&own, &other] {
+        commands::check(node, "web").await;
+    }
+
+    let mut client = hearth();
+    client.args([
+        "--api",
+        &other.config_url(""),
+        "run",
+        "web",
+        "--",
+        "sleep",
+        "600",
+    ]);
+    let mut client = client.stdin(Stdio::piped()).spawn().unwrap();
+    let sleeps = || {
+        with_environment(&owner)
+            .iter()
+            .any(|line| line.contains("sleep"))
+    };
+    until("the command runs", WAIT_MAX, || async { sleeps() }).await;
+    client.kill().unwrap();
+    client.wait().unwrap();
+    until("the command is killed", WAIT_MAX, || async { !sleeps() }).await;
+
+    for (id, body, status, expected) in [
+        ("web", json!({"command": []}), 400, "names no program"),
+        ("web", json!({"command": "ls"}), 400, "expected a sequence"),
+        ("shop", json!({"command": ["ls"]}), 404, "shop"),
+    ] {
+        let path = format!("/v1/spaces/default/functions/{id}/run");
+        let answer = other.config(Method::POST, &path, Some(&body)).await;
+        assert!(
+            answer.status == status && answer.body.contains(expected),
+            "{answer:?}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn secret_is_stored_only_if_an_instance_passes_with_it() {
+    let site = Site::start(1).await;
+    let secret = |words: &[&str], input: &str| {
+        run_with_input(&site.node, &[&["secret"], words].concat(), input.as_bytes())
+    };
+    let refused = |output: Output, expected: &str| {
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(
+            !output.status.success() && error.contains(expected),
+            "{output:?}"
+        );
+    };
+    let stored = async || {
+        site.node
+            .config(Method::GET, "/v1/spaces/default/secrets", None)
+            .await
+            .body
+    };
+    let serves = async |password: &str| {
+        until("the value reaches the site", WAIT_MAX, || async {
+            site.page("/password").await["password"] == password
+        })
+        .await;
+    };
+    assert!(
+        secret(&["import", "-"], "user=a\nexport password='a'\nunused=\n")
+            .status
+            .success()
+    );
+    let mut web = site.server("one");
+    web["function"]["health"] = json!("/healthz");
+    web["function"]["provider"]["secrets"] = json!([{"name": "password", "env": "PASSWORD"}, {"name": "user", "env": "USER_OF_PASSWORD"}]);
+    site.deploy(json!({"web": web})).await;
+    site.wait_served("one").await;
+    let (page, secrets) = (site.page("/password").await, stored().await);
+
+    refused(
+        secret(&["set", "password", "--file", "-"], "b"),
+        "GET /healthz answered 500",
+    );
+    refused(
+        secret(&["import", "-"], "new=1\nuser=b\npassword=c"),
+        "function web fails",
+    );
+    refused(secret(&["import", "-"], "new=1\nuser"), "standard input:2:");
+    assert_eq!(
+        (site.page("/password").await, stored().await),
+        (page, secrets)
+    );
+    site.wait_processes("web", "one", 1).await;
+
+    assert!(
+        secret(&["import", "-"], "user=b\r\npassword=b\r\n")
+            .status
+            .success()
+    );
+    serves("b").await;
+    let shown = run_with_input(
+        &site.node,
+        &["run", "web", "--", "printenv", "PASSWORD"],
+        b"",
+    );
+    assert_eq!(shown.stdout, b"b\n", "{shown:?}");
+
+    for name in ["user", "password"] {
+        assert!(
+            secret(&["set", name, "--force", "--file", "-"], "c")
+                .status
+                .success()
+        );
+    }
+    until("the forced value reaches the site", WAIT_MAX, || async {
+        super::visit(&site.node, "/password")
+            .await
+            .body
+            .contains(r#""password":"c""#)
+    })
+    .await;
+}

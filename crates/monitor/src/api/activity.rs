@@ -75,6 +75,9 @@ pub struct Placement {
     pub warm: u32,
     /// Frozen instances.
     pub frozen: u32,
+    /// Instances, warm or frozen, that fail their health check.
+    #[serde(default)]
+    pub unhealthy: u32,
     /// Calls that they could take now.
     pub free_slots: u32,
     /// Calls that ran there, whichever node received them.

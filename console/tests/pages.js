@@ -64,7 +64,7 @@ await signIn(page, ada.email);
 await step('first view', async () => {
   const sizes = await page.evaluate(() => performance.getEntries().flatMap((entry) => entry.transferSize ?? []));
   const bytes = sizes.reduce((sum, size) => sum + size);
-  assert.ok(bytes > 10_000 && bytes < 150_000, `${bytes} bytes`);
+  assert.ok(bytes > 10_000 && bytes < 180_000, `${bytes} bytes`);
   return `${bytes} bytes in ${sizes.length} responses`;
 });
 
@@ -104,6 +104,7 @@ await step('axe-core finds no violation', async () => {
     'functions/checkout/subscriptions': 'order.placed',
     'functions/checkout/settings': 'db-old',
     'functions/checkout': 'database unavailable',
+    backups: 'No backups are scheduled',
     cluster: 'catalog',
     overview: 'Traffic',
   })) {
@@ -125,6 +126,8 @@ await step('an application is rolled back, and its failed call leads to its logs
   const migration = [process.execPath, '-e', 'console.log(process.argv[1]); process.exitCode = 3', FOREIGN];
   assert.equal((await site('db-new', 'cccc333', migration)).status, 'failed');
 
+  await visit(page, 'domains');
+  await check('domains', 'site.localhost');
   await visit(page, 'applications');
   await check('applications', 'site.localhost');
   await link(main, 'site').click();
@@ -133,6 +136,8 @@ await step('an application is rolled back, and its failed call leads to its logs
   await see(release(2), 'bbbb222');
   await see(release(2), 'update function web: provider.env');
   await see(release(3), 'the command failed');
+  await see(main, 'Logs of a failed call');
+  await see(main, 'Dashed lines mark releases');
   await check('application', `${MARKUP}\\u202e`);
   await button(release(1), 'Roll back to this').click();
   await see(page.getByRole('dialog'), 'version 2 → version 1');

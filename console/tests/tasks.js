@@ -166,7 +166,7 @@ await step('a member sees the space and no nodes; the session is only in the tab
   const member = await openConsole(survivors[0].functions);
   await signIn(member, 'bob@example.com');
   await link(member, 'catalog').waitFor();
-  assert.equal(await member.getByText(/^(Cluster|Users|Nodes)$/).count(), 0);
+  assert.equal(await member.getByText(/^(Cluster|Users|Nodes|Domains|Backups)$/).count(), 0);
   assert.deepEqual(await member.context().storageState(), { cookies: [], origins: [] });
   const saved = () => member.evaluate(() => JSON.parse(sessionStorage.getItem('hearth.session')));
   const reload = async (text) => {

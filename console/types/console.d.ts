@@ -28,6 +28,27 @@ interface Problem {
   text: string;
   detail?: string;
   url: string;
+  /** The function whose cause of failure is looked up. */
+  subject?: FailingFunction;
+}
+
+/** A function that fails, or did in the last hour. */
+interface FailingFunction {
+  space: string;
+  functionId: string;
+  /** Calls that fail now, calls that failed earlier, or instances that exit or fail their health check. */
+  symptom: 'calls' | 'earlier calls' | 'instances';
+}
+
+/** An application with its releases, newest first, and the number of copies that each of its workers should have. */
+type Application = Api['ApplicationView'] & { releases: Api['ReleaseView'][]; workers: Map<string, number> };
+
+/** A release, as the charts mark it. */
+interface ReleaseMark {
+  application: string;
+  number: number;
+  atMs: number;
+  hasFailed: boolean;
 }
 
 /** The state of a GET request. */
@@ -53,6 +74,9 @@ interface LogLine {
   node: string;
   stream: string;
   text: string;
+  instance?: string;
+  /** The calls that ran on the instance when it wrote the line. */
+  invocations?: string[];
   /** Only stored lines have it. */
   function_id?: string;
 }

@@ -31,6 +31,11 @@ async fn operator_completes_tasks_in_the_console() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn failing_application_shows_cause_onset_and_release() {
+    println!("{}", run("on-call.js", "embedded").await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn pages_are_accessible_and_show_foreign_text_as_text() {
     println!("{}", run("pages.js", "etcd").await);
 }

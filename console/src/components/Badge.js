@@ -1,10 +1,10 @@
 import { html } from '../lib/html.js';
 
 const TONES = Object.entries({
-  good: ['live', 'alive', 'active', 'warm', 'delivered', 'matched', 'enabled', 'current', 'succeeded', 'valid'],
-  info: ['frozen', 'queued', 'started', 'running', 'admin', 'checking', 'ordering', 'waiting', 'ready'],
-  warn: ['reconnecting', 'draining', 'drained', 'silent', 'retrying', 'warning'],
-  bad: ['dead', 'failing', 'failed', 'expired', 'critical', 'error', 'timed out'],
+  good: ['healthy', 'alive', 'active', 'warm', 'delivered', 'matched', 'enabled', 'current', 'succeeded', 'valid'],
+  info: ['live', 'frozen', 'queued', 'started', 'running', 'admin', 'checking', 'ordering', 'waiting', 'ready'],
+  warn: ['reconnecting', 'draining', 'drained', 'silent', 'retrying', 'warning', 'degraded', 'recent errors'],
+  bad: ['dead', 'failing', 'failed', 'expired', 'critical', 'error', 'timed out', 'down', 'unhealthy'],
 });
 
 /**

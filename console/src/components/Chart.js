@@ -2,6 +2,9 @@ import { html } from '../lib/html.js';
 import { useState } from '../vendor/hooks.js';
 import { Time } from './Time.js';
 
+/** The share of a chart's width that the number of a release needs. */
+const LABEL_SHARE = 0.06;
+
 /**
  * One figure: its value now, and its history. Pointing at a step shows the value of that step.
  * @param {object} props
@@ -11,13 +14,21 @@ import { Time } from './Time.js';
  * @param {string} [props.tone]
  * @param {Api['CallRates']} props.now
  * @param {Api['CallHistory']} props.history
+ * @param {ReleaseMark[]} props.marks those within the history, oldest first
  */
-export function Chart({ title, figure, format, tone = 'info', now, history }) {
+export function Chart({ title, figure, format, tone = 'info', now, history, marks }) {
   const [pointed, setPointed] = useState(/** @type {number | null} */ (null));
   const values = history.steps.map((step) => step[figure]);
   const last = values.length - 1;
-  const peak = Math.max(...values.map((value) => value ?? 0));
+  // The value now covers a shorter time than a step, so it can exceed all of them.
+  const peak = Math.max(now[figure] ?? 0, ...values.map((value) => value ?? 0));
   const { line, area } = outline(values, peak || 1);
+  const placed = marks.map((mark) => ({ ...mark, x: Math.min(last, (mark.atMs - history.startMs) / history.stepMs) }));
+  const labelled = placed.filter(({ x }, at) => ((placed[at + 1]?.x ?? Infinity) - x) / last > LABEL_SHARE);
+  const labels = labelled.map(
+    ({ x, number, hasFailed }) =>
+      html`<text class=${hasFailed ? 'bad' : 'muted'} x="${(100 * x) / last}%" y="10">${number}</text>`,
+  );
 
   /** @param {PointerEvent & { currentTarget: Element }} event */
   function point({ clientX, currentTarget }) {
@@ -32,10 +43,12 @@ export function Chart({ title, figure, format, tone = 'info', now, history }) {
         <strong>${format(pointed === null ? now[figure] : values[pointed])}</strong>
       </figcaption>
       <small class="scale">peak ${format(peak || null)}</small>
+      ${labels.length > 0 && html`<svg class="marks" aria-hidden="true">${labels}</svg>`}
       <svg viewBox="0 0 ${last} 1" preserveAspectRatio="none" role="img" aria-label="${title} over time"
         onPointerMove=${point} onPointerLeave=${() => setPointed(null)}>
         <path class="area" d=${area} />
         <path class="line" d=${line} />
+        ${placed.map(({ x, hasFailed }) => html`<path class="line mark ${hasFailed ? 'bad' : 'muted'}" d="M${x},0V1" />`)}
         ${pointed !== null && html`<path class="line muted" d="M${pointed},0V1" />`}
       </svg>
       <small class="row spread"><${Time} at=${history.startMs} /><span>now</span></small>

@@ -3,15 +3,16 @@ import { pageUrl, spacePath } from '../lib/paths.js';
 import { useResource } from '../lib/resource.js';
 import { useLayoutEffect, useState } from '../vendor/hooks.js';
 import { Field } from './Field.js';
+import { Period } from './Period.js';
 
 /** No function has this name, since it has a space. */
 const ANY = 'Show all';
 
 /**
- * Selects the rows of a page by function, status and text. The selection is in the address, so that it can be linked to.
- * @param {{ space: string, page: string, filter: Fields, statuses?: string[], searchLabel?: string }} props
+ * Selects the rows of a page by function, status, text and period. The selection is in the address, so that it can be linked to.
+ * @param {{ space: string, page: string, filter: Fields, statuses?: string[], searchLabel?: string, withPeriod?: boolean }} props
  */
-export function Filter({ space, page, filter, statuses, searchLabel }) {
+export function Filter({ space, page, filter, statuses, searchLabel, withPeriod }) {
   /** @type {Resource<Api['Functions']>} */
   const list = useResource(spacePath(space, 'functions'));
   const functionIds = list.data?.functions.flatMap(({ functionId }) => functionId ?? []) ?? [];
@@ -57,5 +58,6 @@ export function Filter({ space, page, filter, statuses, searchLabel }) {
       ${statuses && select('Status', 'status', statuses)}
       ${searchLabel && searchForm}
     </div>
+    ${withPeriod && html`<${Period} fromMs=${filter.fromMs} toMs=${filter.toMs} onChange=${apply} />`}
   `;
 }

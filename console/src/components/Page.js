@@ -16,7 +16,7 @@ export function Page({ title, about, actions, live, children }) {
     // Arrow keys in the list of spaces change the page at each step.
     if (!(document.activeElement instanceof HTMLSelectElement)) heading.current?.focus();
   }, [title]);
-  const state = live?.error ? 'reconnecting' : live?.activity ? 'live' : 'connecting';
+  const state = live?.error ? 'reconnecting' : live?.activity ? 'connected' : 'connecting';
   return html`
     <div class="row spread">
       <div>

@@ -2,16 +2,34 @@ import { formatDuration, formatRate } from '../lib/format.js';
 import { html } from '../lib/html.js';
 import { Chart } from './Chart.js';
 import { MissingNodes } from './MissingNodes.js';
+import { Time } from './Time.js';
 
 const RANGES = Object.entries({ recent: '5 minutes', hour: '1 hour', day: '1 day', week: '7 days' });
 
+const MARKS_MAX = 20;
+const NAMED_MARKS_MAX = 5;
+
 /**
- * The charts of calls, errors and duration.
- * @param {{ live: Live }} props
+ * The charts of calls, errors and duration, with the releases of their period.
+ * @param {{ live: Live, releases?: ReleaseMark[], durationTitle?: string }} props
  */
-export function Traffic({ live: { activity, history, range, setRange } }) {
+export function Traffic({
+  live: { activity, history, range, setRange },
+  releases = [],
+  durationTitle = 'Duration, p99',
+}) {
   if (!activity || !history) return null;
-  const series = { now: activity.rates, history };
+  const marks = releases
+    .filter(({ atMs }) => atMs >= history.startMs)
+    .sort((left, right) => left.atMs - right.atMs)
+    .slice(-MARKS_MAX);
+  const legend = marks
+    .slice(-NAMED_MARKS_MAX)
+    .map(
+      ({ application, number, atMs, hasFailed }, at) =>
+        html`${at > 0 && ' · '}${application} ${number}${hasFailed && ' (failed)'} at <${Time} at=${atMs} />`,
+    );
+  const series = { now: activity.rates, history, marks };
   const ranges = RANGES.map(
     ([name, label]) =>
       html`<button class="small" aria-pressed=${name === range} onClick=${() => setRange(name)}>${label}</button>`,
@@ -28,7 +46,8 @@ export function Traffic({ live: { activity, history, range, setRange } }) {
     <div class="columns">
       <${Chart} title="Calls per second" figure="callsPerSecond" format=${formatRate} ...${series} />
       <${Chart} title="Errors per second" figure="errorsPerSecond" format=${formatRate} tone=${hasErrors ? 'bad' : 'muted'} ...${series} />
-      <${Chart} title="Duration, p99" figure="p99Ms" format=${formatDuration} ...${series} />
+      <${Chart} title=${durationTitle} figure="p99Ms" format=${formatDuration} ...${series} />
     </div>
+    ${marks.length > 0 && html`<small>Dashed lines mark releases${marks.length > legend.length && ', most recently'}: ${legend}</small>`}
   `;
 }

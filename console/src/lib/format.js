@@ -45,6 +45,12 @@ export function formatDuration(ms) {
 export const formatTime = (date) =>
   (date.toDateString() === new Date().toDateString() ? TIME : DATE_AND_TIME).format(date);
 
+/** @param {number} bytes */
+export function formatBytes(bytes) {
+  const power = Math.min(3, Math.floor(Math.log2(bytes || 1) / 10));
+  return `${NUMBER.format(bytes / 1024 ** power)} ${['bytes', 'KiB', 'MiB', 'GiB'][power]}`;
+}
+
 /** @param {unknown} value */
 export const formatJson = (value) => JSON.stringify(value, null, 2);
 

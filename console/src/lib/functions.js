@@ -12,10 +12,44 @@ export const errorShare = (rates) => Math.min(1, rates.callsPerSecond && rates.e
  */
 export const hasFailedLately = ({ errorsLastHour, callsLastHour }) => errorsLastHour / callsLastHour >= FAILING_SHARE;
 
-/** @param {Api['FunctionActivity']} [activity] */
-export function functionState(activity) {
+/** @param {Api['CallRates']} rates */
+export const isFailing = (rates) => errorShare(rates) >= FAILING_SHARE;
+
+/**
+ * The instances on all nodes.
+ * @param {Api['FunctionActivity']} [activity]
+ */
+export function countInstances(activity) {
+  const count = { all: 0, unhealthy: 0 };
+  for (const { warm, frozen, unhealthy = 0 } of Object.values(activity?.nodes ?? {})) {
+    count.all += warm + frozen;
+    count.unhealthy += unhealthy;
+  }
+  return count;
+}
+
+/**
+ * The copies that a worker should have; `undefined` for other functions.
+ * @param {Api['Function']} [record]
+ */
+export function workerCopies(record) {
+  const { worker, scaling } = /** @type {Record<string, any>} */ (record ?? {});
+  return worker ? /** @type {number} */ (scaling?.min ?? 1) : undefined;
+}
+
+/**
+ * @param {Api['FunctionActivity']} [activity]
+ * @param {number} [copies] of a worker, how many it should have
+ */
+export function functionState(activity, copies) {
+  const { all, unhealthy } = countInstances(activity);
+  if (copies !== undefined) {
+    if (all < copies) return all === 0 ? 'down' : 'degraded';
+    return all > 0 ? 'running' : 'idle';
+  }
   if (!activity) return 'idle';
-  if (errorShare(activity.rates) >= FAILING_SHARE) return 'failing';
+  if (isFailing(activity.rates)) return 'failing';
+  if (unhealthy > 0) return unhealthy < all ? 'degraded' : 'unhealthy';
   if (activity.rates.callsPerSecond > 0) return 'active';
   const placements = Object.values(activity.nodes);
   if (placements.some(({ warm }) => warm > 0)) return 'warm';
@@ -23,8 +57,9 @@ export function functionState(activity) {
 }
 
 /** @param {Api['Placement']} placement */
-export const describeInstances = ({ warm, frozen }) =>
-  [warm && `${warm} warm`, frozen && `${frozen} frozen`].filter(Boolean).join(', ');
+export const describeInstances = ({ warm, frozen, unhealthy }) =>
+  [warm && `${warm} warm`, frozen && `${frozen} frozen`].filter(Boolean).join(', ') +
+  (unhealthy ? ` (${unhealthy} unhealthy)` : '');
 
 /**
  * What a function runs: its image, command or address.

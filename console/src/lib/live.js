@@ -33,3 +33,9 @@ export function useLive(base, { functionId, withHistory } = {}) {
   }, [path]);
   return { ...reports, range, setRange: (next) => chartRange.set(next) };
 }
+
+/**
+ * The activity, unless the stream is broken: an old report must not say that all is well.
+ * @param {Live} live
+ */
+export const currentActivity = ({ activity, error }) => (error ? undefined : activity);

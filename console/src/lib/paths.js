@@ -35,6 +35,15 @@ export const widestPath = (space) => (isAdmin() ? '/v1/cluster' : spacePath(spac
 export const pageUrl = (space, segments, query) => withQuery(`#/${join(segments)}`, { space, ...query });
 
 /**
+ * The period of a search: that of the filter, which is in whole seconds, up to where the page begins.
+ * @param {Fields} query
+ */
+export const searchPeriod = ({ fromMs, toMs, untilMs }) => ({
+  sinceMs: fromMs,
+  untilMs: untilMs || (toMs && String(Number(toMs) + 999)),
+});
+
+/**
  * The `untilMs` of the next page. The pages overlap by a millisecond, so that no record of it is skipped, unless that
  * would repeat the page.
  * @param {number} oldestMs the time of this page's oldest record

@@ -1,10 +1,12 @@
 import { ApplicationPage } from '../pages/applications/ApplicationPage.js';
 import { ApplicationsPage } from '../pages/applications/ApplicationsPage.js';
 import { AuditPage } from '../pages/audit/AuditPage.js';
+import { BackupsPage } from '../pages/backups/BackupsPage.js';
 import { CallsPage } from '../pages/calls/CallsPage.js';
 import { ClusterPage } from '../pages/cluster/ClusterPage.js';
 import { DeadLetterPage } from '../pages/dead-letters/DeadLetterPage.js';
 import { DeadLettersPage } from '../pages/dead-letters/DeadLettersPage.js';
+import { DomainsPage } from '../pages/domains/DomainsPage.js';
 import { EventPage } from '../pages/events/EventPage.js';
 import { EventsPage } from '../pages/events/EventsPage.js';
 import { ExecutionPage } from '../pages/executions/ExecutionPage.js';
@@ -25,6 +27,8 @@ import { UsersPage } from '../pages/users/UsersPage.js';
 export const PAGES = [
   { group: 'monitor', name: 'overview', title: 'Overview', view: OverviewPage },
   { group: 'monitor', name: 'cluster', title: 'Cluster', view: ClusterPage, isForAdmins: true },
+  { group: 'monitor', name: 'domains', title: 'Domains', view: DomainsPage, isForAdmins: true },
+  { group: 'monitor', name: 'backups', title: 'Backups', view: BackupsPage, isForAdmins: true },
   { group: 'monitor', name: 'queues', title: 'Queues', view: QueuesPage },
   {
     group: 'monitor',

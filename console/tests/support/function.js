@@ -4,7 +4,7 @@ import { createServer } from 'node:http';
 import { text } from 'node:stream/consumers';
 import { setTimeout as sleep } from 'node:timers/promises';
 
-const { PORT, DATABASE, DELAY_MS = 0, ECHO } = process.env;
+const { PORT, DATABASE, DELAY_MS = 0, ECHO, STDERR } = process.env;
 let calls = 0;
 
 createServer(async (request, response) => {
@@ -12,6 +12,7 @@ createServer(async (request, response) => {
   const isBroken = DATABASE === 'db-old';
   console.log(`received ${payload}`);
   if (isBroken) console.error(`cannot connect to ${DATABASE}: connection refused`);
+  if (STDERR) console.error(`${STDERR}\n"${request.method} ${request.url} HTTP/1.1" ${isBroken ? 500 : 200} -`);
   // The durations vary for the charts, and are the same in each run.
   await sleep(DELAY_MS * (1 + ((calls++ * 0.618) % 1)));
   response.statusCode = isBroken ? 500 : 200;

@@ -1,27 +1,49 @@
+import { Badge } from '../../components/Badge.js';
 import { Card } from '../../components/Card.js';
 import { Empty } from '../../components/Empty.js';
 import { FunctionLink } from '../../components/FunctionLink.js';
 import { Table } from '../../components/Table.js';
+import { formatDuration, formatRate } from '../../lib/format.js';
+import { errorShare, functionState } from '../../lib/functions.js';
+import { functionsOf } from '../../lib/health.js';
 import { html } from '../../lib/html.js';
 import { pageUrl } from '../../lib/paths.js';
+import { instancesByNode } from '../functions/FunctionTable.js';
 
-/** @type {Column<{ space: string, functionId: string, version: number }>[]} */
+/** @typedef {ReturnType<typeof functionsOf>[number] & { state: string }} Row */
+
+/** @type {Column<Row>[]} */
 const COLUMNS = [
-  { title: 'Function', kind: 'wide', cell: (row) => html`<${FunctionLink} ...${row} />` },
+  {
+    title: 'Function',
+    cell: (row) => html`<${FunctionLink} ...${row} />${row.copies !== undefined && html` <small>worker</small>`}`,
+  },
+  { title: 'State', cell: (row) => html`<${Badge} state=${row.state} />` },
   { title: 'Version', cell: (row) => row.version },
+  { title: 'Instances', cell: instancesByNode },
+  { title: 'Calls/s', kind: 'number', cell: (row) => ofCalls(row, (rates) => formatRate(rates.callsPerSecond)) },
+  {
+    title: 'Errors',
+    kind: 'number',
+    cell: (row) => ofCalls(row, (rates) => `${Math.round(errorShare(rates) * 100)}%`),
+  },
+  { title: 'p99', kind: 'number', cell: (row) => ofCalls(row, (rates) => formatDuration(rates.p99Ms)) },
   {
     title: 'Calls and logs',
     kind: 'actions',
-    cell: ({ space, functionId }) => html`
-      <a href=${pageUrl(space, ['calls'], { function: functionId })}>Its calls</a>
+    cell: ({ space, functionId, copies }) => html`
+      ${copies === undefined && html`<a href=${pageUrl(space, ['calls'], { function: functionId })}>Its calls</a>`}
       <a href=${pageUrl(space, ['logs'], { function: functionId })}>Its logs</a>
     `,
   },
 ];
 
-/** @param {{ application: Api['ApplicationView'] }} props */
-export function ApplicationFunctions({ application: { space, functions = {} } }) {
-  const rows = Object.entries(functions).map(([functionId, version]) => ({ space, functionId, version }));
+/** @param {{ application: Application, activity?: Api['Activity'] }} props */
+export function ApplicationFunctions({ application, activity }) {
+  const rows = functionsOf(application, activity).map((row) => ({
+    ...row,
+    state: activity ? functionState(row.activity, row.copies) : 'unknown',
+  }));
   return html`
     <${Card} title="Functions">
       <${Table} label="Functions" columns=${COLUMNS} rows=${rows} keys=${['functionId']}>
@@ -30,3 +52,9 @@ export function ApplicationFunctions({ application: { space, functions = {} } })
     <//>
   `;
 }
+
+/**
+ * @param {Row} row
+ * @param {(rates: Api['CallRates']) => string} format
+ */
+const ofCalls = ({ activity, copies }, format) => (activity && copies === undefined ? format(activity.rates) : '–');

@@ -6,7 +6,7 @@ import { Page } from '../../components/Page.js';
 import { Pager } from '../../components/Pager.js';
 import { Pending } from '../../components/Pending.js';
 import { html } from '../../lib/html.js';
-import { olderUntilMs, pageUrl, spacePath, withQuery } from '../../lib/paths.js';
+import { olderUntilMs, pageUrl, searchPeriod, spacePath, withQuery } from '../../lib/paths.js';
 import { useResource } from '../../lib/resource.js';
 import { CallTable } from './CallTable.js';
 
@@ -14,10 +14,13 @@ const PAGE_LEN = 50;
 
 /** @param {Route} route */
 export function CallsPage({ space, query }) {
-  const { untilMs } = query;
-  const filter = { function: query.function, status: query.status, search: query.search };
+  const { fromMs, toMs, untilMs } = query;
+  const selection = { function: query.function, status: query.status, search: query.search };
+  const filter = { ...selection, fromMs, toMs };
   /** @type {Resource<Api['CallList']>} */
-  const list = useResource(withQuery(spacePath(space, 'calls'), { ...filter, untilMs, limit: PAGE_LEN }));
+  const list = useResource(
+    withQuery(spacePath(space, 'calls'), { ...selection, ...searchPeriod(query), limit: PAGE_LEN }),
+  );
   const { calls, truncated, missingNodes, dropped } = list.data ?? {};
   const oldest = truncated ? calls?.at(-1) : undefined;
   const older = oldest && pageUrl(space, ['calls'], { ...filter, untilMs: olderUntilMs(oldest.startedAtMs, untilMs) });
@@ -28,7 +31,7 @@ export function CallsPage({ space, query }) {
   return html`
     <${Page} title="Calls" about="Space ${space}" actions=${html`<button onClick=${list.reload}>Refresh</button>`}>
       <${Card}>
-        <${Filter} space=${space} page="calls" filter=${filter} statuses=${['failed']} searchLabel="Path, error or invocation ID" />
+        <${Filter} space=${space} page="calls" filter=${filter} statuses=${['failed']} searchLabel="Path, error or invocation ID" withPeriod />
         <${Pending} resource=${list} />
         <${Gaps} noun="call" missingNodes=${missingNodes?.join(', ')} dropped=${dropped} />
         <${CallTable} space=${space} calls=${calls}>${empty}<//>

@@ -54,7 +54,7 @@ function Details({ execution, after }) {
   const isPayloadMissing = !workflow && hasFailed(execution) && !payload && !retriedAs;
   const logs = hasEnded(execution)
     ? html`<${InvocationLogs} space=${space} functionId=${functionId} invocation=${id} />`
-    : html`<${Logs} path=${spacePath(space, 'functions', functionId)} invocation=${id} />`;
+    : html`<${Logs} space=${space} path=${spacePath(space, 'functions', functionId)} invocation=${id} />`;
   return html`
     <${Card}><${Facts} facts=${facts} /><//>
     ${isPayloadMissing && html`<p class="notice warn">Its payload is not kept, so it cannot be retried.</p>`}

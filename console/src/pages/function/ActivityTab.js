@@ -2,7 +2,9 @@ import { Card } from '../../components/Card.js';
 import { Table } from '../../components/Table.js';
 import { Time } from '../../components/Time.js';
 import { Traffic } from '../../components/Traffic.js';
+import { releaseMarks } from '../../lib/applications.js';
 import { formatRate } from '../../lib/format.js';
+import { workerCopies } from '../../lib/functions.js';
 import { html } from '../../lib/html.js';
 import { pageUrl } from '../../lib/paths.js';
 
@@ -11,12 +13,13 @@ const PLACEMENT_COLUMNS = [
   { title: 'Node', cell: (row) => row.node },
   { title: 'Warm', kind: 'number', cell: (row) => row.warm },
   { title: 'Frozen', kind: 'number', cell: (row) => row.frozen },
+  { title: 'Unhealthy', kind: 'number', cell: (row) => row.unhealthy ?? 0 },
   { title: 'Free slots', kind: 'number', cell: (row) => row.freeSlots },
   { title: 'Calls/s', kind: 'number', cell: (row) => formatRate(row.runsPerSecond) },
 ];
 
 /** @param {import('./FunctionPage.js').TabProps} props */
-export function ActivityTab({ space, id, live }) {
+export function ActivityTab({ space, id, record, live, application }) {
   const placements = Object.entries(live.activity?.functions[0]?.nodes ?? {}).map(([node, placement]) => ({
     node,
     ...placement,
@@ -34,8 +37,12 @@ export function ActivityTab({ space, id, live }) {
       cell: ({ invocation }) => html`<a href=${pageUrl(space, ['functions', id, 'logs'], { invocation })}>Its logs</a>`,
     },
   ];
+  const advice =
+    workerCopies(record) === undefined
+      ? html`<span data-changes="yes"><a href=${pageUrl(space, ['functions', id, 'call'])}>Call the function</a> to try it.</span>`
+      : 'If it exits, its logs say why.';
   return html`
-    <${Traffic} live=${live} />
+    <${Traffic} live=${live} releases=${releaseMarks(application && [application])} />
     <${Card} title="Last failures" actions=${html`<a href=${pageUrl(space, ['calls'], { function: id })}>All its calls</a>`}>
       <${Table} label="Last failures" columns=${failureColumns} rows=${live.history?.failures} keys=${['invocation', 'atMs']} step=${5}>
         <p class="muted">No call has failed lately.</p>
@@ -43,7 +50,7 @@ export function ActivityTab({ space, id, live }) {
     <//>
     <${Card} title="Instances">
       <${Table} label="Instances" columns=${PLACEMENT_COLUMNS} rows=${live.activity && placements} keys=${['node']}>
-        <p class="muted">None is running. <span data-changes="yes"><a href=${pageUrl(space, ['functions', id, 'call'])}>Call the function</a> to try it.</span></p>
+        <p class="muted">None is running. ${advice}</p>
       <//>
     <//>
   `;

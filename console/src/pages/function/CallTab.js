@@ -74,7 +74,7 @@ export function CallTab({ space, id, path, record }) {
     ${
       result &&
       html`
-      <${Logs} path=${path} invocation=${headers['x-hearth-invocation']} />
+      <${Logs} space=${space} path=${path} invocation=${headers['x-hearth-invocation']} />
       <${Card} title="Headers"><${Facts} facts=${headers} /><//>
     `
     }

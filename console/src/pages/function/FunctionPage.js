@@ -1,12 +1,14 @@
+import { ApplicationLink } from '../../components/ApplicationLink.js';
 import { Badge } from '../../components/Badge.js';
 import { Page } from '../../components/Page.js';
 import { Pending } from '../../components/Pending.js';
+import { expectedCopies, hasFunction, readApplications } from '../../lib/applications.js';
 import { plain } from '../../lib/format.js';
 import { describeSource, functionState } from '../../lib/functions.js';
 import { html } from '../../lib/html.js';
 import { useLive } from '../../lib/live.js';
 import { pageUrl, spacePath } from '../../lib/paths.js';
-import { useResource } from '../../lib/resource.js';
+import { useCombined, useResource } from '../../lib/resource.js';
 import { isViewer } from '../../lib/session.js';
 import { ActivityTab } from './ActivityTab.js';
 import { CallTab } from './CallTab.js';
@@ -16,9 +18,11 @@ import { SubscriptionsTab } from './SubscriptionsTab.js';
 import { VersionsTab } from './VersionsTab.js';
 
 /**
- * What every tab gets: the route, the function's path in the API, and its record.
- * @typedef {Route & { path: string, record: Api['Function'], etag: string, reload: () => void, live: Live }} TabProps
+ * What every tab gets: the route, the function's path in the API, its record, and its application if it has one.
+ * @typedef {Route & { path: string, record: Api['Function'], etag: string, reload: () => void, live: Live, application?: Application }} TabProps
  */
+
+const APPLICATION_INTERVAL_MS = 30_000;
 
 const TABS = [
   { name: 'activity', title: 'Activity', view: ActivityTab },
@@ -37,7 +41,15 @@ export function FunctionPage(route) {
   /** @type {Resource<Api['Function']>} */
   const resource = useResource(path);
   const { data: record, etag, reload } = resource;
-  const tabs = TABS.filter(({ name }) => name !== 'call' || !isViewer(space));
+  const { data: applications } = useCombined(
+    [space, id],
+    (signal) => readApplications(space, signal, (view) => hasFunction(view, id)),
+    APPLICATION_INTERVAL_MS,
+  );
+  const application = applications?.[0];
+  const copies = record && expectedCopies(record, applications);
+  const isWorker = copies !== undefined;
+  const tabs = TABS.filter(({ name }) => name !== 'call' || !(isViewer(space) || isWorker));
   const tab = tabs.find(({ name }) => name === route.tab) ?? tabs[0];
   const links = tabs.map(
     ({ name, title }) => html`
@@ -47,15 +59,16 @@ export function FunctionPage(route) {
   );
   const about =
     record &&
-    html`<${Badge} state=${functionState(live.activity?.functions[0])} /> ${record.durable && 'durable '}${record.type} · ${plain(describeSource(record), 100)}`;
+    html`<${Badge} state=${live.activity ? functionState(live.activity.functions[0], copies) : 'unknown'} /> ${record.durable && 'durable '}${record.type}${isWorker && ' worker'} · ${plain(describeSource(record), 100)}`;
   return html`
     <${Page} title=${id} about=${about} live=${live}>
       <${Pending} resource=${resource} />
+      ${application && html`<p>Part of the application <${ApplicationLink} ...${application} />, release ${application.release}. Roll a release back there.</p>`}
       ${
         record &&
         html`
         <nav class="tabs" aria-label="Function">${links}</nav>
-        <${tab.view} ...${{ ...route, path, record, etag, reload, live }} />
+        <${tab.view} ...${{ ...route, path, record, etag, reload, live, application }} />
       `
       }
     <//>

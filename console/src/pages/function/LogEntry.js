@@ -1,25 +1,50 @@
 import { Time } from '../../components/Time.js';
 import { plain } from '../../lib/format.js';
 import { html } from '../../lib/html.js';
+import { lineTone } from '../../lib/log-lines.js';
+import { pageUrl } from '../../lib/paths.js';
 import { useMemo, useState } from '../../vendor/hooks.js';
 
 const LENGTH_MAX = 500;
 const EXPANDED_LENGTH_MAX = 20_000;
+const PATH_LENGTH_MAX = 40;
 
-/** @type {Fields} */
-const TONES = { stderr: 'bad', hearth: 'warn' };
+/** @typedef {{ space: string, line: LogLine, calls?: Map<string, Api['FoundCall']> }} Source */
 
-/** @param {{ line: LogLine, withFunction?: boolean }} props */
-export function LogEntry({ line, withFunction }) {
+/** @param {Source & { withFunction?: boolean }} props */
+export function LogEntry({ space, line, calls, withFunction }) {
   const [isExpanded, setExpanded] = useState(false);
   return useMemo(() => {
     const toggle = html` <button class="small" onClick=${() => setExpanded(!isExpanded)}>${isExpanded ? 'Less' : 'More'}</button>`;
     return html`
       <div>
-        <span class="muted"><${Time} at=${line.at_ms} /> ${plain(line.node)} ${withFunction && `${line.function_id} `}${line.stream} </span>
-        <bdi class=${TONES[line.stream]}>${plain(line.text, isExpanded ? EXPANDED_LENGTH_MAX : LENGTH_MAX)}</bdi>
+        <span class="muted"><${Time} at=${line.at_ms} /> ${plain(line.node)} ${withFunction && `${line.function_id} `}${line.stream} ${describeOrigin({ space, line, calls })}</span>
+        <bdi class=${lineTone(line)}>${plain(line.text, isExpanded ? EXPANDED_LENGTH_MAX : LENGTH_MAX)}</bdi>
         ${line.text.length > LENGTH_MAX && toggle}
       </div>
     `;
-  }, [line, withFunction, isExpanded]);
+  }, [space, line, calls, withFunction, isExpanded]);
 }
+
+/**
+ * The release and the call of a line. If several calls ran on the instance, any of them may have written it.
+ * @param {Source} source
+ */
+function describeOrigin({ space, line: { invocations = [], function_id: functionId, at_ms: atMs }, calls }) {
+  if (invocations.length === 0) return null;
+  const known = invocations.flatMap((id) => calls?.get(id) ?? []);
+  const releases = [...new Set(known.flatMap(({ release }) => release ?? []))];
+  const release = releases.length > 0 && `release ${releases.join(' or ')} `;
+  if (invocations.length > 1) {
+    const url = pageUrl(space, ['calls'], { function: functionId, toMs: atMs - (atMs % 1000) });
+    return html`${release}<a href=${url}>one of ${invocations.length} calls</a>${' '}`;
+  }
+  const [[invocation], [call]] = [invocations, known];
+  const request = call?.method ? `${call.method} ${shorten(call.path ?? '')}` : `call ${invocation.slice(-8)}`;
+  const outcome = call?.error && (call.status ?? 0) < 400 ? 'failed' : call?.status;
+  const url = pageUrl(space, ['logs'], { function: functionId, invocation });
+  return html`${release}<a href=${url} title=${plain(invocation)}>${plain(request)}${outcome && ` ${outcome}`}</a>${' '}`;
+}
+
+/** @param {string} path */
+const shorten = (path) => (path.length > PATH_LENGTH_MAX ? `${path.slice(0, PATH_LENGTH_MAX)}…` : path);

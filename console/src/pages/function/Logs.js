@@ -13,9 +13,9 @@ const RENDER_INTERVAL_MS = 250;
 
 /**
  * The output of a function as it is written. It scrolls along unless the user has scrolled up.
- * @param {{ path: string, invocation?: string }} props
+ * @param {{ space: string, path: string, invocation?: string }} props
  */
-export function Logs({ path, invocation }) {
+export function Logs({ space, path, invocation }) {
   const [isPaused, setPaused] = useState(false);
   const [search, setSearch] = useState('');
   const { lines, error } = useLogLines(withQuery(`${path}/logs`, { follow: 'true', invocation }), isPaused);
@@ -33,7 +33,7 @@ export function Logs({ path, invocation }) {
     <${Card} title="Logs" actions=${actions}>
       <${ErrorNotice} error=${error} />
       <div class="logs" ref=${box} role="log" aria-label="Logs" aria-live="off" tabindex="0">
-        ${matching.slice(-SHOWN_LINES_MAX).map((line) => html`<${LogEntry} key=${line} line=${line} />`)}
+        ${matching.slice(-SHOWN_LINES_MAX).map((line) => html`<${LogEntry} key=${line} space=${space} line=${line} />`)}
         ${matching.length === 0 && html`<span class="muted">No lines. What the function prints appears here.</span>`}
       </div>
       ${matching.length > SHOWN_LINES_MAX && html`<small>The last ${SHOWN_LINES_MAX} lines. Filter to find earlier ones.</small>`}

@@ -15,6 +15,6 @@ export function LogsTab({ space, id, path, query: { invocation } }) {
   }
   return html`
     <p>The last lines of each node, and new ones. <a href=${pageUrl(space, ['logs'], { function: id })}>Search older logs</a></p>
-    <${Logs} path=${path} />
+    <${Logs} space=${space} path=${path} />
   `;
 }

@@ -3,12 +3,13 @@ import { Facts } from '../../components/Facts.js';
 import { request } from '../../lib/api.js';
 import { changedSettings, describeSource } from '../../lib/functions.js';
 import { html } from '../../lib/html.js';
+import { ReleaseNotice } from './ReleaseNotice.js';
 
 /**
  * Makes the settings of a version the current ones, after showing what changes.
  * @param {import('./FunctionPage.js').TabProps & { published: Api['PublishedVersion'] }} props
  */
-export function RestoreVersion({ id, path, record, etag, reload, published }) {
+export function RestoreVersion({ id, path, record, etag, reload, application, published }) {
   async function restore() {
     const stored = await request(
       'PUT',
@@ -26,7 +27,8 @@ export function RestoreVersion({ id, path, record, etag, reload, published }) {
   }
   return html`
     <${DialogButton} label="Roll back to this" title="Roll ${id} back to version ${published.version}" submit="Roll back" onSubmit=${restore}>
-      <p>This applies to events, schedules and calls without a version. Aliases stay as they are.</p>
+      <${ReleaseNotice} application=${application} />
+      ${!application && html`<p>This applies to events, schedules and calls without a version. Aliases stay as they are.</p>`}
       <${Facts} facts=${changedSettings(record, published.function)} />
     <//>
   `;

@@ -8,12 +8,13 @@ import { formatJson, parseJson } from '../../lib/format.js';
 import { flattenSettings } from '../../lib/functions.js';
 import { html } from '../../lib/html.js';
 import { pageUrl } from '../../lib/paths.js';
+import { ReleaseNotice } from './ReleaseNotice.js';
 
 /** Credentials of other clouds, which are shown only in the editor. */
 const CREDENTIAL = /^provider\.(awsSecretAccessKey|awsSessionToken|functionKey|key|serviceAccountKey\.private_key)$/;
 
 /** @param {import('./FunctionPage.js').TabProps} props */
-export function SettingsTab({ space, id, path, record, etag, reload }) {
+export function SettingsTab({ space, id, path, record, etag, reload, application }) {
   /** @param {Fields} fields */
   async function save({ text, keep }) {
     const changed = parseJson('The record', text);
@@ -26,7 +27,7 @@ export function SettingsTab({ space, id, path, record, etag, reload }) {
       throw new Error('Someone else has changed this function. Cancel, and choose “Settings” to see how.', { cause });
     }
     reload();
-    return `Saved ${id}.`;
+    return application ? `Saved ${id}. The site changes only with hearth up.` : `Saved ${id}.`;
   }
 
   const settings = Object.entries(flattenSettings(record)).map(([name, value]) => [
@@ -35,6 +36,7 @@ export function SettingsTab({ space, id, path, record, etag, reload }) {
   ]);
   const actions = html`
     <${DialogButton} label="Edit" title="Edit ${id}" submit="Save" tone="primary" onSubmit=${save}>
+      <${ReleaseNotice} application=${application} />
       <${Field} label="Record (JSON)" name="text" rows="18" defaultValue=${formatJson(record)} required
         hint="Common fields: provider.env, limits.memoryMb, limits.diskMb, limits.timeoutMs, limits.concurrency, scaling.min, scaling.max." />
       <label><input type="checkbox" name="keep" defaultChecked /> Keep the previous settings as a version</label>

@@ -5,14 +5,14 @@ import { formatCount, formatDuration, formatRate } from '../../lib/format.js';
 import { describeInstances, functionState } from '../../lib/functions.js';
 import { html } from '../../lib/html.js';
 
-/** @typedef {{ space: string, functionId: string, activity?: Api['FunctionActivity'] }} Row */
+/** @typedef {{ space: string, functionId: string, activity?: Api['FunctionActivity'], copies?: number }} Row */
 
 /** @param {{ rows?: Row[], withSpace?: boolean, children: Children }} props */
 export function FunctionTable({ rows, withSpace, children }) {
   /** @type {Column<Row>[]} */
   const columns = [
     { title: 'Function', cell: (row) => html`<${FunctionLink} ...${row} withSpace=${withSpace} />` },
-    { title: 'State', cell: (row) => html`<${Badge} state=${functionState(row.activity)} />` },
+    { title: 'State', cell: (row) => html`<${Badge} state=${functionState(row.activity, row.copies)} />` },
     { title: 'Instances', kind: 'wide', cell: instancesByNode },
     { title: 'Calls/s', kind: 'number', cell: (row) => formatRate(row.activity?.rates.callsPerSecond) },
     { title: 'Errors/s', kind: 'number', cell: (row) => formatRate(row.activity?.rates.errorsPerSecond) },
@@ -24,7 +24,7 @@ export function FunctionTable({ rows, withSpace, children }) {
 }
 
 /** @param {Row} row */
-function instancesByNode({ activity }) {
+export function instancesByNode({ activity }) {
   const used = Object.entries(activity?.nodes ?? {}).filter(([, { warm, frozen }]) => warm + frozen > 0);
   return used.map(([node, placement]) => `${describeInstances(placement)} on ${node}`).join(' · ') || '–';
 }

@@ -3,11 +3,12 @@ import { Empty } from '../../components/Empty.js';
 import { Page } from '../../components/Page.js';
 import { Pending } from '../../components/Pending.js';
 import { Search } from '../../components/Search.js';
+import { expectedCopies, readApplications } from '../../lib/applications.js';
 import { functionState } from '../../lib/functions.js';
 import { html } from '../../lib/html.js';
 import { useLive } from '../../lib/live.js';
 import { spacePath } from '../../lib/paths.js';
-import { useResource } from '../../lib/resource.js';
+import { useCombined, useResource } from '../../lib/resource.js';
 import { useState } from '../../vendor/hooks.js';
 import { FunctionTable } from './FunctionTable.js';
 import { NewFunction } from './NewFunction.js';
@@ -17,13 +18,15 @@ export function FunctionsPage({ space }) {
   const live = useLive(spacePath(space));
   /** @type {Resource<Api['Functions']>} */
   const list = useResource(spacePath(space, 'functions'), 30_000);
+  const { data: applications } = useCombined([space], (signal) => readApplications(space, signal), 30_000);
   const [search, setSearch] = useState('');
   const activities = new Map(live.activity?.functions.map((entry) => [entry.functionId, entry]));
   const rows = list.data?.functions.flatMap((record) => {
     const { functionId = '' } = record;
     const activity = activities.get(functionId);
-    const text = [functionId, record.type, functionState(activity)].join(' ').toLowerCase();
-    return text.includes(search.trim().toLowerCase()) ? [{ space, functionId, activity }] : [];
+    const copies = live.activity && expectedCopies(record, applications);
+    const text = [functionId, record.type, functionState(activity, copies)].join(' ').toLowerCase();
+    return text.includes(search.trim().toLowerCase()) ? [{ space, functionId, activity, copies }] : [];
   });
   const empty = search
     ? html`<${Empty} title="No function matches">Search by name, type or state.<//>`

@@ -1,8 +1,9 @@
 import { Card } from '../../components/Card.js';
 import { html } from '../../lib/html.js';
-import { pageUrl, spacePath, withQuery } from '../../lib/paths.js';
-import { useResource } from '../../lib/resource.js';
-import { LINES_MAX, StoredLines, truncatedAt } from './StoredLines.js';
+import { pageUrl } from '../../lib/paths.js';
+import { useCombined } from '../../lib/resource.js';
+import { StoredLines } from './StoredLines.js';
+import { searchLines } from './search.js';
 
 const INTERVAL_MS = 2000;
 
@@ -11,16 +12,16 @@ const INTERVAL_MS = 2000;
  * @param {{ space: string, functionId: string, invocation: string, isRunning?: boolean }} props
  */
 export function InvocationLogs({ space, functionId, invocation, isRunning }) {
-  const path = spacePath(space, 'functions', functionId, 'logs');
-  /** @type {Resource<LogLine[]>} */
-  const found = useResource(withQuery(path, { invocation, limit: LINES_MAX }), isRunning ? INTERVAL_MS : undefined);
+  const selection = { functionId, invocation };
+  const intervalMs = isRunning ? INTERVAL_MS : undefined;
+  const found = useCombined([space, selection], (signal) => searchLines(space, selection, signal), intervalMs);
   const all = pageUrl(space, ['logs'], { function: functionId, invocation });
   return html`
     <${Card} title="Logs" actions=${html`<button onClick=${found.reload}>Refresh</button>`}>
-      <${StoredLines} found=${found}>
+      <${StoredLines} space=${space} found=${found}>
         <p class="muted">No lines. The invocation printed nothing, or its lines are no longer kept.</p>
       <//>
-      ${truncatedAt(found) && html`<p class="muted">These are its last lines. <a href=${all}>Search all of them</a></p>`}
+      ${found.data?.olderMs && html`<p class="muted">These are its last lines. <a href=${all}>Search all of them</a></p>`}
     <//>
   `;
 }

@@ -3,24 +3,27 @@ import { Empty } from '../../components/Empty.js';
 import { Filter } from '../../components/Filter.js';
 import { Page } from '../../components/Page.js';
 import { Pager } from '../../components/Pager.js';
-import { plain } from '../../lib/format.js';
+import { formatCount, plain } from '../../lib/format.js';
 import { html } from '../../lib/html.js';
-import { olderUntilMs, pageUrl, spacePath, withQuery } from '../../lib/paths.js';
-import { useResource } from '../../lib/resource.js';
-import { LINES_MAX, StoredLines, truncatedAt } from './StoredLines.js';
+import { olderUntilMs, pageUrl, searchPeriod } from '../../lib/paths.js';
+import { useCombined } from '../../lib/resource.js';
+import { StoredLines } from './StoredLines.js';
+import { searchFailedLines, searchLines } from './search.js';
+
+const FAILED = 'failed';
 
 /**
  * Searches the stored output of one function or of all.
  * @param {Route} route
  */
 export function LogsPage({ space, query }) {
-  const { function: functionId, invocation, search, untilMs } = query;
-  const filter = { function: functionId, invocation, search };
-  const path = functionId ? spacePath(space, 'functions', functionId, 'logs') : spacePath(space, 'logs');
-  /** @type {Resource<LogLine[]>} */
-  const found = useResource(withQuery(path, { invocation, search, untilMs, limit: LINES_MAX }));
-  const oldest = truncatedAt(found);
-  const older = oldest && pageUrl(space, ['logs'], { ...filter, untilMs: olderUntilMs(oldest.at_ms, untilMs) });
+  const { function: functionId, invocation, search, status, fromMs, toMs, untilMs } = query;
+  const filter = { function: functionId, invocation, search, status, fromMs, toMs };
+  const selection = { functionId, invocation, search, ...searchPeriod(query) };
+  const find = status === FAILED ? searchFailedLines : searchLines;
+  const found = useCombined([space, selection, status], (signal) => find(space, selection, signal));
+  const { olderMs, failedCalls } = found.data ?? {};
+  const older = olderMs && pageUrl(space, ['logs'], { ...filter, untilMs: olderUntilMs(olderMs, untilMs) });
   const all = pageUrl(space, ['logs'], { ...filter, invocation: undefined });
   const empty =
     untilMs || Object.values(filter).some(Boolean)
@@ -29,9 +32,10 @@ export function LogsPage({ space, query }) {
   return html`
     <${Page} title="Logs" about="Space ${space}" actions=${html`<button onClick=${found.reload}>Refresh</button>`}>
       <${Card}>
-        <${Filter} space=${space} page="logs" filter=${filter} searchLabel="Text" />
+        <${Filter} space=${space} page="logs" filter=${filter} statuses=${[FAILED]} searchLabel="Text" withPeriod />
         ${invocation && html`<p>Written during invocation <code>${plain(invocation)}</code>. <a href=${all}>Show all</a></p>`}
-        <${StoredLines} found=${found} withFunction=${!functionId}>${empty}<//>
+        ${!!failedCalls && html`<p class="muted">Written during ${formatCount(failedCalls, 'failed call')}.${older && ' “Older” has earlier ones.'}</p>`}
+        <${StoredLines} space=${space} found=${found} withFunction=${!functionId}>${empty}<//>
         <${Pager} newest=${untilMs && pageUrl(space, ['logs'], filter)} older=${older} />
       <//>
     <//>

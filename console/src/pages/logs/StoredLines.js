@@ -1,34 +1,30 @@
 import { Gaps } from '../../components/Gaps.js';
 import { Pending } from '../../components/Pending.js';
 import { html } from '../../lib/html.js';
+import { useCombined } from '../../lib/resource.js';
 import { useLayoutEffect, useRef } from '../../vendor/hooks.js';
 import { LogEntry } from '../function/LogEntry.js';
-
-/** The lines of one page. */
-export const LINES_MAX = 300;
+import { findCalls } from './search.js';
 
 /**
  * The lines that a search of the nodes' disks has found, scrolled to the newest. Without lines it shows its children.
- * @param {{ found: Resource<LogLine[]>, withFunction?: boolean, children: Children }} props
+ * @param {{ space: string, found: Resource<import('./search.js').FoundLines>, withFunction?: boolean, children: Children }} props
  */
-export function StoredLines({ found, withFunction, children }) {
-  const { data: lines, headers } = found;
+export function StoredLines({ space, found, withFunction, children }) {
+  const { lines, missingNodes, dropped } = found.data ?? {};
+  const inputs = [space, lines?.length, lines?.[0]?.at_ms, lines?.at(-1)?.at_ms];
+  // Without the calls, the lines still link to them by ID.
+  const { data: calls } = useCombined(inputs, (signal) => findCalls(space, lines ?? [], signal));
   const box = useRef(/** @type {HTMLElement | null} */ (null));
-  useLayoutEffect(() => void box.current?.scrollTo(0, box.current.scrollHeight), [lines]);
+  useLayoutEffect(() => void box.current?.scrollTo(0, box.current.scrollHeight), [lines, calls]);
   const log = html`
     <div class="logs" ref=${box} role="log" aria-label="Logs" aria-live="off" tabindex="0">
-      ${lines?.map((line) => html`<${LogEntry} key=${line} line=${line} withFunction=${withFunction} />`)}
+      ${lines?.map((line) => html`<${LogEntry} key=${line} space=${space} line=${line} calls=${calls} withFunction=${withFunction} />`)}
     </div>
   `;
   return html`
     <${Pending} resource=${found} />
-    <${Gaps} noun="line" missingNodes=${headers?.get('x-hearth-missing-nodes')} dropped=${Number(headers?.get('x-hearth-dropped'))} />
+    <${Gaps} noun="line" missingNodes=${missingNodes?.join(', ')} dropped=${dropped} />
     ${lines && (lines.length > 0 ? log : children)}
   `;
 }
-
-/**
- * The oldest line that was found, if older ones match too.
- * @param {Resource<LogLine[]>} found
- */
-export const truncatedAt = ({ data, headers }) => (headers?.has('x-hearth-truncated') ? data?.[0] : undefined);

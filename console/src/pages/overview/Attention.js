@@ -1,30 +1,53 @@
-import { Badge } from '../../components/Badge.js';
-import { Card } from '../../components/Card.js';
 import { formatCount, formatDuration, plain } from '../../lib/format.js';
-import { errorShare, functionState, hasFailedLately } from '../../lib/functions.js';
+import { functionsOf } from '../../lib/health.js';
 import { html } from '../../lib/html.js';
 import { hasLostStore } from '../../lib/nodes.js';
 import { pageUrl } from '../../lib/paths.js';
+import { Problems } from './Problems.js';
+import { functionProblem, releaseProblem } from './application-problems.js';
 
 const QUEUE_AGE_MS_MAX = 300_000;
 const MEMORY_SHARE_MAX = 0.9;
 
+/** @typedef {{ space: string, activity: Api['Activity'], applications: Resource<Application[]> }} AttentionProps */
+
 /**
- * What is wrong, the worst first, each with a link to where it can be fixed.
- * @param {{ space: string, activity: Api['Activity'], more?: Problem[] }} props
+ * What is wrong with nodes, functions and applications, or that nothing is.
+ * @param {AttentionProps & { more?: Problem[] }} props
  */
-export function Attention({ space, activity, more = [] }) {
-  const problems = [...findProblems(space, activity), ...more];
-  problems.sort((left, right) => left.level.localeCompare(right.level));
-  if (problems.length === 0) return html`<p class="notice good">Nothing needs attention.</p>`;
-  const items = problems.map(
-    ({ level, text, detail, url }) => html`
-      <li class="row" key=${text}>
-        <${Badge} state=${level} /><a href=${url}>${plain(text)}</a><span class="muted">${detail}</span>
-      </li>
-    `,
+export function Attention({ space, activity, applications, more = [] }) {
+  const problems = [
+    ...findApplicationProblems(space, activity, applications),
+    ...findProblems(space, activity),
+    ...more,
+  ];
+  if (problems.length > 0) return html`<${Problems} problems=${problems} />`;
+  return applications.data && html`<p class="notice good">Nothing needs attention.</p>`;
+}
+
+/**
+ * The problems of releases, and of all functions, whether they have an application or not.
+ * @param {string} space
+ * @param {Api['Activity']} activity
+ * @param {Resource<Application[]>} applications
+ * @returns {Problem[]}
+ */
+function findApplicationProblems(space, activity, { data = [], error }) {
+  const owned = data.flatMap((application) =>
+    functionsOf(application, activity).map((row) => ({ ...row, application })),
   );
-  return html`<${Card} title="Needs attention"><ul class="list">${items}</ul><//>`;
+  const ownedActivity = new Set(owned.map((row) => row.activity));
+  const others = activity.functions.filter((entry) => !ownedActivity.has(entry));
+  const problems = [
+    ...owned.map((row) => functionProblem(space, row, row.application.name)),
+    ...others.map((entry) => functionProblem(space, { ...entry, activity: entry })),
+    ...data.map((application) => releaseProblem(space, application)),
+  ].flatMap((problem) => problem ?? []);
+  if (error) {
+    const url = pageUrl(space, ['applications']);
+    problems.push({ level: 'warning', text: 'Applications were not checked', detail: plain(error.message), url });
+  }
+  return problems;
 }
 
 /**
@@ -55,19 +78,6 @@ function* findProblems(space, { atMs, nodes, functions, deadLetters }) {
   }
   for (const entry of functions) {
     const name = entry.space === space ? entry.functionId : `${entry.space}/${entry.functionId}`;
-    const url = pageUrl(entry.space, ['functions', entry.functionId]);
-    if (functionState(entry) === 'failing') {
-      const detail = `${Math.round(errorShare(entry.rates) * 100)}% of its calls`;
-      yield {
-        level: 'critical',
-        text: `${name} is failing`,
-        detail,
-        url,
-      };
-    } else if (hasFailedLately(entry)) {
-      const detail = `${formatCount(entry.errorsLastHour)} of ${formatCount(entry.callsLastHour, 'call')}`;
-      yield { level: 'warning', text: `${name} failed in the last hour`, detail, url };
-    }
     if (entry.failedWorkflowsLastHour > 0) {
       yield {
         level: 'warning',

@@ -1,4 +1,4 @@
-import { formatCount } from '../../lib/format.js';
+import { formatCount, plain } from '../../lib/format.js';
 import { html } from '../../lib/html.js';
 import { pageUrl } from '../../lib/paths.js';
 import { useResource } from '../../lib/resource.js';
@@ -9,12 +9,24 @@ const RECORDS_MAX = 20;
 
 /**
  * What needs attention in the cluster, including access that an admin may not have intended.
- * @param {{ space: string, activity: Api['Activity'] }} props
+ * @param {import('./Attention.js').AttentionProps} props
  */
-export function ClusterAttention({ space, activity }) {
+export function ClusterAttention({ space, activity, applications }) {
   /** @type {Resource<Api['Attention']>} */
   const access = useResource('/v1/cluster/attention', INTERVAL_MS);
-  return html`<${Attention} space=${space} activity=${activity} more=${[...findProblems(space, access)]} />`;
+  /** @type {Resource<Api['BackupReport']>} */
+  const backups = useResource('/v1/cluster/backups', INTERVAL_MS);
+  const more = [...findProblems(space, access)];
+  const lastError = backups.data?.status?.lastError;
+  if (lastError) {
+    more.push({
+      level: 'warning',
+      text: 'The last backup failed',
+      detail: plain(lastError),
+      url: pageUrl(space, ['backups']),
+    });
+  }
+  return html`<${Attention} space=${space} activity=${activity} applications=${applications} more=${more} />`;
 }
 
 /**

@@ -6,9 +6,9 @@ import { Attention } from './Attention.js';
 
 /**
  * What needs attention in one space. Its dead letters are not in the live data, since counting them takes a search.
- * @param {{ space: string, activity: Api['Activity'] }} props
+ * @param {import('./Attention.js').AttentionProps} props
  */
-export function SpaceAttention({ space, activity }) {
+export function SpaceAttention({ space, activity, applications }) {
   /** @type {Resource<Api['DeadLetterSearch']>} */
   const search = useResource(withQuery(spacePath(space, 'dead-letters'), { limit: 0 }));
   /** @type {Problem[]} */
@@ -19,5 +19,5 @@ export function SpaceAttention({ space, activity }) {
     url: pageUrl(space, ['dead-letters']),
   }));
   const counted = { ...activity, deadLetters: search.data?.total };
-  return html`<${Attention} space=${space} activity=${counted} more=${more} />`;
+  return html`<${Attention} space=${space} activity=${counted} applications=${applications} more=${more} />`;
 }

@@ -1,0 +1,88 @@
+// What is wrong with functions and applications, and since when.
+
+import { formatCount } from './format.js';
+import { countInstances, errorShare, functionState, hasFailedLately, isFailing } from './functions.js';
+
+/** @typedef {Pick<Problem, 'level' | 'text' | 'detail'> & Pick<FailingFunction, 'symptom'>} Fault */
+
+/**
+ * What is wrong with a function, if anything.
+ * @param {string} name
+ * @param {Api['FunctionActivity']} [activity]
+ * @param {number} [copies] of a worker, how many it should have
+ * @returns {Fault | undefined}
+ */
+export function findFault(name, activity, copies) {
+  const state = functionState(activity, copies);
+  const { all, unhealthy } = countInstances(activity);
+  if (['down', 'unhealthy', 'degraded'].includes(state)) {
+    const detail = copies
+      ? `${all} of ${formatCount(copies, 'instance')} running`
+      : `${unhealthy} of ${formatCount(all, 'instance')} failing the health check`;
+    const level = state === 'degraded' ? 'warning' : 'critical';
+    return { level, text: `${name} is ${state}`, detail, symptom: 'instances' };
+  }
+  // The only calls of a worker are the checks of releases.
+  if (!activity || copies !== undefined) return undefined;
+  if (state === 'failing') {
+    const detail = `${Math.round(errorShare(activity.rates) * 100)}% of its calls`;
+    return { level: 'critical', text: `${name} is failing`, detail, symptom: 'calls' };
+  }
+  if (!hasFailedLately(activity)) return undefined;
+  const detail = `${formatCount(activity.errorsLastHour)} of ${formatCount(activity.callsLastHour, 'call')}`;
+  return { level: 'warning', text: `${name} failed in the last hour`, detail, symptom: 'earlier calls' };
+}
+
+/**
+ * The functions that an application has in service, with what they are doing.
+ * @param {Application} application
+ * @param {Api['Activity']} [activity]
+ */
+export function functionsOf({ space, functions = {}, workers }, activity) {
+  const inSpace = activity?.functions.filter((entry) => entry.space === space);
+  const byId = new Map(inSpace?.map((entry) => [entry.functionId, entry]));
+  return Object.entries(functions).map(([functionId, version]) => ({
+    space,
+    functionId,
+    version,
+    activity: byId.get(functionId),
+    copies: workers.get(functionId),
+  }));
+}
+
+/**
+ * An application is as well as its worst function.
+ * @param {Application} application
+ * @param {Api['Activity']} [activity]
+ */
+export function applicationHealth(application, activity) {
+  if (!application.release) return { state: 'not in service', faults: [] };
+  if (!activity) return { state: 'unknown', faults: [] };
+  const faults = functionsOf(application, activity)
+    .flatMap((row) => findFault(row.functionId, row.activity, row.copies) ?? [])
+    .sort((left, right) => left.level.localeCompare(right.level));
+  if (faults.some(({ level }) => level === 'critical')) return { state: 'failing', faults };
+  if (faults.some(({ symptom }) => symptom === 'instances')) return { state: 'degraded', faults };
+  return { state: faults.length > 0 ? 'recent errors' : 'healthy', faults };
+}
+
+/**
+ * The last release that has ended, if it failed.
+ * @param {Application} application
+ */
+export function failedRelease({ releases }) {
+  const last = releases.find(({ status }) => status !== 'checking');
+  return last?.status === 'failed' ? last : undefined;
+}
+
+/**
+ * The first of the failing steps at the end of a history. Steps without calls do not interrupt them.
+ * @param {Api['CallHistory']} history
+ * @returns {{ atMs?: number, followsSuccess: boolean }}
+ */
+export function findOnset({ startMs, stepMs, steps }) {
+  const lastFailing = steps.findLastIndex(isFailing);
+  const lastGood = steps.findLastIndex((step, at) => at < lastFailing && step.callsPerSecond > 0 && !isFailing(step));
+  const first = steps.findIndex((step, at) => at > lastGood && isFailing(step));
+  return { atMs: first < 0 ? undefined : startMs + first * stepMs, followsSuccess: lastGood >= 0 };
+}

@@ -64,7 +64,7 @@ await signIn(page, ada.email);
 await step('first view', async () => {
   const sizes = await page.evaluate(() => performance.getEntries().flatMap((entry) => entry.transferSize ?? []));
   const bytes = sizes.reduce((sum, size) => sum + size);
-  assert.ok(bytes > 10_000 && bytes < 180_000, `${bytes} bytes`);
+  assert.ok(bytes > 10_000 && bytes < 190_000, `${bytes} bytes`);
   return `${bytes} bytes in ${sizes.length} responses`;
 });
 

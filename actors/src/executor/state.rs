@@ -130,6 +130,7 @@ struct PoolEntry {
     /// Whether an instance starts without waiting for an invocation, since the function's earlier record had one here.
     starts_ahead: bool,
     retirement: releases::Retirement,
+    candidate_at: Option<Instant>,
     demand: PoolDemand,
     spread: spread::Spread,
 }

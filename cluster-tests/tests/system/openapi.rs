@@ -160,6 +160,9 @@ async fn schemathesis_finds_no_undocumented_response() {
         // It would create directories anywhere on the machine.
         "--exclude-operation-id",
         "schedule_backups",
+        // It would run random programs on the machine.
+        "--exclude-operation-id",
+        "run_command",
         // It would end the token of the other requests.
         "--exclude-operation-id",
         "rotate_keys",

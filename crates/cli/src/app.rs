@@ -210,6 +210,24 @@ pub(crate) fn select_environment(
     }
 }
 
+/// The options with the space of the application in a directory, unless a space is selected.
+pub(crate) fn default_to_project_space(
+    options: Options,
+    dir: &Path,
+    console: &mut Console<'_>,
+) -> Options {
+    if options.selected_space.is_some() || !dir.join(crate::manifest::FILE).is_file() {
+        return options;
+    }
+    // These commands must work while the file is being edited.
+    match Project::read(dir, None, console) {
+        Ok(Project::Application(application)) => {
+            application.select_space(&options).unwrap_or(options)
+        }
+        _ => options,
+    }
+}
+
 /// The named application, or else that of the current directory, and the options with its space.
 fn select(
     options: &Options,

@@ -146,7 +146,7 @@ pub enum Command {
     #[command(subcommand, after_help = EXIT_CODES)]
     Schedule(ScheduleCommand),
 
-    /// Run a command with the image, variables and secrets of a function
+    /// Run a command with the image and secrets of a function
     Run(RunArgs),
 
     /// Manage secrets; functions can read their values, users cannot
@@ -361,6 +361,12 @@ async fn perform_as_user(
         }
         outcome => outcome?,
     };
+    if matches!(
+        command,
+        Command::Run(_) | Command::Secret(_) | Command::Logs(_) | Command::Calls(_)
+    ) {
+        options = app::default_to_project_space(options, std::path::Path::new("."), console);
+    }
     let outcome = Box::pin(perform(&options, command, console)).await;
     if outcome
         .as_ref()

@@ -16,6 +16,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 
 use crate::api::{Api, Call};
+use crate::app::select_environment;
 use crate::capabilities;
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
@@ -50,6 +51,10 @@ pub struct RunArgs {
     /// The program and its arguments; they replace the image's entry point
     #[arg(value_name = "COMMAND", last = true, required = true)]
     command: Vec<String>,
+
+    /// Environment of ./hearth.toml, whose space is used
+    #[arg(long, value_name = "NAME")]
+    environment: Option<String>,
 }
 
 /// Runs the command until it ends.
@@ -61,14 +66,7 @@ pub(crate) async fn run(
     args: &RunArgs,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let features = capabilities::read(options).await?.features;
-    if !features
-        .iter()
-        .any(|name| name == Feature::OneOffInstances.name())
-    {
-        let why = "a node of the cluster is of an earlier version, which runs no commands";
-        return Err(Failure::new(Exit::Failed, why).hint("`hearth cluster` shows the versions"));
-    }
+    let options = &select_environment(options, args.environment.as_deref(), console)?;
     let terminal = terminal::own_size().filter(|_| console.is_terminal);
     let first = json_line(&RunCommand {
         command: args.command.clone(),
@@ -86,7 +84,10 @@ pub(crate) async fn run(
     ];
     let api = Api::config(options)?;
     let call = Call::new(Method::POST, &path, None).body("application/x-ndjson", body);
-    let response = api.open(call).await?;
+    let response = match api.open(call).await {
+        Ok(response) => response,
+        Err(failure) => return Err(name_earlier_version(options, failure).await),
+    };
     let _raw = terminal.map(|_| RawMode::enter()).transpose()?;
     let CommandExit { code, reason } = print_output(&api, response, console).await?;
     if code == 0 {
@@ -94,6 +95,19 @@ pub(crate) async fn run(
     }
     let exit = Exit::Command(u8::try_from(code).unwrap_or(u8::MAX));
     Err(Failure::new(exit, reason.unwrap_or_default()))
+}
+
+/// Adds a hint if a node does not know the route, or takes no commands from its peers.
+async fn name_earlier_version(options: &Options, failure: Failure) -> Failure {
+    let wanted = Feature::OneOffInstances.name();
+    if failure.exit == Exit::Failed
+        && let Ok(capabilities) = capabilities::read(options).await
+        && !capabilities.features.iter().any(|name| name == wanted)
+    {
+        return failure
+            .hint("a node is of an earlier version, which runs no commands; see `hearth cluster`");
+    }
+    failure
 }
 
 async fn print_output(

@@ -17,6 +17,9 @@ pub(super) const SUPERSEDED_IDLE: Duration = Duration::from_secs(5);
 /// How long a server still takes calls after a switch: those of nodes that see it later, and of old requests that still run.
 const SERVER_GRACE: Duration = Duration::from_secs(2);
 
+/// A node watches each kind of record separately, so it can see a switch this long before the alias that brings calls and `scaling.min`.
+const SWITCH_SPREAD: Duration = Duration::from_secs(10);
+
 /// How long calls wait without any instance before a busy one of another release gives way, after its call.
 const PATIENCE: Duration = Duration::from_secs(5);
 
@@ -35,6 +38,20 @@ impl State {
         let entry = self.entries.get(&key);
         entry.map_or(Role::Standalone, |entry| {
             self.known.registry().role(&entry.registered)
+        })
+    }
+
+    /// Whether a pool keeps the instance that has passed its release's check, for the first calls after the switch.
+    pub(super) fn is_awaited(&mut self, key: InstanceKey, now: Instant) -> bool {
+        let role = self.role(key);
+        self.entries.get_mut(&key).is_some_and(|entry| {
+            if role == Role::Candidate {
+                entry.candidate_at = Some(now);
+            }
+            role != Role::Superseded
+                && entry
+                    .candidate_at
+                    .is_some_and(|at| now < at + SWITCH_SPREAD)
         })
     }
 

@@ -63,6 +63,7 @@ impl State {
         now: Instant,
         placement: &dyn InstancePlacement,
     ) -> Vec<Action> {
+        let is_awaited = self.is_awaited(key, now);
         let Some((entry, pool)) = self
             .entries
             .get(&key)
@@ -81,8 +82,7 @@ impl State {
         let mut kept = if scaling.min > 0 {
             self.plan_of(key, placement).kept
         } else {
-            // What has passed its check serves the first calls after the switch.
-            u32::from(role == Role::Candidate)
+            u32::from(is_awaited)
         };
         if scaling.idle.is_none() {
             kept = kept.max(entry.demand.instances().unwrap_or(0));
@@ -284,6 +284,7 @@ impl PoolEntry {
             losses: 0,
             starts_ahead: false,
             retirement: Retirement::default(),
+            candidate_at: None,
             demand: PoolDemand::default(),
             spread: Spread::default(),
         }

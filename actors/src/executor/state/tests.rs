@@ -15,6 +15,7 @@ mod adoption;
 mod demand;
 mod eviction;
 mod order;
+mod releases;
 mod replacement;
 mod share;
 

@@ -152,3 +152,31 @@ async fn secret_is_stored_only_if_an_instance_passes_with_it() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn secrets_go_to_the_space_of_the_application_in_the_directory() {
+    let site = Site::start(1).await;
+    let manifest = "app = \"site\"\nspace = \"team\"\n[functions.web]\n";
+    std::fs::write(site.state.join("hearth.toml"), manifest).unwrap();
+    std::fs::write(site.state.join(".env"), "KEY=1").unwrap();
+    for (options, space) in [(&[][..], "team"), (&["--space", "other"], "other")] {
+        let mut command = hearth();
+        command.args([
+            "--api",
+            &site.node.config_url(""),
+            "secret",
+            "import",
+            ".env",
+        ]);
+        let output = command
+            .args(options)
+            .current_dir(&site.state)
+            .output()
+            .unwrap();
+        assert_eq!(
+            output.stdout,
+            format!("set KEY in space {space}\n").as_bytes(),
+            "{output:?}"
+        );
+    }
+}

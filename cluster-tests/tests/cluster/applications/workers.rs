@@ -10,7 +10,6 @@ fn worker(site: &Site, release: &str, copies: u32) -> Value {
     let mut spec = site.spec(&site.record("jobs", release).min(copies).max(copies));
     spec["function"]["worker"] = json!(true);
     spec["function"]["provider"]["command"] = json!([PROGRAM, "work"]);
-    spec["check"] = json!({"invoke": {}});
     json!({"jobs": spec})
 }
 
@@ -30,6 +29,9 @@ async fn worker_keeps_its_copies_through_an_exit_and_a_broken_release() {
     let site = Site::start(1).await;
     site.deploy(worker(&site, "one", 2)).await;
     let before = site.wait_processes("jobs", "one", 2).await;
+    let path = "/v1/spaces/default/functions/jobs/scaling";
+    let scaling = site.node.config(reqwest::Method::GET, path, None).await;
+    assert_eq!(scaling.json()["min"], 2, "{scaling:?}");
     let called = site.node.invoke("jobs:live", json!({})).await;
     assert_eq!(called.status, 400, "{called:?}");
     assert!(called.body.contains("is a worker"), "{called:?}");

@@ -43,8 +43,8 @@ async fn deactivated_account_is_replaced_once() {
     let cluster = with_certificate().await;
     let (node, first) = (&cluster.nodes[0], cluster.orders().remove(0).account_key);
     *cluster.authority.deactivated.lock() = Some(first.clone());
-    cluster.assign("a.dev", "a");
-    cluster.assign("b.dev", "b");
+    cluster.assign("a.dev", "one");
+    cluster.assign("b.dev", "two");
     until("all have one", 10, || without_certificate(node).is_empty()).await;
     let mut orders = cluster.orders();
     orders.retain(|order| order.account_key != first);

@@ -33,6 +33,8 @@ fn line(command: &str) -> String {
         "certificate upload" => "a.example --chain - --key -",
         "certificate acme enable" => "--email ada@example.com",
         "secret set" => "s --file -",
+        "secret import" => "-",
+        "run" => "f -- true",
         "key create" => "k --scope read",
         "space set" => "--rate 1",
         "admin set-role" => "u admin",
@@ -56,7 +58,7 @@ fn commands_that_select_a_space_name_it_to_the_node() {
             server.url,
             line(command)
         );
-        let outcome = run_against(&server.url, &line, "value", false);
+        let outcome = run_against(&server.url, &line, "name=value", false);
         let sent = format!("{:?} {}", server.requests(), outcome.out);
         !sent.contains("staging") || sent.contains("default")
     });

@@ -35,7 +35,7 @@ const COMMAND_BYTES_MAX: usize = 32 * 1024;
     path = "/v1/spaces/{space}/functions/{id}/run",
     tag = "config",
     params(("space" = Space, Path, description = "The space"), ("id" = FunctionId, Path, description = "The function's id")),
-    request_body(content = RunCommand, content_type = "application/x-ndjson"),
+    request_body(content = RunCommand, description = "The first line"),
     responses(
         (status = 200, description = "The command's output and its end", content_type = "application/x-ndjson", body = String),
         (status = 400, description = "The first line is not valid, or the function cannot run commands", body = Errors),

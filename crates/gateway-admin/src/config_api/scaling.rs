@@ -28,7 +28,14 @@ pub(super) async fn read(
     let function = shared.catalog().get::<Function>(&space, &id).await?.record;
     let (space, function_id) = (function.space.clone(), function.function_id.clone());
     let nodes = shared.node.scaling(&space, &function_id).await;
-    let scaling = function.scaling();
+    // Of an application's function, only the version in service has its `min`.
+    let live = shared
+        .node
+        .registry()
+        .in_service(&space, &function_id)
+        .cloned();
+    let live = live.filter(|it| it.function.version.is_some());
+    let scaling = live.map_or_else(|| function.scaling(), |it| it.function.scaling());
     let is_unsatisfied =
         !function.placement.is_empty() && !has_live_node(&function, &shared.node.cluster().nodes);
     Ok(JsonLine(FunctionScaling {

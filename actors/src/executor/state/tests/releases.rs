@@ -1,0 +1,37 @@
+//! Instances that wait for a check, or for a switch.
+
+use super::*;
+
+#[tokio::test(start_paused = true)]
+async fn checked_instance_stays_until_the_alias_of_its_release_can_have_arrived() {
+    let record = registered("f", &json!({"scaling": {"idleSeconds": 1}}));
+    let mut fixture = StateFixture::new(&[&record]);
+    fixture.start_instance(&record).await.finish(true);
+    let (state, now) = (&mut fixture.state, fixture.now);
+    state.entries.get_mut(&record.key).unwrap().candidate_at = Some(now);
+    for (seconds, expected) in [(5, 0), (11, 1)] {
+        let actions = state.stop_idle(record.key, now + Duration::from_secs(seconds), &NOT_HOME);
+        assert_eq!(stopped(&actions).len(), expected, "after {seconds} s");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn instance_that_waits_for_its_health_check_lets_others_start() {
+    let (web, other) = (
+        registered("web", &json!({})),
+        registered("other", &json!({})),
+    );
+    let mut fixture = StateFixture::new(&[&web, &other]);
+    fixture.state.dependencies.settings.starts_max = 1;
+    fixture.wait(&web, 1).await;
+    let warming = only(fixture.check_pool(&web, &NOT_HOME));
+    fixture.wait(&other, 1).await;
+    assert_eq!(starts(&fixture.check_pool(&other, &NOT_HOME)), 0);
+    fixture.state.on_listening(web.key);
+    assert_eq!(starts(&fixture.check_pool(&other, &NOT_HOME)), 1);
+    fixture.started(warming, Ok(()));
+    assert_eq!(
+        (fixture.state.starting.len(), fixture.state.warming.len()),
+        (1, 0)
+    );
+}

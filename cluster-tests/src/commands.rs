@@ -58,14 +58,26 @@ pub async fn check(node: &Node, id: &str) {
         "{missing:?}"
     );
 
+    check_terminal(node, id, None, "10 20").await;
+    check_terminal(
+        node,
+        id,
+        Some(json!({"resize": {"rows": 30, "columns": 100}})),
+        "30 100",
+    )
+    .await;
+}
+
+async fn check_terminal(node: &Node, id: &str, resize: Option<Value>, size: &str) {
     let script = "read line </dev/tty; echo got-$line $TERM $(stty size); exit 4";
     let lines = [
-        json!({"command": ["sh", "-c", script], "terminal": {"rows": 10, "columns": 20}}),
-        json!({"resize": {"rows": 30, "columns": 100}}),
-        json!({"stdin": STANDARD.encode("key\r")}),
+        json!({"command": ["sh", "-c", script], "terminal": {"rows": 10, "columns": 20}})
+            .to_string(),
+        resize.map(|line| line.to_string()).unwrap_or_default(),
+        json!({"stdin": STANDARD.encode("key\r")}).to_string(),
     ];
     let url = node.config_url(&format!("/v1/spaces/default/functions/{id}/run"));
-    let body = lines.map(|line| line.to_string()).join("\n");
+    let body = lines.join("\n");
     let response = node
         .client()
         .post(url)
@@ -80,7 +92,7 @@ pub async fn check(node: &Node, id: &str) {
         .filter_map(|line| STANDARD.decode(line["stdout"].as_str()?).ok());
     let printed = String::from_utf8_lossy(&printed.flatten().collect::<Vec<_>>()).into_owned();
     assert!(
-        printed.contains("got-key xterm 30 100\r\n"),
+        printed.contains(&format!("got-key xterm {size}\r\n")),
         "{printed:?} in {text}"
     );
     assert_eq!(lines.last(), Some(&json!({"exit": {"code": 4}})));

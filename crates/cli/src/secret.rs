@@ -112,9 +112,9 @@ impl CheckArgs {
             .call(call.timeout(SET_TIMEOUT))
             .await?;
         answer.accept().map_err(|failure| {
-            if failure.message.contains("force stores it") {
+            if failure.message.contains("no secret was changed") {
                 return failure
-                    .hint("the old value stays in force; --force replaces it all the same");
+                    .hint("`hearth logs FUNCTION` has the output of the trial; --force stores the value without one");
             }
             failure
         })

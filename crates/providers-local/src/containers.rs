@@ -201,6 +201,9 @@ pub(crate) fn start_failed(function: &Function, why: &str, tail: &str) -> Error 
             "; the engine does not see {setting} of this node: both need it at the same path"
         );
     }
+    if why.starts_with("nothing listened") {
+        hints.push_str("; listen on 0.0.0.0:$PORT or set the function's port, and raise limits.startTimeoutSeconds for a slow start");
+    }
     let hint = if sandbox.read_only_root && text.contains("read-only file system") {
         Some("sandbox.readOnlyRoot forbids writing")
     } else if text.contains("operation not permitted") || text.contains("permission denied") {

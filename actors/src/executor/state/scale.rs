@@ -165,6 +165,10 @@ impl State {
     ) -> Vec<Action> {
         let mut actions = Vec::new();
         if self.must_wait_for_copy(key, placement) {
+            // Nodes take turns anew once the copy is gone, or all would start one at the same moment.
+            if let Some(entry) = self.entries.get_mut(&key) {
+                entry.spread.restart_turns();
+            }
             return actions;
         }
         let (coming, role) = (self.coming(&key), self.role(key));

@@ -187,6 +187,11 @@ impl Spread {
         self.made_up_at = Some(now);
         missing.max(plan.for_min)
     }
+
+    /// Forgets since when instances of `scaling.min` are missing.
+    pub(super) fn restart_turns(&mut self) {
+        self.below_min_since = None;
+    }
 }
 
 fn is_within(since: Option<Instant>, time: Duration, now: Instant) -> bool {

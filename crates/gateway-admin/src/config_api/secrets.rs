@@ -178,7 +178,7 @@ async fn check(
             "cannot be checked"
         };
         failure.message = format!(
-            "nothing was changed, since function {} {verdict} with the new value; force stores it without a check: {}",
+            "no secret was changed, since function {} {verdict} with the new value: {}",
             function.function_id, failure.message
         );
         failure

@@ -43,6 +43,10 @@ pub(super) async fn run(
     );
     docker.shared.instances.set_running(&created.id, &running);
     let write = async {
+        // Engines before 23 ignore the size with which a container is created.
+        if let Some(size) = spec.terminal {
+            resize(docker, &created.id, size).await;
+        }
         while let Some(next) = session.input.recv().await {
             match next {
                 RunInput::Resize(size) => resize(docker, &created.id, size).await,

@@ -142,8 +142,14 @@ impl Agreement {
 
     /// Decides the time.
     pub(super) fn update(&mut self, own_us: i64, boot_us: i64) -> Offsets {
+        let was_confirmed = self.is_confirmed;
         let (voted_us, has_majority) = self.vote(own_us);
-        let time_us = self.smooth(voted_us, own_us, boot_us);
+        // The first majority replaces a time that only this node's clock has shown.
+        let time_us = if has_majority && !was_confirmed && !self.is_near(voted_us, own_us) {
+            voted_us
+        } else {
+            self.smooth(voted_us, own_us, boot_us)
+        };
         if let Some(before_us) = self.time_us.replace(time_us)
             && time_us - before_us > JUMP_MIN_US
         {

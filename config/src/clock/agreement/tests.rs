@@ -100,6 +100,13 @@ fn late_readings_do_not_set_the_time_back() {
 }
 
 #[test]
+fn first_node_follows_an_earlier_majority_at_once() {
+    let mut ahead = Node::among(TRUE + HOUR, &[]);
+    ahead.receive(&[TRUE, TRUE], true);
+    assert_eq!(ahead.decide(TRUE + HOUR), (0, 0));
+}
+
+#[test]
 fn new_and_restarted_nodes_get_an_answer() {
     let mut node = Node::start(TRUE, None);
     let answers = [false, false, true].map(|is_new| {

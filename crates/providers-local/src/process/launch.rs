@@ -88,7 +88,7 @@ pub(super) async fn start(process: &Process, spec: LaunchSpec) -> Result<Launche
     loop {
         let port = free_port()?;
         match start_at(process, &spec, port, until).await {
-            Err(error) if attempt < PORTS_MAX && is_taken(port) => {
+            Err(error) if attempt < PORTS_MAX && was_taken(port, &error) => {
                 tracing::debug!(port, %error, "another program took the port, trying the next one");
                 attempt += 1;
             }
@@ -562,6 +562,9 @@ fn free_port() -> Result<u16, Error> {
         })
 }
 
-fn is_taken(port: u16) -> bool {
-    TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_err()
+/// Whether another program has the port, or had it for the moment in which the command failed to listen.
+fn was_taken(port: u16, error: &Error) -> bool {
+    let text = error.to_string().to_lowercase();
+    text.contains("address already in use")
+        || TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_err()
 }

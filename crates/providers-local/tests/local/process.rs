@@ -234,6 +234,25 @@ async fn a_failed_start_names_the_reason() {
 }
 
 #[tokio::test]
+async fn start_is_repeated_if_the_port_was_taken_for_a_moment() {
+    let dir = tempfile::tempdir().unwrap();
+    let script =
+        r#"if mkdir "$0"; then echo 'Address already in use' >&2; exit 1; fi; exec "$1" http"#;
+    let command = json!([
+        "sh",
+        "-c",
+        script,
+        dir.path().join("tried"),
+        program::build()
+    ]);
+    let function =
+        function(json!({"functionId": "f", "type": "process", "provider": {"command": command}}));
+    let process_provider = provider(&outputs());
+    let launched = process_provider.start(spec(&function)).await.unwrap();
+    process_provider.stop(&launched.id).await.unwrap();
+}
+
+#[tokio::test]
 async fn failed_start_blames_the_node_only_for_its_own_fault() {
     let callers = Callers::new(LOCAL, mpsc::channel(1).0);
     let too_long = "a".repeat(4 << 20);

@@ -220,6 +220,11 @@ impl Invoke for HttpInstance {
                 Body::Whole(answer.body)
             }
             Some(rest) => {
+                let (mut run, mut until) = (run.into_owned(&shared.running), bounds.until);
+                if let Some(time) = unlimited_stream_time(function, invocation) {
+                    until = bounds.began + time;
+                    run.extend_deadline(until);
+                }
                 let streaming = Streaming {
                     shared: Arc::clone(shared),
                     connection,
@@ -227,9 +232,8 @@ impl Invoke for HttpInstance {
                     is_reusable,
                     kept_for: answer.kept_for,
                     bounds,
-                    until: unlimited_stream_time(function, invocation)
-                        .map_or(bounds.until, |time| bounds.began + time),
-                    run: run.into_owned(&shared.running),
+                    until,
+                    run,
                 };
                 Body::Stream(streaming.into_body())
             }

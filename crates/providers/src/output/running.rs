@@ -158,6 +158,14 @@ impl OwnedRun {
         self.is_answered = true;
     }
 
+    /// Lets the run last until a later time. The calls that the function makes then end only at their own deadlines.
+    pub fn extend_deadline(&mut self, until: Instant) {
+        let mut runs = self.running.runs.lock();
+        runs.calls.set_deadline(self.number, until);
+        // A run without an answer would be remembered until that time.
+        self.is_answered = true;
+    }
+
     /// Ends a run whose answer is complete.
     pub fn finish(mut self) {
         self.is_answered = true;

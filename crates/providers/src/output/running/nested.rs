@@ -71,6 +71,17 @@ impl Calls {
         self.next_number
     }
 
+    /// Moves the deadline of a call, but not past that of its caller.
+    pub(super) fn set_deadline(&mut self, number: u64, until: Instant) {
+        let Some(index) = self.index(number) else {
+            return;
+        };
+        let call = &mut self.calls[index];
+        let inherited = call.chain.as_ref().and_then(|chain| chain.caller_deadline);
+        let inherited = inherited.map(|deadline| Instant::from_std(deadline.instant()));
+        call.deadline = inherited.map_or(until, |inherited| inherited.min(until));
+    }
+
     pub(super) fn end(&mut self, number: u64, is_answered: bool) {
         let Some(index) = self.index(number) else {
             return;

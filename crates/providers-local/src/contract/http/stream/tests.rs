@@ -378,3 +378,35 @@ async fn a_slow_reader_slows_the_function_down() {
     let first = piece(&mut body).await;
     assert!(first.len() <= 64 * 1024, "{}", first.len());
 }
+
+#[tokio::test]
+async fn nested_call_of_a_visitors_stream_outlasts_the_default_timeout() {
+    let server = Server::start(limits()).await;
+    let mut record = function(5_000);
+    record.limits = None;
+    let call = Call {
+        answer: AnswerRule::Whole,
+        may_stream: true,
+        is_visit: true,
+        ..Call::default()
+    };
+    let visit = Invocation {
+        call: Some(Arc::new(call)),
+        ..invocation("x")
+    };
+    let serving = async {
+        let (mut stream, _) = server.listener.accept().await.unwrap();
+        request(&mut stream).await;
+        stream.write_all(CHUNKED.as_bytes()).await.unwrap();
+        stream
+    };
+    let (outcome, _function) = tokio::join!(server.instance.invoke(&record, &visit), serving);
+    let body = body(outcome);
+    assert!(body.deadline().instant() > visit.deadline.instant());
+
+    let running = &server.instance.shared.running;
+    let nested = running.chain_of_request(&visit.function_id, None).unwrap();
+    assert_eq!(nested.caller_deadline, Some(body.deadline()));
+    drop(body);
+    assert!(running.chain_of_request(&visit.function_id, None).is_none());
+}

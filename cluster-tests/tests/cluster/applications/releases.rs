@@ -87,7 +87,8 @@ async fn rollback_cancels_a_release_and_lets_its_command_finish() {
     site.wait_notes("migrating", 1).await;
 
     let path = format!("{APPLICATION}/rollback");
-    let begun = site.node.config(Method::POST, &path, None).await;
+    let first = json!({"release": 1});
+    let begun = site.node.config(Method::POST, &path, Some(&first)).await;
     let rollback = site.wait_ended(&release_path(&begun)).await;
     assert_eq!(rollback["status"], "live", "{rollback}");
     assert_eq!(rollback["restores"], 1, "{rollback}");

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use config::retry_on_conflict;
+use config::store::Entry;
 use futures_util::FutureExt;
 use protocol::application::{
     Application, ApplicationClaim, ApplicationSpec, RecordChange, Release, ReleasePlan,
@@ -53,7 +54,7 @@ pub struct ReleaseRequest {
 pub enum ReleaseSource {
     /// What a spec says.
     Spec(ApplicationSpec),
-    /// An earlier release; without a number, the one before the release in service.
+    /// An earlier release; without a number, the one before the release in service, unless there is a deploy to cancel.
     Rollback(Option<u64>),
 }
 
@@ -96,6 +97,15 @@ impl Catalog {
             let recovered = self.recover_application(space.as_str(), name.as_str());
             recovered.boxed().await?;
         }
+        let is_step_back = matches!(request.source, ReleaseSource::Rollback(None));
+        if is_step_back && let Some(number) = self.cancel_deploy(request).boxed().await? {
+            let cancelled = record_change("cancel", "release", &number.to_string(), Vec::new());
+            let plan = ReleasePlan {
+                changes: vec![cancelled],
+                release: None,
+            };
+            return Ok((plan, None));
+        }
         let is_rollback = of_spec.is_none();
         if is_rollback && request.mode == ReleaseMode::Apply {
             self.cancel_release(request).boxed().await?;
@@ -130,7 +140,6 @@ impl Catalog {
                 release: None,
             };
             // A step back counts even if the two releases are equal, or the next rollback would get no further.
-            let is_step_back = matches!(request.source, ReleaseSource::Rollback(None));
             if request.mode != ReleaseMode::Apply || (plan.changes.is_empty() && !is_step_back) {
                 return Ok((plan, None));
             }
@@ -173,19 +182,55 @@ impl Catalog {
                 Ok(_) | Err(Error::Contended(_)) => {}
                 Err(refusal) => return Err(refusal),
             }
-            let Some(lease) = self.take_claim(entry, Change::default()).await? else {
-                continue;
-            };
-            let cancel = |release: &mut Release| {
-                if !release.has_served && release.error.is_none() {
-                    release.error = Some(format!("cancelled by a rollback of {}", request.author));
-                }
-            };
-            lease
-                .edit(&Release::id_of(name.as_str(), number), cancel)
-                .await?;
-            return lease.end().boxed().await;
+            if self.cancel_claim(request, entry, number).boxed().await? {
+                return Ok(());
+            }
         })
+    }
+
+    /// Ends a deploy that has not switched yet, and returns its number. A dry run only returns the number.
+    async fn cancel_deploy(&self, request: &ReleaseRequest) -> Result<Option<u64>, Error> {
+        let (space, name) = (&request.space, &request.name);
+        retry_on_conflict!(describe::<Application>(name.as_str()), {
+            let owners = Owners::read(self, (space, name), false).await?;
+            let (Some(entry), Some(number)) = (&owners.entry, owners.application.deploying())
+            else {
+                return Ok(None);
+            };
+            let id = Release::id_of(name.as_str(), number);
+            let release = self.read::<Release>(space.as_str(), &id).await?;
+            // Cancelling only a rollback would keep the release that both want to leave.
+            if release.is_none_or(|release| release.has_served || release.restores.is_some()) {
+                return Ok(None);
+            }
+            if request.mode != ReleaseMode::Apply
+                || self.cancel_claim(request, entry, number).boxed().await?
+            {
+                return Ok(Some(number));
+            }
+        })
+    }
+
+    /// Takes the claim of a stored application from a release, and ends it; false if another change came first.
+    async fn cancel_claim(
+        &self,
+        request: &ReleaseRequest,
+        entry: &Entry,
+        number: u64,
+    ) -> Result<bool, Error> {
+        let Some(lease) = self.take_claim(entry, Change::default()).await? else {
+            return Ok(false);
+        };
+        let cancel = |release: &mut Release| {
+            if !release.has_served && release.error.is_none() {
+                release.error = Some(format!("cancelled by a rollback of {}", request.author));
+            }
+        };
+        lease
+            .edit(&Release::id_of(request.name.as_str(), number), cancel)
+            .await?;
+        lease.end().boxed().await?;
+        Ok(true)
     }
 
     /// Reads a spec, and resolves its images.

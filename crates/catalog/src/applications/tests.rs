@@ -317,6 +317,33 @@ async fn changed_command_or_check_runs_without_a_new_version() {
 }
 
 #[tokio::test]
+async fn rollback_without_a_number_only_cancels_a_deploy_under_way() {
+    let shop = Shop::start();
+    let version = |program: &str| deploy(json!({"web": serving(program, "/")}));
+    let back = || request(ReleaseSource::Rollback(None));
+    shop.apply(version("one")).await;
+    shop.apply(version("two")).await;
+    let (_, third) = shop.begin(version("three")).await.unwrap();
+
+    for (mode, status) in [
+        (ReleaseMode::DryRun, ReleaseStatus::Checking),
+        (ReleaseMode::Apply, ReleaseStatus::Failed),
+    ] {
+        let (plan, begun) = shop.begin(ReleaseRequest { mode, ..back() }).await.unwrap();
+        assert!(plan.release.is_none() && begun.is_none());
+        let cancelled = json!([{"action": "cancel", "kind": "release", "name": "3"}]);
+        assert_eq!(json!(plan.changes), cancelled);
+        assert_eq!(shop.release(3).await.status, status);
+    }
+    assert!(third.unwrap().run(&shop.runs).await.is_err());
+    assert_eq!(shop.release(2).await.status, ReleaseStatus::Live);
+
+    // A rollback that is under way is replaced, not just cancelled.
+    let (_, _stuck) = shop.begin(back()).await.unwrap();
+    assert_eq!(shop.apply(back()).await.restores, Some(1));
+}
+
+#[tokio::test]
 async fn member_runs_no_release_command_of_a_process() {
     let shop = Shop::start();
     let migrating = |command: &str| {

@@ -196,7 +196,8 @@ async fn deploy(
 
 /// Put an earlier release into service again, as a new release.
 ///
-/// A release that is under way is cancelled; its running release command finishes.
+/// A release that is under way is cancelled; its running release command finishes. If that is a deploy and the request names no
+/// release, nothing else happens: the only change is `{"action": "cancel", "kind": "release", "name": NUMBER}`.
 #[utoipa::path(
     post,
     operation_id = "roll_back_application",
@@ -205,7 +206,7 @@ async fn deploy(
     params(("space" = Space, Path, description = "The space"), ("name" = ApplicationName, Path, description = "The application"), ReleaseQuery),
     request_body = Option<ReleaseToRestore>,
     responses(
-        (status = 200, description = "Nothing differs, or it was a dry run", body = ReleasePlan),
+        (status = 200, description = "Nothing differs, a deploy was only cancelled, or it was a dry run", body = ReleasePlan),
         (status = 202, description = "The release has begun", body = ReleasePlan),
         (status = 404, description = "There is no such application or release", body = Errors),
         (status = 409, description = "There is no release to return to, or another one has just begun", body = Errors),

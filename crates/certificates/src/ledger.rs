@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use protocol::certificate::CertificateStatus;
 use serde::{Deserialize, Serialize};
 
 /// A quarter of the 300 orders that an account may make in three hours.
@@ -12,6 +13,9 @@ const ORDERS_WINDOW_MS: u64 = 3 * 60 * 60 * 1000;
 /// Half of the 50 certificates that a registered domain may get in a week.
 pub(crate) const SHARED_HOSTS_MAX: usize = 25;
 const SHARED_WINDOW_MS: u64 = 7 * 24 * 60 * 60 * 1000;
+
+/// How the reason of a [`Wait`] begins.
+const WAIT_PREFIX: &str = "the order waits: ";
 
 /// The record of a space's recent first orders. It outlasts their domains.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -46,11 +50,11 @@ impl Ledger {
         let until_ms = orders.max(shared).filter(|until_ms| *until_ms > now_ms)?;
         let reason = if shared > orders {
             format!(
-                "the order waits: a space may order certificates for {SHARED_HOSTS_MAX} new hosts a week below {base}, which other spaces use too"
+                "{WAIT_PREFIX}a space may order certificates for {SHARED_HOSTS_MAX} new hosts a week below {base}, which other spaces use too"
             )
         } else {
             format!(
-                "the order waits: a space may make {FIRST_ORDERS_MAX} orders for new hosts in 3 hours"
+                "{WAIT_PREFIX}a space may make {FIRST_ORDERS_MAX} orders for new hosts in 3 hours"
             )
         };
         Some(Wait { reason, until_ms })
@@ -78,6 +82,11 @@ impl Ledger {
         self.shared_hosts
             .retain(|_, at_ms| now_ms.saturating_sub(*at_ms) < SHARED_WINDOW_MS);
     }
+}
+
+/// The limit of its space that a host's order waits for; `None` if it does not wait, or an order has failed too.
+pub fn awaited_limit(status: &CertificateStatus) -> Option<&str> {
+    status.error.as_deref()?.strip_prefix(WAIT_PREFIX)
 }
 
 /// Estimates the registered domain without the list of public suffixes: two labels, or three for names like `shop.co.uk`.

@@ -26,4 +26,5 @@ pub use acme::Acme;
 pub use authority::{Authority, AuthorityError, Issued, OrderRequest, RenewalAdvice, Responder};
 pub use error::Error;
 pub use handle::Certificates;
+pub use ledger::awaited_limit;
 pub use service::{Args, Hosts, Service};

@@ -83,7 +83,8 @@ async fn first_orders_of_a_space_are_limited_but_not_renewals() {
     assert_eq!(cluster.orders().len(), FIRST_ORDERS_MAX);
     let waiting = without_certificate(node).remove(0);
     assert_eq!(waiting.state, State::Ordering);
-    assert!(waiting.error.unwrap().contains("in 3 hours"));
+    let limit = crate::awaited_limit(&waiting).unwrap();
+    assert!(limit.contains("in 3 hours"), "{limit}");
     let until_ms = cluster.orders()[0].at_ms + 3 * HOUR_MS;
     assert!(waiting.next_attempt_at_ms.unwrap().abs_diff(until_ms) < 5000);
 

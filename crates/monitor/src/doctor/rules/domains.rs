@@ -58,6 +58,14 @@ fn problem(status: &CertificateStatus, now_ms: u64) -> Option<Problem> {
     let host = &status.host;
     let has_expired = status.state != CertificateState::Valid && status.expires_at_ms.is_some();
     let severity = if has_expired { Error } else { Warning };
+    if let Some(limit) = ::certificates::awaited_limit(status) {
+        let text = format!("the order of a certificate for {host} waits for a limit: {limit}");
+        let time = format_time(status.next_attempt_at_ms.unwrap_or(now_ms));
+        let remedy = format!(
+            "wait until {time}, when a node orders it, or run `hearth certificate upload {host}` in its space"
+        );
+        return Some(Problem::new(severity, text, remedy));
+    }
     if let Some(error) = &status.error {
         let text = format!("the order of a certificate for {host} has failed: {error}");
         let remedy = format!(

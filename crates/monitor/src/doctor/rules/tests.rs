@@ -181,6 +181,23 @@ fn checks_without_facts_do_not_count_as_passed() {
 }
 
 #[test]
+fn order_that_waits_for_a_limit_is_not_reported_as_failed() {
+    let wait = |facts: &mut Facts<'_>| {
+        let status = &mut facts.domain_certificates[0];
+        status.state = CertificateState::Ordering;
+        (status.expires_at_ms, status.renews_at_ms) = (None, None);
+        status.error = Some("the order waits: a space may make 75 orders".into());
+        status.next_attempt_at_ms = Some(NOW_MS + 2 * DAY_MS);
+    };
+    for text in [
+        "shop.dev waits for a limit: a space may make 75 orders",
+        "wait until 2024-10-06T00:00:00Z",
+    ] {
+        check(&by_hand(), wait, "warning domain_certificates -", text);
+    }
+}
+
+#[test]
 #[rustfmt::skip]
 fn failed_and_expiring_certificates_of_domains_are_reported() {
     let (hand, warning) = (&by_hand(), "warning domain_certificates -");

@@ -25,6 +25,7 @@ use rustix::thread::{CapabilitySet, CpuSet, sched_setaffinity};
 use serde::de::DeserializeOwned;
 use support::terminal::{Terminal, TerminalSize};
 
+pub use self::command::missing_program;
 use self::kernel_mounts::KernelMounts;
 pub(crate) use self::mount::open_read_only;
 pub(crate) use self::privileges::parse_capabilities;
@@ -34,9 +35,10 @@ use crate::container::EXIT_FILE;
 use crate::error::Context;
 use crate::{Error, Program};
 
-/// The exit codes of shells for a program that cannot be run, and for one that is missing.
+/// The exit code of shells for a program that cannot be run.
 const EXIT_CANNOT_RUN: u8 = 126;
-const EXIT_NOT_FOUND: u8 = 127;
+/// The exit code of shells for a program that is missing.
+pub const EXIT_NOT_FOUND: u8 = 127;
 
 /// Runs the init process. The caller must have one thread and no open files that it still needs.
 pub fn main() -> ExitCode {

@@ -17,6 +17,14 @@ use crate::{Error, Program};
 
 const PATH_DEFAULT: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
+/// How the error about a missing program ends.
+const MISSING_ADVICE: &str = ": correct provider.entrypoint, provider.command or the image";
+
+/// If the message of a failed start is about a missing program, returns it without the advice on the function's record.
+pub fn missing_program(message: &str) -> Option<&str> {
+    message.strip_suffix(MISSING_ADVICE)
+}
+
 pub(super) fn build(program: &Program, user: &User, hostname: &str) -> Result<Command, Error> {
     let Some((name, arguments)) = program.args.split_first() else {
         return Err(Error::Invalid(
@@ -37,7 +45,7 @@ pub(super) fn build(program: &Program, user: &User, hostname: &str) -> Result<Co
 fn find(name: &str, search_path: &str) -> Result<PathBuf, Error> {
     let missing = |place: &str| {
         Error::Invalid(format!(
-            "the program {name:?} was not found in {place}: correct provider.entrypoint, provider.command or the image"
+            "the program {name:?} was not found in {place}{MISSING_ADVICE}"
         ))
     };
     if name.contains('/') {
@@ -46,11 +54,13 @@ fn find(name: &str, search_path: &str) -> Result<PathBuf, Error> {
             _ => Ok(name.into()),
         };
     }
-    let mut paths = search_path
+    let paths = search_path
         .split(':')
         .map(|dir| Path::new(".").join(dir).join(name));
+    // The first executable one. Otherwise the first one, whose start then fails as in a shell.
     paths
-        .find(|path| path.is_file() && access(path, Access::EXEC_OK).is_ok())
+        .filter(|path| path.is_file())
+        .min_by_key(|path| access(path, Access::EXEC_OK).is_err())
         .ok_or_else(|| missing(&format!("the image's PATH, {search_path}")))
 }
 
@@ -123,4 +133,20 @@ fn is_binary(command: &Command) -> bool {
     let mut magic = [0; 4];
     let read = File::open(command.get_program()).and_then(|mut file| file.read_exact(&mut magic));
     read.is_ok() && magic == *b"\x7fELF"
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn missing_program_is_told_from_one_that_is_not_executable() {
+        for name in ["no-such-program", "/no-such-program"] {
+            let message = find(name, "/etc").unwrap_err().to_string();
+            let reason = missing_program(&message).unwrap();
+            assert!(reason.contains(name), "{reason}");
+        }
+        assert_eq!(missing_program("the image has no such user"), None);
+        assert_eq!(find("passwd", "/etc").unwrap(), Path::new("/etc/passwd"));
+    }
 }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use container::init::{EXIT_NOT_FOUND, missing_program};
 use protocol::one_off::CommandExit;
 use protocol::{Invocation, Phases};
 use providers::Session;
@@ -23,7 +24,10 @@ pub(super) async fn run(
 ) -> Result<CommandExit, Error> {
     let limits = spec.function.limits();
     // Holds the image and the token until the command ends.
-    let program = program::start(native, spec, &mut Phases::default()).await?;
+    let program = match program::start(native, spec, &mut Phases::default()).await {
+        Ok(program) => program,
+        Err(error) => return exit_of_failed_start(error),
+    };
     let container = DropInBackground::new(program.started.container, &native.0.setup.tasks);
     let disk = DiskUse::track(native, &container, limits.disk_mb);
     let (stdout, stderr) = instance::open_output(program.started.output)?;
@@ -60,4 +64,32 @@ pub(super) async fn run(
         code: exit.code.into(),
         reason: reason.or_else(|| disk.why.get().cloned()),
     })
+}
+
+/// A missing program ends the command as in a shell; other errors stay errors.
+fn exit_of_failed_start(error: Error) -> Result<CommandExit, Error> {
+    if let Error::StartFailed { why } = &error
+        && let Some(reason) = missing_program(why)
+    {
+        return Ok(CommandExit {
+            code: EXIT_NOT_FOUND.into(),
+            reason: Some(reason.to_owned()),
+        });
+    }
+    Err(error)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::native::start_error;
+
+    #[test]
+    fn missing_program_exits_with_127() {
+        let missing = "a was not found: correct provider.entrypoint, provider.command or the image";
+        let exit = exit_of_failed_start(start_error(missing)).unwrap();
+        assert_eq!(exit.code, 127);
+        assert_eq!(exit.reason.as_deref(), Some("a was not found"));
+        assert!(exit_of_failed_start(start_error("no such user")).is_err());
+    }
 }

@@ -42,6 +42,9 @@ struct Task {
     command: Vec<OsString>,
 }
 
+/// Why the command did not start, and the exit code that a shell has for that.
+type NotRun = (Report, u8);
+
 /// What the guard waits for.
 enum Event {
     NodeGone,
@@ -53,8 +56,9 @@ enum Event {
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 /// The exit code for a wrong command line, as in sysexits.h.
 const EXIT_USAGE: u8 = 64;
-/// The exit code for a command that cannot be run, as in a shell.
-const EXIT_NOT_RUN: u8 = 127;
+/// The exit codes of shells for a program that cannot be run, and for one that is missing.
+const EXIT_CANNOT_RUN: u8 = 126;
+const EXIT_NOT_FOUND: u8 = 127;
 
 /// Runs the guard until its command is gone, and returns the command's exit code.
 pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
@@ -78,10 +82,10 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
             send_report(&mut link, Report::Exited(code));
             ExitCode::from(u8::try_from(code).unwrap_or(u8::MAX))
         }
-        Err(report) => {
+        Err((report, code)) => {
             send_report(&mut link, report);
-            send_report(&mut link, Report::Exited(EXIT_NOT_RUN.into()));
-            ExitCode::from(EXIT_NOT_RUN)
+            send_report(&mut link, Report::Exited(code.into()));
+            ExitCode::from(code)
         }
     }
 }
@@ -130,7 +134,7 @@ fn parse(arguments: impl IntoIterator<Item = OsString>) -> Option<Task> {
     (!task.command.is_empty()).then_some(task)
 }
 
-fn spawn_command(task: &Task, link: &mut UnixStream) -> Result<(Child, Option<Relay>), Report> {
+fn spawn_command(task: &Task, link: &mut UnixStream) -> Result<(Child, Option<Relay>), NotRun> {
     let mut payload = vec![0; task.payload_bytes.unwrap_or(0)];
     link.read_exact(&mut payload)
         .map_err(|error| failure("reading the payload", &error))?;
@@ -139,7 +143,7 @@ fn spawn_command(task: &Task, link: &mut UnixStream) -> Result<(Child, Option<Re
     let (program, arguments) = task
         .command
         .split_first()
-        .ok_or_else(|| Report::Failed("no command".into()))?;
+        .ok_or_else(|| (Report::Failed("no command".into()), EXIT_NOT_FOUND))?;
     let spawned = spawn(task, Command::new(program).args(arguments));
     let (mut command, relay) =
         spawned.map_err(|error| failure(&format!("running {}", program.display()), &error))?;
@@ -177,13 +181,14 @@ fn spawn(task: &Task, command: &mut Command) -> io::Result<(Child, Option<Relay>
 }
 
 /// The report of a failed step. The limits of the function do not apply to the guard, so a lack of resources is the machine's.
-fn failure(step: &str, error: &io::Error) -> Report {
+fn failure(step: &str, error: &io::Error) -> NotRun {
     let why = format!("{step}: {error}");
     match error.raw_os_error().map(Errno::from_raw) {
         Some(Errno::EAGAIN | Errno::ENOMEM | Errno::EMFILE | Errno::ENFILE | Errno::EIO) => {
-            Report::NodeFault(why)
+            (Report::NodeFault(why), EXIT_CANNOT_RUN)
         }
-        _ => Report::Failed(why),
+        Some(Errno::ENOENT) => (Report::Failed(why), EXIT_NOT_FOUND),
+        _ => (Report::Failed(why), EXIT_CANNOT_RUN),
     }
 }
 
@@ -197,7 +202,7 @@ fn watch(task: &Task, link: &mut UnixStream, command: Child) -> i64 {
     let threads = spawn_threads(link, group, events);
     let code = loop {
         if let Err(error) = &threads {
-            send_report(link, failure("starting the threads of its guard", error));
+            send_report(link, failure("starting the threads of its guard", error).0);
             break KILLED;
         }
         match received.recv_timeout(SAMPLE_INTERVAL) {
@@ -288,8 +293,15 @@ mod tests {
             (Errno::EACCES, false),
             (Errno::E2BIG, false),
         ] {
-            let report = failure("running a", &errno.into());
+            let (report, _) = failure("running a", &errno.into());
             assert_eq!(matches!(report, Report::NodeFault(_)), expected, "{errno}");
+        }
+    }
+
+    #[test]
+    fn command_that_does_not_start_has_the_exit_code_of_a_shell() {
+        for (errno, code) in [(Errno::ENOENT, 127), (Errno::EACCES, 126)] {
+            assert_eq!(failure("running a", &errno.into()).1, code, "{errno}");
         }
     }
 

@@ -20,6 +20,9 @@ use super::JsonLine;
 
 type Chunks = mpsc::Sender<io::Result<Bytes>>;
 
+/// Up to this size, frames are joined to one chunk. Each chunk costs a switch of threads, and a frame of HTTP/2 has only 16 KiB.
+const CHUNK_BYTES: usize = 256 * 1024;
+
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
@@ -117,11 +120,60 @@ async fn forward(body: &mut Body, sender: Chunks, pause_max: Duration) -> Result
     let slow = |_| Error::body_slow(pause_max);
     while let Some(frame) = timeout(pause_max, body.frame()).await.map_err(slow)? {
         let frame = frame.map_err(|error| Error::body_broken(&error))?;
-        if let Ok(chunk) = frame.into_data()
-            && sender.send(Ok(chunk)).await.is_err()
-        {
+        let Ok(first) = frame.into_data() else {
+            continue;
+        };
+        let Ok(permit) = sender.reserve().await else {
+            break;
+        };
+        let mut chunk = Vec::from(first);
+        let has_ended = append_ready_frames(body, &mut chunk)?;
+        permit.send(Ok(chunk.into()));
+        if has_ended {
             break;
         }
     }
     Ok(())
+}
+
+/// Fills a chunk with the frames that have already arrived. Returns whether the body has ended.
+fn append_ready_frames(body: &mut Body, chunk: &mut Vec<u8>) -> Result<bool, Error> {
+    while chunk.len() < CHUNK_BYTES {
+        let Some(next) = body.frame().now_or_never() else {
+            break;
+        };
+        let Some(frame) = next else {
+            return Ok(true);
+        };
+        let frame = frame.map_err(|error| Error::body_broken(&error))?;
+        if let Some(bytes) = frame.data_ref() {
+            chunk.extend_from_slice(bytes);
+        }
+    }
+    Ok(false)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn small_frames_are_passed_on_in_large_chunks() {
+        let frames: Vec<Vec<u8>> = (0..20).map(|byte| vec![byte; CHUNK_BYTES / 16]).collect();
+        let sent = frames.concat();
+        let mut body = Body::from_stream(stream::iter(frames.into_iter().map(io::Result::Ok)));
+        let (sender, mut chunks) = body_channel();
+        let receiving = async {
+            let mut received = Vec::new();
+            while let Some(chunk) = chunks.next().await {
+                received.push(chunk.unwrap().to_vec());
+            }
+            received
+        };
+        let forwarding = forward(&mut body, sender, Duration::from_secs(3600));
+        let (forwarded, received) = tokio::join!(forwarding, receiving);
+        assert!(forwarded.is_ok());
+        assert_eq!(received.len(), 2);
+        assert_eq!(received.concat(), sent);
+    }
 }

@@ -19,6 +19,7 @@ use crate::console::Console;
 use crate::engine::Engine;
 use crate::failure::{Exit, Failure};
 use crate::function::invoke;
+use crate::image::progress::Progress;
 use crate::image::send;
 use crate::manifest::{Manifest, Project, Runs, is_ours};
 use crate::options::Options;
@@ -219,9 +220,9 @@ async fn send_image(
     })?;
     let archive = dir.path().join("image.tar");
     let engine = Engine::find(args.how.engine.as_deref()).await?;
-    engine
-        .save(image, &archive, args.source.build_timeout)
-        .await?;
+    writeln!(console.err, "saving {image} to send it")?;
+    let saving = Box::pin(engine.save(image, &archive, args.source.build_timeout));
+    Progress::new("saving").track(saving, console.err).await?;
     Box::pin(send::send(options, image, &archive, console)).await
 }
 

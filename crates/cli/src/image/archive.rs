@@ -6,6 +6,7 @@ use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use indicatif::ProgressBar;
 use protocol::image::parse_digest;
 use protocol::package::Digest;
 use serde::Deserialize;
@@ -84,9 +85,14 @@ pub(super) fn read(archive: &File) -> io::Result<Vec<Part>> {
 }
 
 impl Part {
+    /// Its bytes in the archive.
+    pub(super) fn size(&self) -> u64 {
+        self.place.size
+    }
+
     /// Copies it to a temporary file, compressed with gzip unless it is small. Nodes take no other compression.
-    pub(super) fn extract(&self, archive: &File) -> io::Result<File> {
-        let mut content = BufReader::new(self.place.open(archive)?);
+    pub(super) fn extract(&self, archive: &File, bar: &ProgressBar) -> io::Result<File> {
+        let mut content = BufReader::new(bar.wrap_read(self.place.open(archive)?));
         let head = content.fill_buf()?;
         let is_gzip = head.starts_with(&[0x1f, 0x8b]);
         // A frame, or a skippable frame.
@@ -166,9 +172,11 @@ pub(crate) mod tests {
         let parts = read(&archive).unwrap();
         let found: Vec<_> = parts.iter().map(|part| part.sha256).collect();
         assert_eq!(found, digests[..3]);
-        let compressed = GzDecoder::new(parts[1].extract(&archive).unwrap());
+        let bar = ProgressBar::hidden();
+        let compressed = GzDecoder::new(parts[1].extract(&archive, &bar).unwrap());
+        assert_eq!(bar.position(), parts[1].size());
         assert_eq!(io::read_to_string(compressed).unwrap(), large);
-        let plain = parts[2].extract(&archive).unwrap();
+        let plain = parts[2].extract(&archive, &bar).unwrap();
         assert_eq!(io::read_to_string(plain).unwrap(), "small");
     }
 
@@ -186,7 +194,7 @@ pub(crate) mod tests {
                 sha256: Digest(Sha256::digest("one two").into()),
                 place: Place { offset: 0, size },
             };
-            let sent = GzDecoder::new(part.extract(&archive).unwrap());
+            let sent = GzDecoder::new(part.extract(&archive, &ProgressBar::hidden()).unwrap());
             assert_eq!(io::read_to_string(sent).unwrap(), "one two");
         }
     }

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use bytesize::ByteSize;
-use futures_util::stream;
-use indicatif::{ProgressBar, ProgressDrawTarget, ProgressFinish, ProgressStyle};
+use futures_util::{TryFutureExt, stream};
+use indicatif::ProgressBar;
 use protocol::Space;
 use protocol::image::format_digest;
 use protocol::package::Digest;
@@ -18,7 +18,9 @@ use serde::Deserialize;
 use serde_json::json;
 use tokio::io::AsyncReadExt;
 
-use super::{archive, name_query};
+use super::archive::{self, Part};
+use super::name_query;
+use super::progress::Progress;
 use crate::api::{Api, Call};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
@@ -73,19 +75,31 @@ pub(crate) async fn send(
     }
     let Missing { blobs } = answer.accept()?.json()?;
 
-    let (mut missing, mut bytes) = (Vec::new(), 0);
-    for part in parts.iter().filter(|part| blobs.contains(&part.sha256)) {
-        let content = part.extract(&archive).map_err(unreadable)?;
-        bytes += content.metadata().map_err(unreadable)?.len();
-        missing.push((part.sha256, content));
-    }
-    let layers = missing.iter().filter(|(sha256, _)| *sha256 != digests[0]);
+    let lacked = parts.iter().filter(|part| blobs.contains(&part.sha256));
+    let missing: Vec<Part> = lacked.copied().collect();
+    let layers = missing.iter().filter(|part| part.sha256 != digests[0]);
     let (sent, all) = (layers.count(), parts.len() - 1);
-    let bar = progress_bar(bytes, console.is_watched);
-    for (sha256, content) in missing {
-        upload_blob(&api, Some(space), sha256, content, &bar).await?;
+    let saved_bytes: u64 = missing.iter().map(Part::size).sum();
+    if sent > 0 {
+        let size = ByteSize(saved_bytes);
+        writeln!(console.err, "compressing {sent} of {all} layers, {size}")?;
     }
-    bar.finish_and_clear();
+    let progress = Progress::with_bytes("compressing", saved_bytes, console.is_watched);
+    let extracting = extract_all(archive, missing, progress.bar.clone()).map_err(unreadable);
+    let (files, bytes) = progress.track(Box::pin(extracting), console.err).await?;
+
+    let size = ByteSize(bytes);
+    if sent > 0 {
+        writeln!(console.err, "sending {size} to space {space}")?;
+    }
+    let progress = Progress::with_bytes("sending", bytes, console.is_watched);
+    let uploading = Box::pin(async {
+        for (sha256, content) in files {
+            upload_blob(&api, Some(space), sha256, content, &progress.bar).await?;
+        }
+        Ok::<_, Failure>(())
+    });
+    progress.track(uploading, console.err).await?;
 
     let body = json!({"digest": format_digest(digests[0]), "keep": false});
     let (path, query) = (
@@ -94,13 +108,34 @@ pub(crate) async fn send(
     );
     let call = Call::new(Method::PUT, &path, Some(body.to_string().into_bytes()));
     let call = call.query(&query).timeout(BLOB_TIMEOUT);
-    api.call(call).await?.accept()?;
-    let size = ByteSize(bytes);
+    let progress = Progress::new("waiting for the cluster to store the image");
+    let answer = progress
+        .track(Box::pin(api.call(call)), console.err)
+        .await?;
+    answer.accept()?;
     writeln!(
         console.err,
         "sent {image} to space {space}: {sent} of {all} layers, {size}"
     )?;
     Ok(true)
+}
+
+/// Extracts the parts on another thread, so that this one can report the progress. Returns their files and the total size.
+async fn extract_all(
+    archive: File,
+    parts: Vec<Part>,
+    bar: ProgressBar,
+) -> io::Result<(Vec<(Digest, File)>, u64)> {
+    let task = tokio::task::spawn_blocking(move || {
+        let (mut files, mut bytes) = (Vec::new(), 0_u64);
+        for part in parts {
+            let content = part.extract(&archive, &bar)?;
+            bytes += content.metadata()?.len();
+            files.push((part.sha256, content));
+        }
+        Ok::<_, io::Error>((files, bytes))
+    });
+    task.await.map_err(io::Error::other)?
 }
 
 /// Uploads a blob of a space, or of an imported image.
@@ -140,16 +175,4 @@ pub(crate) fn blob_path<'a>(space: Option<&'a Space>, sha256: &'a str) -> Vec<&'
         Some(space) => vec!["v1", "spaces", space.as_str(), "blobs", sha256],
         None => vec!["v1", "images", "blobs", sha256],
     }
-}
-
-/// A progress bar, if standard error is a terminal.
-fn progress_bar(bytes: u64, is_watched: bool) -> ProgressBar {
-    if !is_watched {
-        return ProgressBar::hidden();
-    }
-    let template = "sending the image: {bytes} of {total_bytes} [{bar:40}] {eta} left";
-    let style = ProgressStyle::with_template(template).expect("the template has only known keys");
-    ProgressBar::with_draw_target(Some(bytes), ProgressDrawTarget::stderr())
-        .with_style(style.progress_chars("=> "))
-        .with_finish(ProgressFinish::AndClear)
 }

@@ -285,7 +285,11 @@ fn node_without_the_image_is_sent_the_missing_layers() {
     ]);
     let outcome = work.with_engine(&server, "up", "--no-invoke");
     assert_eq!(outcome.code, 0, "{}", outcome.err);
-    assert!(outcome.err.contains("1 of 2 layers"), "{}", outcome.err);
+    let steps = "saving hearth/greet:0123456789ab to send it\n\
+                 compressing 1 of 2 layers, 4 B\n\
+                 sending 4 B to space default\n\
+                 sent hearth/greet:0123456789ab to space default: 1 of 2 layers, 4 B\n";
+    assert!(outcome.err.contains(steps), "{}", outcome.err);
     let requests = server.requests();
     let asked = [
         "POST /v1/spaces/default/missing-blobs",

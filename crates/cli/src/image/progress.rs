@@ -1,0 +1,110 @@
+//! Shows that a long step of sending an image goes on: with a bar on a terminal, otherwise with a line now and then.
+
+use std::io::Write;
+use std::time::Duration;
+
+use bytesize::ByteSize;
+use indicatif::{ProgressBar, ProgressDrawTarget, ProgressFinish, ProgressStyle};
+use tokio::time::{Instant, timeout};
+
+use crate::failure::Failure;
+
+/// The time until the first line. It doubles with each line, so that a log stays short.
+const PAUSE_MIN: Duration = Duration::from_secs(10);
+/// Well below the ten minutes of silence after which some CI systems end a job.
+const PAUSE_MAX: Duration = Duration::from_secs(60);
+
+/// The progress of one step.
+#[derive(Debug)]
+pub(crate) struct Progress {
+    /// The step in messages, such as `sending`.
+    step: &'static str,
+    /// Counts the bytes, also while it is hidden.
+    pub(super) bar: ProgressBar,
+}
+
+impl Progress {
+    /// A step of unknown size.
+    pub(crate) fn new(step: &'static str) -> Self {
+        let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::hidden());
+        Self { step, bar }
+    }
+
+    /// A step of so many bytes. It has a bar if standard error is a terminal.
+    pub(super) fn with_bytes(step: &'static str, bytes: u64, is_watched: bool) -> Self {
+        let target = if is_watched {
+            ProgressDrawTarget::stderr()
+        } else {
+            ProgressDrawTarget::hidden()
+        };
+        let template = "{msg}: {bytes} of {total_bytes} [{bar:40}] {eta} left";
+        let style =
+            ProgressStyle::with_template(template).expect("the template has only known keys");
+        let bar = ProgressBar::with_draw_target(Some(bytes), target)
+            .with_style(style.progress_chars("=> "))
+            .with_message(step)
+            .with_finish(ProgressFinish::AndClear);
+        Self { step, bar }
+    }
+
+    /// Waits for the work of the step, and meanwhile writes its progress to `err`, unless the bar shows it.
+    ///
+    /// # Errors
+    /// When the work or a write fails.
+    pub(crate) async fn track<T>(
+        &self,
+        mut work: impl Future<Output = Result<T, Failure>> + Unpin,
+        err: &mut (dyn Write + Send),
+    ) -> Result<T, Failure> {
+        let (began, mut pause) = (Instant::now(), PAUSE_MIN);
+        loop {
+            if let Ok(result) = timeout(pause, &mut work).await {
+                self.bar.finish_and_clear();
+                return result;
+            }
+            if self.bar.is_hidden() {
+                writeln!(err, "{}", self.describe(began.elapsed()))?;
+            }
+            pause = PAUSE_MAX.min(pause * 2);
+        }
+    }
+
+    fn describe(&self, elapsed: Duration) -> String {
+        let line = format!("still {} after {} s", self.step, elapsed.as_secs());
+        let Some(total) = self.bar.length() else {
+            return line;
+        };
+        let (done, total) = (ByteSize(self.bar.position()), ByteSize(total));
+        format!("{line}: {done} of {total}")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// What a step of this many seconds writes to a log.
+    async fn log_of(progress: &Progress, seconds: u64) -> String {
+        let work = Box::pin(async {
+            tokio::time::sleep(Duration::from_secs(seconds)).await;
+            Ok(())
+        });
+        let mut err = Vec::<u8>::new();
+        progress.track(work, &mut err).await.unwrap();
+        String::from_utf8(err).unwrap()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn long_step_writes_few_lines_to_a_log() {
+        assert_eq!(log_of(&Progress::new("saving"), 9).await, "");
+        let log = log_of(&Progress::new("saving"), 11).await;
+        assert_eq!(log, "still saving after 10 s\n");
+
+        let sending = Progress::with_bytes("sending", 900, false);
+        sending.bar.inc(300);
+        let log = log_of(&sending, 600).await;
+        let first = "still sending after 10 s: 300 B of 900 B";
+        assert_eq!(log.lines().next(), Some(first));
+        assert_eq!(log.lines().count(), 11, "{log}");
+    }
+}

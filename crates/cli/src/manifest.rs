@@ -22,6 +22,7 @@ use crate::failure::Failure;
 mod application;
 mod document;
 mod image;
+mod mismatch;
 pub(crate) mod schema;
 mod server;
 
@@ -270,6 +271,7 @@ impl Manifest {
             )));
         }
         self.check_image()?;
+        self.check_scaling()?;
         self.record(&space, Runs::Image(&self.image_name()?))?;
         if file.process.is_some() {
             self.record(&space, Runs::Process("checked"))?;
@@ -299,6 +301,17 @@ impl Manifest {
             );
         }
         Ok(())
+    }
+
+    /// The record's own check names the bound of `scaling.min`, but not where it comes from.
+    fn check_scaling(&self) -> Result<(), Failure> {
+        let bound = |name: &str| self.file.scaling.as_ref()?.get(name)?.as_u64();
+        match (bound("min"), bound("max")) {
+            (Some(min), Some(max)) if (1..min).contains(&max) => Err(self.wrong(&format!(
+                "scaling.min is {min}, expected at most scaling.max, which is {max}"
+            ))),
+            _ => Ok(()),
+        }
     }
 
     /// The ID of the function.
@@ -495,7 +508,9 @@ pub(crate) fn is_ours(function: &Value) -> bool {
 fn own_names(message: &str) -> String {
     let message = message.trim_start_matches("unable to load function provider config: ");
     let message = message.replace("provider.", "");
-    describe_unknown(&message).unwrap_or(message)
+    describe_unknown(&message)
+        .or_else(|| mismatch::describe(&message))
+        .unwrap_or(message)
 }
 
 /// Rewords the message for an unknown field of a record's table, so that it begins with the field and suggests another.

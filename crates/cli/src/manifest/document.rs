@@ -2,10 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use protocol::function::LimitsSpec;
+use protocol::json::fields;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Number, Value};
 use toml::de::{DeTable, DeValue};
 
+use super::mismatch;
 use crate::failure::Failure;
 
 /// Finds the line of the field that a message begins with.
@@ -28,8 +31,12 @@ pub(super) fn parse(shown: String, text: &str) -> Result<(Locator, Map<String, V
     let text = text.replace("\r\n", "\n");
     let text = text.as_str();
     let table = DeTable::parse(text).map_err(|error| {
-        let line = line_at(text, error.span().map_or(0, |span| span.start));
-        Failure::usage(format!("{shown}:{line}: {}", error.to_string().trim_end()))
+        let offset = error.span().map_or(0, |span| span.start);
+        let line = line_at(text, offset);
+        let mut failure =
+            Failure::usage(format!("{shown}:{line}: {}", error.to_string().trim_end()));
+        failure.hints.extend(lookalike_hint(text, offset));
+        failure
     })?;
     let mut locator = Locator {
         shown,
@@ -52,6 +59,9 @@ pub(super) fn merge(base: &mut Map<String, Value>, changes: Map<String, Value>) 
 
 /// The message for a field that its table does not have. `path` ends with `name`.
 pub(super) fn unknown_field(path: &str, name: &str, known: &[&str]) -> String {
+    if known.contains(&"limits") && fields::<LimitsSpec>().contains(&name) {
+        return format!("{path}: unknown field; the nearest is \"limits.{name}\"");
+    }
     match protocol::nearest(name, known.iter().copied()) {
         Some(nearest) => format!("{path}: unknown field; the nearest is \"{nearest}\""),
         None => format!(
@@ -87,7 +97,10 @@ impl Locator {
                     unknown_field(&path, name, known)
                 }
                 _ if path == "." => why.clone(),
-                _ => format!("{path}: {why}"),
+                _ => {
+                    let message = format!("{path}: {why}");
+                    mismatch::describe(&message).unwrap_or(message)
+                }
             })
         })
     }
@@ -180,6 +193,16 @@ impl Locator {
             ))
         })
     }
+}
+
+/// Names a character that came with pasted text, and that looks like one of TOML's.
+fn lookalike_hint(text: &str, offset: usize) -> Option<String> {
+    let hint = match text.get(offset..)?.chars().next()? {
+        '\u{a0}' => "this is a no-break space (U+00A0): replace it with a plain space",
+        '“' | '”' | '„' | '‘' | '’' => "this is a typographic quote: replace it with \"",
+        _ => return None,
+    };
+    Some(hint.to_owned())
 }
 
 fn line_at(text: &str, offset: usize) -> usize {

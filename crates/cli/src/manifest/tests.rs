@@ -212,7 +212,7 @@ fn invalid_manifest_values_are_named_with_their_location() {
     let check = |line: &str, expected: &[&str]| check_bad(&format!("{SHORT}{line}"), expected);
     check_bad("", &["missing field `functionId`"]);
     check_bad("functionId = \"a b\"", &["letters, digits", "a b"]);
-    check_bad("functionId = 7", &["functionId: ", "`7`, expected"]);
+    check_bad("functionId = 7", &["functionId is 7, expected"]);
     check(
         "limit = 7",
         &["limit: unknown field; the nearest is \"limits\""],
@@ -220,16 +220,16 @@ fn invalid_manifest_values_are_named_with_their_location() {
     check("[limits", &["line 2"]);
     check(
         "contract = \"grpc\"",
-        &["contract: unknown variant `grpc`", "`http`"],
+        &["contract is \"grpc\", expected", "\"http\""],
     );
-    check("port = 70000", &["port: ", "70000", "u16"]);
+    check("port = 70000", &["port is 70000, expected", "1 to 65535"]);
     check("port = 0", &[": port is 0, expected 1 to 65535"]);
-    check("env = { A = 1 }", &["env.A: ", "expected a string"]);
+    check("env = { A = 1 }", &["env.A is 1, expected a string"]);
     check(
         "env = { HEARTH_URL = \"x\" }",
         &[": env has \"HEARTH_URL\""],
     );
-    check("limits = 7", &["limits: ", "expected a map"]);
+    check("limits = 7", &["limits is 7, expected a table"]);
     check(
         "limits = { memoryMb = 1 }",
         &["limits.memoryMb is 1, expected 6 to"],
@@ -245,7 +245,7 @@ fn invalid_manifest_values_are_named_with_their_location() {
     );
     check(
         "eventFormat = \"xml\"",
-        &["eventFormat: unknown variant `xml`"],
+        &["eventFormat is \"xml\", expected"],
     );
     check(
         "payload = [1979-05-27]",
@@ -270,7 +270,7 @@ fn invalid_manifest_values_are_named_with_their_location() {
     );
     check(
         "process = { command = \"x\" }",
-        &["process.command: ", "expected a sequence"],
+        &["process.command is \"x\", expected an array"],
     );
     check("secrets = [{}]", &["secrets"]);
     check("secrets = [\"db\"]", &["such as [{ name = \"db\", env = "]);

@@ -104,8 +104,8 @@ fn mistakes_name_line_and_field() {
         ("cron =", "corn =", "f:12: functions.report.schedules[0].corn: unknown field; the nearest is \"cron\""),
         ("space = \"staging\"", "space = 'a'", "f:14: environments.staging.space: a space has at least"),
         ("web.domains", "web.domain", "f:15: environments.staging.functions.web.domain: unknown field"),
-        ("min = 0", "min = 9", "f:16: environments.staging.functions.web.scaling.min is 9, expected 0 to 5"),
-        ("min = 0", "max = 1", "f:9: functions.web.scaling.min is 2, expected 0 to 1 (in the environment staging)"),
+        ("min = 0", "min = 9", "f:16: environments.staging.functions.web.scaling.min is 9, expected at most scaling.max, which is 5"),
+        ("min = 0", "max = 1", "f:9: functions.web.scaling.min is 2, expected at most scaling.max, which is 1 (in the environment staging)"),
     ];
     for (from, to, expected) in cases {
         let text = SHOP.replace(from, to).replace('\n', "\r\n");
@@ -236,7 +236,7 @@ fn senseless_fields_of_servers_and_workers_name_their_line() {
         ("worker = true\nevents = ['a.b']", "f:4: functions.f.events is set, expected none"),
         ("worker = true\nhealth = '/h'", "f:4: functions.f.health is set, expected none"),
         ("affinity = 'cookie'", "f:3: functions.f.affinity is set, expected domains"),
-        ("affinity = 'ip'", "f:3: functions.f.affinity: unknown variant"),
+        ("affinity = 'ip'", "f:3: functions.f.affinity is \"ip\", expected \"cookie\""),
         ("command = []", "f:3: functions.f.command"),
         ("limits.startTimeoutSeconds = 0", "f:3: functions.f.limits.startTimeoutSeconds is 0"),
         ("limits.stopTimeoutSeconds = 3601", "f:3: functions.f.limits.stopTimeoutSeconds is 3601"),
@@ -244,5 +244,40 @@ fn senseless_fields_of_servers_and_workers_name_their_line() {
     for (fields, expected) in cases {
         let failure = parse(&format!("app = 'a'\n[functions.f]\n{fields}"), None).unwrap_err();
         assert!(failure.message.starts_with(expected), "{fields}: {failure}");
+    }
+}
+
+#[test]
+fn value_of_another_type_is_named_with_what_to_write() {
+    #[rustfmt::skip]
+    let cases = [
+        ("affinity = true", "affinity is true, expected \"cookie\""),
+        ("image = 'nginx:1'", "image is \"nginx:1\", expected a table; for a ready image, write image.from = \"nginx:1\""),
+        ("image = ['a']", "image is an array, expected a table"),
+        ("image.args = ['A=1']", "image.args is an array, expected a table such as"),
+        ("image.args.PYTHON = 3.13", "image.args.PYTHON is 3.13, expected a string in quotes"),
+        ("image.secrets = ['npm']", "image.secrets[0] is \"npm\", expected a table with name"),
+        ("worker = 'true'", "worker is \"true\", expected true or false"),
+        ("command = 'echo a: b, expected c'", "command is \"echo a: b, expected c\", expected an array of a program"),
+        ("command = ['sleep', 1]", "command[1] is 1, expected a string in quotes"),
+        ("health = { path = '/h' }", "health is a table, expected a path"),
+        ("env.health = true", "env.health is true, expected a string in quotes"),
+        ("limits.startTimeoutSeconds = '2m'", "limits.startTimeoutSeconds is \"2m\", expected a whole number of seconds"),
+        ("limits.stopTimeoutSeconds = -1", "limits.stopTimeoutSeconds is -1, expected a whole number of seconds"),
+        ("stopTimeoutSeconds = 5", "stopTimeoutSeconds: unknown field; the nearest is \"limits.stopTimeoutSeconds\""),
+        ("scaling = { min = 3, max = 2 }", "scaling.min is 3, expected at most scaling.max, which is 2"),
+    ];
+    for (field, expected) in cases {
+        let failure = parse(&format!("app = 'a'\n[functions.f]\n{field}"), None).unwrap_err();
+        let expected = format!("f:3: functions.f.{expected}");
+        assert!(failure.message.starts_with(&expected), "{field}: {failure}");
+    }
+}
+
+#[test]
+fn pasted_lookalike_character_is_named() {
+    for (text, expected) in [("app\u{a0}= 'a'", "no-break"), ("app = “a”", "typographic")] {
+        let shown = parse(text, None).unwrap_err().to_string();
+        assert!(shown.contains(expected), "{shown}");
     }
 }

@@ -23,7 +23,7 @@ fn senseless_fields_name_line_and_reason() {
         ("image.from = 'a:1'\nimage.secrets = [{ name = 'n', env = 'N' }]", "f:4: functions.a.image.secrets is set"),
         ("image.from = 'a b'", "f:3: functions.a.image.from is \"a b\", expected an image"),
         ("image.args = { 'A=B' = '1' }", "f:3: functions.a.image.args has \"A=B\""),
-        ("image.args.A = 1", "f:3: functions.a.image.args.A: "),
+        ("image.args.A = 1", "f:3: functions.a.image.args.A is 1, expected"),
         ("image.target = ''", "f:3: functions.a.image.target is \"\""),
         ("image.secrets = [{ name = 'n' }]", "f:3: functions.a.image.secrets[0] has no source"),
         ("image.secrets = [{ name = 'n', env = 'N', file = 'n' }]", "f:3: functions.a.image.secrets[0] has env and file"),

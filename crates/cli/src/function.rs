@@ -39,7 +39,7 @@ pub enum FunctionCommand {
     Logs(logs::LogsArgs),
 
     /// Show the instances of a function, and why they were started, frozen or stopped
-    Scaling(FunctionArgs),
+    Scaling(scaling::ScalingArgs),
 }
 
 /// Arguments that name one function.
@@ -69,7 +69,7 @@ pub(crate) async fn run(
         FunctionCommand::Delete(args) => delete(options, args, console).await,
         FunctionCommand::Invoke(args) => invoke::run(options, args, console).await,
         FunctionCommand::Logs(args) => Box::pin(logs::run(options, args, console)).await,
-        FunctionCommand::Scaling(args) => scaling::run(options, &args.id, console).await,
+        FunctionCommand::Scaling(args) => Box::pin(scaling::run(options, args, console)).await,
     }
 }
 

@@ -2,8 +2,10 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
+use clap::Args;
 use protocol::api::{FunctionScaling, NodeScaling};
-use protocol::{FunctionId, Version};
+use protocol::{Alias, FunctionId, Qualifier, Version};
+use serde_json::{Value, json};
 
 use crate::api::Api;
 use crate::console::Console;
@@ -15,36 +17,72 @@ use crate::table::{short_id, table};
 /// The end of the year 9999: later times have no RFC 3339 form.
 const TIME_MS_MAX: u64 = 253_402_300_799_000;
 
+/// Arguments of `hearth function scaling`.
+#[derive(Debug, Clone, Args)]
+pub struct ScalingArgs {
+    /// ID of the function; `ID:VERSION` or `ID:ALIAS` shows only the instances of those versions
+    #[arg(value_name = "ID", value_parser = qualified_id)]
+    function: QualifiedId,
+}
+
+#[derive(Debug, Clone)]
+struct QualifiedId {
+    id: FunctionId,
+    qualifier: Option<Qualifier>,
+}
+
+fn qualified_id(text: &str) -> Result<QualifiedId, String> {
+    let (id, qualifier) = Qualifier::split(text).map_err(|error| error.to_string())?;
+    let id = super::function_id(id.as_str())?;
+    Ok(QualifiedId { id, qualifier })
+}
+
 /// Prints what the nodes expect, their instances and their last decisions.
 ///
 /// # Errors
 /// When the request fails, or the response cannot be printed.
 pub(super) async fn run(
     options: &Options,
-    id: &FunctionId,
+    args: &ScalingArgs,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let space = options.space.as_str();
-    let path = ["v1", "spaces", space, "functions", id.as_str(), "scaling"];
-    let answer = Api::config(options)?.get(&path).await?;
-    if options.json {
+    let QualifiedId { id, qualifier } = &args.function;
+    let (api, function) = (Api::config(options)?, super::one(options, id));
+    let mut path = function.to_vec();
+    path.push("scaling");
+    let answer = api.get(&path).await?;
+    if options.json && qualifier.is_none() {
         return Ok(console.json(&answer.text())?);
     }
-    let report: FunctionScaling = answer.json()?;
+    let mut report: FunctionScaling = answer.json()?;
+    if let Some(qualifier) = qualifier {
+        let versions = resolve(&api, &function, qualifier).await?;
+        for node in &mut report.nodes {
+            node.expected.retain(|it| versions.contains(&it.version));
+            node.instances.retain(|it| versions.contains(&it.version));
+            node.decisions.retain(|it| versions.contains(&it.version));
+        }
+    }
+    if options.json {
+        return Ok(console.json(&json!(report).to_string())?);
+    }
+    // The report knows only calls, so a worker is always idle in it.
+    let record: Value = api.get(&function).await?.json()?;
+    let is_worker = record["worker"] == true;
     let nodes = &report.nodes;
     for node in nodes {
         if let Some(error) = &node.error {
             writeln!(console.err, "no report from {}: {error}", node.node)?;
         }
     }
-    let instances = instances(nodes).or_else(|| Some("no instances".into()));
+    let instances = instances(nodes, is_worker).or_else(|| Some("no instances".into()));
     let parts = [
-        Some(summary(&report)),
+        Some(summary(&report, is_worker)),
         report
             .unsatisfied_placement
             .as_ref()
             .map(placement::describe_unsatisfied),
-        demand(nodes, report.min),
+        demand(nodes, report.min).filter(|_| !is_worker),
         instances,
         decisions(nodes),
     ];
@@ -52,7 +90,38 @@ pub(super) async fn run(
     Ok(console.text(&parts.join("\n\n"))?)
 }
 
-fn summary(report: &FunctionScaling) -> String {
+/// The versions that a qualifier names. `None` is the record that can still be changed.
+async fn resolve(
+    api: &Api,
+    function: &[&str],
+    qualifier: &Qualifier,
+) -> Result<Vec<Option<Version>>, Failure> {
+    let (name, mut path) = (qualifier.to_string(), function.to_vec());
+    match qualifier {
+        Qualifier::Latest => Ok(vec![None]),
+        Qualifier::Version(number) => {
+            // A version that does not exist must not look like one without instances.
+            path.extend(["versions", name.as_str()]);
+            api.get(&path).await?;
+            Ok(vec![Some(*number)])
+        }
+        Qualifier::Alias(_) => {
+            path.extend(["aliases", name.as_str()]);
+            let alias: Alias = api.get(&path).await?.json()?;
+            Ok(match &alias.target {
+                Some(target) => target.versions().map(Some).collect(),
+                None => vec![None],
+            })
+        }
+    }
+}
+
+fn summary(report: &FunctionScaling, is_worker: bool) -> String {
+    let (id, min, max) = (&report.function_id, report.min, report.max);
+    if is_worker {
+        let copies = if min == 1 { "copy" } else { "copies" };
+        return format!("{id}: a worker with {min} {copies}");
+    }
     let kept = match report.idle_seconds {
         Some(seconds) => format!("stopped after {seconds} s without a call"),
         None => "kept by demand".into(),
@@ -62,7 +131,6 @@ fn summary(report: &FunctionScaling) -> String {
     } else {
         ""
     };
-    let (id, min, max) = (&report.function_id, report.min, report.max);
     format!("{id}: {min} to {max} instances, {kept}{frozen}")
 }
 
@@ -87,9 +155,14 @@ fn demand(nodes: &[NodeScaling], min: u32) -> Option<String> {
     })
 }
 
-fn instances(nodes: &[NodeScaling]) -> Option<String> {
+fn instances(nodes: &[NodeScaling], is_worker: bool) -> Option<String> {
     let rows = nodes.iter().flat_map(|node| {
-        node.instances.iter().map(|instance| {
+        node.instances.iter().map(move |instance| {
+            let state = match instance.state.as_str() {
+                "idle" if is_worker => "running",
+                state => state,
+            };
+            let idle = (!is_worker).then(|| format!("{}s", instance.idle_ms / 1000));
             let reclaimed = if instance.reclaimed {
                 " (reclaimed)"
             } else {
@@ -99,8 +172,8 @@ fn instances(nodes: &[NodeScaling]) -> Option<String> {
                 node.node.clone(),
                 version(instance.version),
                 short_id(&instance.id).into(),
-                instance.state.clone(),
-                format!("{}s", instance.idle_ms / 1000),
+                state.to_owned(),
+                idle.unwrap_or_default(),
                 format!("{} MiB{reclaimed}", instance.memory_mb),
             ]
         })
@@ -168,7 +241,7 @@ mod tests {
         let server = Server::new(&[("200 OK", &[], BODY)]);
         let outcome = server.run("function scaling hello");
         assert_eq!(
-            server.request().line,
+            server.requests()[0].line,
             "GET /v1/spaces/default/functions/hello/scaling"
         );
         assert_eq!(outcome.err, "no report from n2: no answer\n");
@@ -197,6 +270,44 @@ TIME                  NODE  VERSION  ACTION  INSTANCE  REASON
         let outcome = Server::new(&[("200 OK", &[], body)]).run("function scaling hello");
         let expected = "no call is expected soon\nDEMAND counts the instances that calls need; scaling.min keeps 1 in the cluster";
         assert!(outcome.out.contains(expected), "{}", outcome.out);
+    }
+
+    const TWO_VERSIONS: &str = r#"{"space":"default","functionId":"tasks","min":2,"max":10,"freeze":false,"nodes":[
+{"node":"n1","expected":[{"version":2,"instances":0,"reason":"no call is expected soon"}],"decisions":[],"instances":[
+ {"id":"old","version":1,"state":"stopping","idleMs":4200,"memoryMb":2,"reclaimed":false},
+ {"id":"new","version":2,"state":"idle","idleMs":4200,"memoryMb":2,"reclaimed":false}]}]}"#;
+
+    #[test]
+    fn worker_is_running_and_has_no_demand() {
+        let record = r#"{"worker":true}"#;
+        let server = Server::new(&[("200 OK", &[], TWO_VERSIONS), ("200 OK", &[], record)]);
+        check_ok(
+            &server.run("function scaling tasks"),
+            "\
+tasks: a worker with 2 copies
+
+NODE  VERSION  INSTANCE  STATE     IDLE  MEMORY
+n1    1        old       stopping  -     2 MiB
+n1    2        new       running   -     2 MiB
+",
+        );
+    }
+
+    #[test]
+    fn qualifier_selects_the_instances_of_its_versions() {
+        let alias = r#"{"space":"default","functionId":"tasks","name":"live","version":2}"#;
+        for (arguments, asked) in [
+            ("tasks:live", "aliases/live"),
+            ("tasks:live --json", "aliases/live"),
+            ("tasks:2", "versions/2"),
+        ] {
+            let server = Server::new(&[("200 OK", &[], TWO_VERSIONS), ("200 OK", &[], alias)]);
+            let outcome = server.run(&format!("function scaling {arguments}"));
+            let shown = ["old", "new"].map(|id| outcome.out.contains(id));
+            assert_eq!(shown, [false, true], "{outcome:?}");
+            let expected = format!("GET /v1/spaces/default/functions/tasks/{asked}");
+            assert_eq!(server.requests()[1].line, expected);
+        }
     }
 
     #[test]

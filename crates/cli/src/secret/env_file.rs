@@ -26,7 +26,15 @@ pub(super) fn parse(text: &str) -> Result<BTreeMap<SecretName, String>, (usize, 
 
 /// Reads one entry, comment or empty line, and returns the text after it.
 fn entry(text: &str) -> Result<(Option<Entry>, &str), String> {
+    // Files that were joined have a byte order mark in the middle.
+    let text = text.trim_start_matches('\u{feff}');
     let (line, after) = split_line(text);
+    if line.contains('\0') {
+        return Err(
+            "the line has NUL bytes, as UTF-16 has, expected one encoding in the whole file"
+                .to_owned(),
+        );
+    }
     if is_blank(line) {
         return Ok((None, after));
     }
@@ -60,6 +68,11 @@ fn entry(text: &str) -> Result<(Option<Entry>, &str), String> {
             )
         }
     };
+    if quote.is_none() && has_foreign_quotes(&value) {
+        return Err(format!(
+            "the value of {name} is in backticks or typographic quotes, expected \" or '; to keep them, put it in single quotes"
+        ));
+    }
     // Some readers replace it, and others do not.
     if quote != Some('\'') && value.contains("${") {
         return Err(format!(
@@ -93,6 +106,14 @@ fn quoted(text: &str, quote: char) -> Result<(String, &str), &'static str> {
     Err("has no closing quote")
 }
 
+/// Whether the value is in quotes that would become a part of the secret, which its author hardly means.
+fn has_foreign_quotes(value: &str) -> bool {
+    const QUOTES: [char; 6] = ['`', '“', '”', '„', '‘', '’'];
+    value
+        .strip_prefix(QUOTES)
+        .is_some_and(|rest| rest.ends_with(QUOTES))
+}
+
 fn split_line(text: &str) -> (&str, &str) {
     text.split_once('\n').unwrap_or((text, ""))
 }
@@ -120,6 +141,8 @@ mod tests {
                 "postgres://u:p#w@db/x?a=b$c",
             ),
             ("A= # none", ""),
+            ("# first file\n\u{feff}A=\"1\"", "1"),
+            ("A='`b`'", "`b`"),
             (r#"A="a\n\"b\" \d # c" # d"#, "a\n\"b\" \\d # c"),
             (r"A='${B} \n'", r"${B} \n"),
             ("A=\"-----\r\nä=\r\n-----\"\r\n", "-----\nä=\n-----"),
@@ -141,6 +164,9 @@ mod tests {
             ("\nA=\"hunter2\nB=1", 2, "no closing quote"),
             ("A='hunter2'x", 1, "after its closing quote"),
             ("A=1\nA=hunter2", 2, "set twice"),
+            ("A=“hunter2”", 1, "typographic quotes"),
+            ("A=`hunter2`", 1, "backticks"),
+            ("A=1\nB\0=\0hunter2", 2, "UTF-16"),
             ("A=hunter2${B}", 1, "not replaced"),
         ] {
             let (number, why) = parse(text).unwrap_err();

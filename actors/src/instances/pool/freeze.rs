@@ -291,7 +291,7 @@ impl Slots {
         instance.claim().then_some(index)
     }
 
-    fn find(&mut self, id: &InstanceId) -> Option<&mut PooledInstance> {
+    pub(super) fn find(&mut self, id: &InstanceId) -> Option<&mut PooledInstance> {
         self.instances
             .iter_mut()
             .find(|instance| instance.id == *id)

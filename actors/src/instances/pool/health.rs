@@ -76,13 +76,7 @@ impl Pool {
 
     /// Notes that an instance did not answer a request in time.
     pub(super) fn note_timeout(&self, id: &InstanceId) {
-        if let Some(instance) = self
-            .slots
-            .lock()
-            .instances
-            .iter_mut()
-            .find(|it| it.id == *id)
-        {
+        if let Some(instance) = self.slots.lock().find(id) {
             instance.health.has_timed_out = true;
         }
     }
@@ -136,7 +130,7 @@ impl HealthCheck {
     /// Notes the result. Returns whether the instance began or ceased to fail with it.
     pub(crate) fn finish(self, has_passed: bool) -> bool {
         let mut slots = self.pool.slots.lock();
-        let Some(instance) = slots.instances.iter_mut().find(|it| it.id == self.id) else {
+        let Some(instance) = slots.find(&self.id) else {
             return false;
         };
         let (health, is_frozen) = (&mut instance.health, instance.frozen.is_some());

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
-use catalog::registry::{Registered, Registry};
+use catalog::registry::Registered;
 use config::settings::ExecutorSettings;
 use protocol::{Failure, Function, FunctionId, Generation, InstanceId, InstanceKey, Space};
 use providers::{FoundInstance, Launched};
@@ -26,6 +26,7 @@ mod freeze;
 mod health;
 mod known;
 mod peers;
+mod records;
 mod releases;
 mod scale;
 mod share;
@@ -189,78 +190,6 @@ impl State {
     /// Whether [`State::pools`] has changed since the last call of this.
     pub(super) fn take_pool_changes(&mut self) -> bool {
         std::mem::take(&mut self.has_pool_changes)
-    }
-
-    /// Opens pools of new functions and versions, and closes those of replaced and deleted ones. A function that had instances here
-    /// gets one with its new record.
-    pub(super) fn on_registry(
-        &mut self,
-        registry: &Registry,
-        now: Instant,
-        placement: &dyn InstancePlacement,
-    ) -> Vec<Action> {
-        if self.is_draining {
-            return Vec::new();
-        }
-        let may_have_switched = self.known.has_other_releases_than(registry);
-        let (changes, mut actions) = self.known.on_registry(registry);
-        let mut outdated = BTreeSet::new();
-        for registered in &changes.removed {
-            outdated.insert(registered.key);
-            self.clear_history_if_deleted(registered);
-        }
-        let (mut current, mut opened) = (Vec::new(), Vec::new());
-        for registered in &changes.added {
-            if registered.function.contract().is_some() {
-                outdated.remove(&registered.key);
-                current.push(registered.key);
-                if self.set_record(registered) {
-                    opened.push(registered.key);
-                }
-            }
-        }
-        self.start_ahead(&opened);
-        for key in outdated {
-            actions.extend(self.close(key, now));
-        }
-        if may_have_switched {
-            for key in self.active.clone() {
-                actions.extend(self.retire(key, now));
-            }
-        }
-        for key in opened {
-            actions.extend(self.scale(key, now, placement));
-        }
-        for key in current {
-            self.unswept.insert(key);
-            if self.needs_sweeps(key) {
-                self.activate(key);
-            }
-        }
-        actions
-    }
-
-    /// Gives a pool its current record. Returns whether it had to be opened for that, or opened again.
-    fn set_record(&mut self, registered: &Arc<Registered>) -> bool {
-        let key = registered.key;
-        let (pool, is_opened) = match self.entries.get_mut(&key) {
-            Some(entry) => {
-                entry.registered = Arc::clone(registered);
-                entry.pool.reopen(registered.function.scaling().max);
-                let was_current = std::mem::replace(&mut entry.is_current, true);
-                (entry.pool.clone(), !was_current)
-            }
-            None => {
-                let pool = self.open(registered);
-                let entry = PoolEntry::new(pool.clone(), Arc::clone(registered));
-                self.entries.insert(key, entry);
-                (pool, true)
-            }
-        };
-        self.closed.remove(&key);
-        self.pools.pools.insert(key, (pool, Arc::clone(registered)));
-        self.has_pool_changes = true;
-        is_opened
     }
 
     /// Closes a pool, and stops its idle instances.

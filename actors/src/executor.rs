@@ -125,6 +125,7 @@ impl Actor for Executor {
         let dependencies = Dependencies {
             generation: args.generation,
             settings: args.settings.clone(),
+            start_timeout: args.start_timeout,
             budget: args.budget.clone(),
             pool_checks: args.pool_checks.clone(),
             journal: args.journal.clone(),

@@ -34,6 +34,9 @@ pub struct SecretRecord {
     pub name: SecretName,
     /// Random; changes each time the value is set.
     pub version: String,
+    /// The version whose instances may run until their replacements are ready. Without it, as after `--force`, they stop at once.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub follows: Option<String>,
     /// The sealed value, in base64.
     pub sealed: String,
     /// When it was created, in milliseconds since 1970.

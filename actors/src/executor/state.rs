@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use catalog::registry::Registered;
 use config::settings::ExecutorSettings;
@@ -29,6 +30,7 @@ mod peers;
 mod records;
 mod releases;
 mod scale;
+mod secrets;
 mod share;
 mod spread;
 mod workers;
@@ -75,6 +77,8 @@ pub(super) struct Dependencies {
     /// This node's generation: instances of an earlier one cannot belong to a start of this one.
     pub(super) generation: Generation,
     pub(super) settings: ExecutorSettings,
+    /// `node.start_timeout`.
+    pub(super) start_timeout: Duration,
     pub(super) budget: Budget,
     pub(super) pool_checks: PoolChecks,
     pub(super) journal: Journal,
@@ -294,6 +298,7 @@ impl State {
                             None,
                             reservation,
                         );
+                        pool.drain_replaced();
                     }
                     (Ok(launched), _) => {
                         let kind = Kind::of(&entry.registered.function);
@@ -379,6 +384,7 @@ impl State {
             self.apply_health(key, now, placement);
             actions.extend(self.begin_health_checks(key, now));
             self.stop_displaced(key, placement);
+            self.drain_overdue(key, now);
             self.plan(key);
             self.spread(key, now, placement);
             actions.extend(self.stop_idle(key, now, placement));

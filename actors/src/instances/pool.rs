@@ -22,6 +22,7 @@ mod affinity;
 mod checkout;
 mod freeze;
 mod health;
+mod rolling;
 mod status;
 
 pub use checkout::Checkout;
@@ -36,7 +37,7 @@ pub use status::PoolStatus;
 /// The slots of one instance key. Only the executor adds and removes instances; any invocation takes slots.
 #[derive(Debug)]
 pub struct Pool {
-    key: InstanceKey,
+    key: Mutex<InstanceKey>,
     concurrency: u32,
     waiters_max: usize,
     pool_checks: PoolChecks,
@@ -87,6 +88,8 @@ struct PooledInstance {
     frozen: Option<Frozen>,
     freeze_failed_at: Option<Instant>,
     health: Health,
+    /// When it drains at the latest, if it has the old value of a secret.
+    outdated_until: Option<Instant>,
     /// Why it drains, unless a call failed on it or its pool was closed.
     stop_reason: Option<&'static str>,
 }
@@ -149,7 +152,7 @@ impl Pool {
         history: History,
     ) -> Arc<Self> {
         Arc::new(Self {
-            key,
+            key: Mutex::new(key),
             concurrency,
             waiters_max,
             pool_checks,
@@ -165,7 +168,7 @@ impl Pool {
 
     /// The pool's instance key.
     pub fn key(&self) -> InstanceKey {
-        self.key
+        *self.key.lock()
     }
 
     /// Slots of one instance.
@@ -317,6 +320,7 @@ impl Pool {
             frozen: None,
             freeze_failed_at: None,
             health: Health::new(start_phases.is_some()),
+            outdated_until: None,
             stop_reason: None,
         });
         self.grant(&mut slots, start_phases.as_ref());
@@ -418,7 +422,7 @@ impl Pool {
 
     fn request_check(&self) {
         if !self.is_check_requested.swap(true, Ordering::AcqRel) {
-            self.pool_checks.request(self.key);
+            self.pool_checks.request(self.key());
         }
     }
 

@@ -82,12 +82,23 @@ impl Catalog {
             space: space.clone(),
             name: name.clone(),
             version: format!("{:032x}", rand::random::<u128>()),
+            follows: None,
             sealed: String::new(),
             created_at_ms: 0,
             updated_at_ms: 0,
         };
         secret.set_sealed(&self.vault.key().await?.seal(&secret.key(), value.expose()));
         Ok(secret)
+    }
+
+    /// Lets servers and workers with the current values run until their replacements have these.
+    pub fn allow_gradual_change(&self, secrets: &mut [SecretRecord]) {
+        let registry = self.registry.load();
+        let known = registry.table::<SecretRecord>();
+        for secret in secrets {
+            let current = known.get(secret.space.as_str(), secret.name.as_str());
+            secret.follows = current.map(|it| it.record.version.clone());
+        }
     }
 
     /// Stores records of [`Catalog::seal_secret`] with different names, all or none.

@@ -112,6 +112,7 @@ fn a_record_shows_nothing_of_its_value() {
         space: Space::default_space(),
         name: "a".parse().unwrap(),
         version: "v".to_owned(),
+        follows: None,
         sealed: String::new(),
         created_at_ms: 1,
         updated_at_ms: 2,

@@ -38,6 +38,7 @@ impl State {
             }
         }
         self.start_ahead(&opened);
+        self.hand_over_pools(&changes, now);
         for key in outdated {
             actions.extend(self.close(key, now));
         }

@@ -311,6 +311,7 @@ impl PoolEntry {
             || self.registered.function.scaling().min > 0
             || pool.waited_since().is_some()
             || pool.status().failing > 0
+            || pool.outdated() > 0
     }
 
     /// How many instances to start, and why.
@@ -332,6 +333,11 @@ impl PoolEntry {
         if status.failing > 0 && coming == 0 {
             // It is a check, which may exceed `scaling.max`: they keep serving until it has passed.
             return (1, "all instances fail their health check".into());
+        }
+        let for_outdated = pool.outdated().saturating_sub(coming);
+        if for_outdated > 0 {
+            // These may exceed `scaling.max` too: an outdated instance drains as each one becomes ready.
+            return (for_outdated, "a secret has a new value".into());
         }
         let local = status.open.saturating_add(coming);
         let on_peers = plan.on_peers;

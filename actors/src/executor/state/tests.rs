@@ -17,6 +17,7 @@ mod eviction;
 mod order;
 mod releases;
 mod replacement;
+mod secrets;
 mod share;
 
 struct FakePlacement {
@@ -81,6 +82,7 @@ impl StateFixture {
         let dependencies = Dependencies {
             generation: OWN,
             settings,
+            start_timeout: Duration::from_secs(30),
             budget: budget.clone(),
             pool_checks: PoolChecks::default(),
             journal: journal(),

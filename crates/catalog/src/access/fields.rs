@@ -102,7 +102,7 @@ const DECISIONS: &[(&str, Decision, &str)] = &[
     ("schedule::ScheduleRecord", Harmless, "alias overlap metadata"),
     ("certificate::UploadedCertificate", Harmless, "space host chain sealed version"),
     ("secret::SecretRecord", SECRET, "sealed"),
-    ("secret::SecretRecord", Harmless, "space name version created_at_ms updated_at_ms"),
+    ("secret::SecretRecord", Harmless, "space name version follows created_at_ms updated_at_ms"),
     ("secret::SecretUse", Harmless, "name env file"),
     ("space::SpaceSettings", ACCOUNT, "events limits domains"),
     ("space::SpaceSettings", Harmless, "rest"),

@@ -96,6 +96,7 @@ async fn put_secret(backup: &Backup, version: &str, value: &[u8]) {
         space: "default".parse().unwrap(),
         name: "db".parse().unwrap(),
         version: version.to_owned(),
+        follows: None,
         sealed: String::new(),
         created_at_ms: 1,
         updated_at_ms: 1,

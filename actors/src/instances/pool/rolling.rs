@@ -1,0 +1,50 @@
+//! Instances with the old value of a secret. They take work until their replacements are ready.
+
+use protocol::InstanceKey;
+use tokio::time::Instant;
+
+use super::{Pool, PooledInstance, PooledInstanceState};
+
+impl Pool {
+    /// Moves the pool to another key. Its instances are outdated from now on, and take work until `until` at most.
+    pub(crate) fn move_to(&self, key: InstanceKey, until: Instant) {
+        *self.key.lock() = key;
+        // A pending request names the old key.
+        self.clear_check_request();
+        for instance in &mut self.slots.lock().instances {
+            instance.outdated_until.get_or_insert(until);
+        }
+    }
+
+    /// How many instances wait for a replacement.
+    pub(crate) fn outdated(&self) -> u32 {
+        let slots = self.slots.lock();
+        let outdated = slots.instances.iter().filter(|it| it.is_outdated());
+        u32::try_from(outdated.count()).unwrap_or(u32::MAX)
+    }
+
+    /// Drains one outdated instance, since a new one is ready.
+    pub(crate) fn drain_replaced(&self) {
+        let mut slots = self.slots.lock();
+        if let Some(instance) = slots.instances.iter_mut().find(|it| it.is_outdated()) {
+            instance.drain("an instance with the new value of a secret is ready");
+            drop(slots);
+            self.request_check();
+        }
+    }
+
+    /// Drains the outdated instances whose time is over.
+    pub(crate) fn drain_overdue(&self, now: Instant) {
+        for instance in &mut self.slots.lock().instances {
+            if instance.outdated_until.is_some_and(|until| now >= until) {
+                instance.drain("a secret changed, and no replacement was ready in time");
+            }
+        }
+    }
+}
+
+impl PooledInstance {
+    fn is_outdated(&self) -> bool {
+        self.outdated_until.is_some() && self.state != PooledInstanceState::Draining
+    }
+}

@@ -8,7 +8,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use catalog::registry::{Registered, Registry};
+use catalog::registry::Registry;
 use catalog::snapshot::{Publisher, Reader};
 use config::settings::ExecutorSettings;
 use futures_util::future::BoxFuture;
@@ -21,6 +21,7 @@ use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
+mod adopt;
 mod health_checks;
 mod placement;
 mod start;
@@ -404,22 +405,6 @@ impl Incarnation {
             }
             drop(reservation);
             actor.cast(Message::InstanceStopped(id));
-        });
-    }
-
-    fn adopt(&self, kind: Kind, found: FoundInstance, registered: &Registered) {
-        let Some(launch) = self.args.launchers.get(kind).cloned() else {
-            return;
-        };
-        let (actor, function) = (self.mailbox.clone(), state::function_of(registered));
-        self.spawn(async move {
-            let result = launch.adopt(&found, function).await;
-            match &result {
-                Ok(_) => tracing::info!(instance = %found.id, function = %found.function_id, "instance adopted"),
-                Err(error) => tracing::info!(instance = %found.id, %error, "instance cannot be adopted and is removed"),
-            }
-            let result = result.map_err(|error| Failure::from(&error));
-            actor.cast(Message::InstanceAdopted(kind, Box::new(found), result));
         });
     }
 

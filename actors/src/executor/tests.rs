@@ -54,6 +54,23 @@ async fn instances_of_earlier_generation_are_adopted_or_removed() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn instance_that_never_served_is_adopted_only_if_it_passes_its_check() {
+    for (passes, expected_starts) in [(true, 0), (false, 1)] {
+        let (provider, fields) = (FakeProvider::new(Generation(2)), json!({"health": "/up"}));
+        provider.add_leftover(found("left", &function("echo", &fields)));
+        if !passes {
+            provider.fail_next_run(ProviderError::EngineUnavailable {
+                why: "it hangs".into(),
+            });
+        }
+        let node = TestNode::start_on(provider, |_| {}).await;
+        node.register("echo", fields).await;
+        assert!(call(&node).await);
+        assert_eq!(node.provider.counts().starts, expected_starts);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_instance_that_dies_is_replaced() {
     let node = TestNode::start().await;
     node.register("echo", json!({})).await;

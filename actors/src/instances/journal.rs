@@ -9,7 +9,7 @@
 //! hand-overs for a while ahead. The end of a call lowers it at once only while calls are rare; after calls in quick succession
 //! it is lowered soon after the last one.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -58,6 +58,8 @@ struct Records {
     /// Records of the last incarnation, with their offsets. They stay in the file until their instances are adopted, so that a
     /// node killed again before that loses no call.
     inherited: HashMap<[u8; 16], (u64, InheritedCalls)>,
+    /// The instances that were in a pool of the last incarnation, busy or not.
+    pooled: HashSet<[u8; 16]>,
 }
 
 /// Calls of the last incarnation on one instance.
@@ -127,6 +129,7 @@ impl Journal {
         let mut records = Records::default();
         let mut recent = Vec::new();
         for record in old.chunks_exact(RECORD_BYTES) {
+            records.pooled.extend(record.first_chunk::<16>().copied());
             let Some((id, inherited)) =
                 read_record(record).filter(|(_, inherited)| is_recent(inherited))
             else {
@@ -162,6 +165,11 @@ impl Journal {
             .inherited
             .get(&hash(id))
             .map(|(_, inherited)| *inherited)
+    }
+
+    /// Whether an instance was in a pool of the last incarnation, and so had completed its start.
+    pub(crate) fn was_pooled(&self, id: &InstanceId) -> bool {
+        self.shared.records.lock().pooled.contains(&hash(id))
     }
 
     /// Opens the record of an instance; a record of the last incarnation is continued.
@@ -449,5 +457,17 @@ mod tests {
         let journal = Journal::open_file(&path).unwrap();
         journal.open(&id("first")).begin();
         assert_eq!(busy(&Journal::open_file(&path).unwrap(), "first"), Some(1));
+    }
+
+    #[test]
+    fn next_incarnation_knows_idle_instances_of_pools() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("busy");
+        let ids = ["idle", "stopped", "starting"].map(crate::fixtures::instance_id);
+        let journal = Journal::open_file(&path).unwrap();
+        journal.open(&ids[0]).settle();
+        journal.close(&journal.open(&ids[1]));
+        let next = Journal::open_file(&path).unwrap();
+        assert_eq!(ids.map(|id| next.was_pooled(&id)), [true, false, false]);
     }
 }

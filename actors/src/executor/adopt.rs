@@ -1,0 +1,36 @@
+//! The task that adopts an instance.
+
+use catalog::registry::Registered;
+use protocol::Failure;
+use providers::{Error as ProviderError, FoundInstance};
+use tokio::time::Instant;
+
+use super::{Incarnation, Kind, Message, state};
+use crate::health::{CHECK_TIMEOUT, HealthRequest};
+
+impl Incarnation {
+    pub(super) fn adopt(&self, kind: Kind, found: FoundInstance, registered: &Registered) {
+        let Some(launch) = self.args.launchers.get(kind).cloned() else {
+            return;
+        };
+        let (actor, function) = (self.mailbox.clone(), state::function_of(registered));
+        // An instance that has passed before keeps serving: its database may be away, and then no new one would pass.
+        let health = HealthRequest::of(&function, &self.args.registry.load())
+            .filter(|_| !self.args.journal.was_pooled(&found.id));
+        self.spawn(async move {
+            let mut result = launch.adopt(&found, function).await;
+            if let (Ok(invoke), Some(health)) = (&result, health) {
+                let checked = health.send(&**invoke, Instant::now() + CHECK_TIMEOUT).await;
+                if let Err(unhealthy) = checked {
+                    result = Err(ProviderError::StartFailed { why: unhealthy.why });
+                }
+            }
+            match &result {
+                Ok(_) => tracing::info!(instance = %found.id, function = %found.function_id, "instance adopted"),
+                Err(error) => tracing::info!(instance = %found.id, %error, "instance cannot be adopted and is removed"),
+            }
+            let result = result.map_err(|error| Failure::from(&error));
+            actor.cast(Message::InstanceAdopted(kind, Box::new(found), result));
+        });
+    }
+}

@@ -10,6 +10,7 @@ use std::time::{Duration, SystemTime};
 
 use catalog::registry::Registry;
 use catalog::snapshot::{Publisher, Reader};
+use cluster::PeerClient;
 use config::settings::ExecutorSettings;
 use futures_util::future::BoxFuture;
 use protocol::{Failure, Generation, InstanceId, InstanceKey};
@@ -60,6 +61,7 @@ pub(crate) struct Args {
     pub(crate) log_sweep: LogSweep,
     pub(crate) remotes: Remotes,
     pub(crate) secrets: SecretResolver,
+    pub(crate) client: Arc<dyn PeerClient>,
     pub(crate) registry: Reader<Registry>,
     pub(crate) routes: Reader<RouteTable>,
     pub(crate) publisher: Publisher<Pools>,
@@ -87,6 +89,8 @@ pub(crate) enum Message {
         Box<Result<Launched, Failure>>,
         budget::Reservation,
     ),
+    /// A worker that must run alone was not started, since a peer has a copy.
+    StartWithdrawn(InstanceKey, budget::Reservation),
     InstanceStopped(InstanceId),
     MemoryReclaimed,
     InstancesListed(
@@ -284,6 +288,11 @@ impl Incarnation {
             Message::InstanceStarted(key, result, reservation) => {
                 self.state
                     .on_started(key, *result, reservation, now, &placement)
+            }
+            Message::StartWithdrawn(key, reservation) => {
+                drop(reservation);
+                self.state.on_start_withdrawn(key, now);
+                self.state.on_capacity_freed(now, &placement)
             }
             Message::InstanceStopped(id) => {
                 let mut actions = self.state.on_stopped(&id);

@@ -65,6 +65,9 @@ impl ScalingReports {
                     .iter()
                     .map(|status| instance(status, function.version)),
             );
+            if let copies @ 1.. = pool.copies() {
+                *report.copies.get_or_insert(0) += copies;
+            }
             if report.decisions.is_empty() {
                 // All pools of a function share them.
                 report.decisions = pool.history().decisions();

@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use catalog::registry::Registered;
-use protocol::{Deadline, Failure, InstanceKey};
+use cluster::PeerClient;
+use futures_util::future::join_all;
+use protocol::{Deadline, Failure, Function, InstanceKey};
 use providers::{Error as ProviderError, LaunchSpec};
 use tokio::time::Instant;
 use tracing::Instrument;
@@ -12,6 +14,10 @@ use tracing::Instrument;
 use super::{Incarnation, Kind, Message, budget, state};
 use crate::function_log;
 use crate::health::{HealthRequest, start_healthy};
+use crate::router::RouteTable;
+
+/// How long a peer may take to say whether it has a copy of a worker. It may be overloaded.
+const COPIES_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Incarnation {
     pub(super) fn start(
@@ -21,12 +27,8 @@ impl Incarnation {
         reservation: budget::Reservation,
         is_for_min: bool,
     ) {
-        let (record, now) = (state::function_of(&registered), Instant::now());
-        let listens_within = record
-            .own_start_timeout()
-            .unwrap_or(self.args.start_timeout);
-        let deadline = Deadline::at((now + start_limit(listens_within)).into_std());
-        let ready_by = now + start_limit(record.start_timeout(self.args.start_timeout));
+        let (record, start_timeout) = (state::function_of(&registered), self.args.start_timeout);
+        let (client, routes) = (Arc::clone(&self.args.client), self.args.routes.get());
         let launch = self.args.launchers.get(Kind::of(&record)).cloned();
         let (space, function) = (record.space.clone(), record.function_id.clone());
         let span = tracing::info_span!("start_instance", %space, %function);
@@ -35,6 +37,14 @@ impl Incarnation {
         let (outputs, registry) = (self.args.outputs.clone(), self.args.registry.clone());
         let tracker = self.args.tracker.clone();
         let task = async move {
+            if record.is_single_worker() && has_copy_on_peer(&*client, &routes, &record).await {
+                actor.cast(Message::StartWithdrawn(key, reservation));
+                return;
+            }
+            let now = Instant::now();
+            let listens_within = record.own_start_timeout().unwrap_or(start_timeout);
+            let deadline = Deadline::at((now + start_limit(listens_within)).into_std());
+            let ready_by = now + start_limit(record.start_timeout(start_timeout));
             let started = async {
                 let launch = launch.ok_or_else(|| ProviderError::EngineUnavailable {
                     why: "this node has no provider for the type".into(),
@@ -82,6 +92,23 @@ impl Incarnation {
         };
         self.spawn(task.instrument(span));
     }
+}
+
+/// Asks the peers for copies of a worker, since the gossip of a live but overloaded node can be many seconds old. This node's copy
+/// counts already, so of two nodes that ask at once, at least one finds the other's. For a peer that does not answer, gossip decides.
+async fn has_copy_on_peer(client: &dyn PeerClient, routes: &RouteTable, worker: &Function) -> bool {
+    let deadline = Deadline::at((Instant::now() + COPIES_TIMEOUT).into_std());
+    let calls = routes.peers.values().map(|route| async move {
+        let (space, id) = (&worker.space, &worker.function_id);
+        match client.scaling(&route.peer, space, id, deadline).await {
+            Ok(report) => report.copies.is_some(),
+            Err(error) => {
+                tracing::warn!(peer = %route.peer.name, %error, "peer did not report its copies of a worker");
+                false
+            }
+        }
+    });
+    join_all(calls).await.contains(&true)
 }
 
 /// How long a start may take: a little less than `start_timeout`, so that invocations that wait for it still learn why it failed.

@@ -1,11 +1,12 @@
 use std::time::{Duration, SystemTime};
 
+use cluster::membership::scripted::member;
 use protocol::{Function, Generation};
 use providers::fake::FakeProvider;
 use providers::{Error as ProviderError, FoundInstance};
 use serde_json::json;
 
-use crate::fixtures::{TestNode, function, instance_id, until};
+use crate::fixtures::{TestNode, function, instance_id, node_id, until};
 
 mod freeze;
 mod memory;
@@ -68,6 +69,22 @@ async fn instance_that_never_served_is_adopted_only_if_it_passes_its_check() {
         assert!(call(&node).await);
         assert_eq!(node.provider.counts().starts, expected_starts);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn single_worker_waits_for_a_copy_that_gossip_has_not_reported() {
+    let node = TestNode::start().await;
+    node.peers.script(&node_id("n2"), []);
+    node.peers.set_copies(Some(1));
+    node.set_members([member("n2", &[])]).await;
+    let fields = json!({"worker": true, "scaling": {"min": 1, "max": 1}});
+    node.register("jobs", fields).await;
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    assert_eq!(node.provider.counts().starts, 0);
+
+    node.peers.set_copies(None);
+    until("the worker runs", || node.provider.up().len() == 1).await;
+    assert_eq!(freeze::report(&node, "jobs").copies, Some(1));
 }
 
 #[tokio::test(start_paused = true)]

@@ -214,6 +214,7 @@ impl Startup {
                 },
                 remotes: parts.remotes.clone(),
                 secrets: self.secrets.clone(),
+                client: Arc::clone(&parts.client),
                 registry: self.registry.reader(),
                 routes: self.routes.reader(),
                 publisher: self.pools.clone(),

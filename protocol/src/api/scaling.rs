@@ -45,6 +45,9 @@ pub struct NodeScaling {
     pub expected: Vec<ScalingForecast>,
     /// The instances on the node.
     pub instances: Vec<ScalingInstance>,
+    /// The copies of a worker that start, run or stop on the node; absent without any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copies: Option<u32>,
     /// The last decisions, oldest first.
     pub decisions: Vec<ScalingDecision>,
 }

@@ -164,7 +164,7 @@ impl State {
         placement: &dyn InstancePlacement,
     ) -> Vec<Action> {
         let mut actions = Vec::new();
-        if self.must_wait_for_copy(key, placement) {
+        if self.must_wait_for_copy(key, now, placement) {
             // Nodes take turns anew once the copy is gone, or all would start one at the same moment.
             if let Some(entry) = self.entries.get_mut(&key) {
                 entry.spread.restart_turns();

@@ -35,6 +35,8 @@ pub(super) struct Spread {
     shortage: Option<(Instant, Instant)>,
     below_min_since: Option<Instant>,
     made_up_at: Option<Instant>,
+    /// Until when no copy of a worker starts, since a peer reported one.
+    pub(super) withdrawn_until: Option<Instant>,
     /// Instances to start for the calls of a peer, and why.
     pub(super) for_peer: Option<(u32, &'static str)>,
 }

@@ -19,6 +19,7 @@ mod releases;
 mod replacement;
 mod secrets;
 mod share;
+mod workers;
 
 struct FakePlacement {
     instances: u32,

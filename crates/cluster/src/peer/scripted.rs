@@ -127,6 +127,7 @@ struct Script {
     steps: HashMap<NodeId, VecDeque<Step>>,
     calls: Vec<Call>,
     probes: HashMap<NodeId, u64>,
+    copies: Option<u32>,
     dropped: u64,
 }
 
@@ -142,6 +143,11 @@ impl ScriptedPeer {
             .lock()
             .steps
             .insert(peer.clone(), steps.into_iter().collect());
+    }
+
+    /// Sets how many copies of any worker each peer reports.
+    pub fn set_copies(&self, copies: Option<u32>) {
+        self.0.lock().copies = copies;
     }
 
     /// The invocations so far, in order.
@@ -285,6 +291,7 @@ impl PeerClient for ScriptedPeer {
         }
         Ok(NodeScaling {
             node: peer.name.clone(),
+            copies: self.0.lock().copies,
             ..NodeScaling::default()
         })
     }

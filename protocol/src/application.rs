@@ -151,7 +151,7 @@ pub enum ReleaseStatus {
 pub struct ReleasePlan {
     /// The differences from what is in service.
     pub changes: Vec<RecordChange>,
-    /// The new release; absent for a dry run, and if nothing differs.
+    /// The new release; absent for a dry run, if nothing differs, and if a deploy was only cancelled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub release: Option<ReleaseView>,
 }
@@ -160,9 +160,9 @@ pub struct ReleasePlan {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RecordChange {
-    /// `create`, `update` or `delete`.
+    /// `create`, `update` or `delete`; `cancel` if a rollback only ends the deploy that is under way.
     pub action: String,
-    /// `function`, `domain`, `subscription` or `schedule`.
+    /// `function`, `domain`, `subscription` or `schedule`; `release` with `cancel`.
     pub kind: String,
     /// The record, as people name it.
     pub name: String,

@@ -322,6 +322,14 @@ mod tests {
     }
 
     #[test]
+    fn rollback_reports_a_cancelled_deploy() {
+        let plan = r#"{"changes":[{"action":"cancel","kind":"release","name":"3"}]}"#;
+        let server = Server::new(&[("200 OK", &[], plan)]);
+        let expected = "cancel release 3\nthe deploy of shop in space default is cancelled; what is live stays\n";
+        check_ok(&server.run("rollback --app shop"), expected);
+    }
+
+    #[test]
     fn rollback_takes_an_alias_or_an_application() {
         for line in ["f live --to 1", "--app shop --environment e", "--to 0"] {
             assert!(parse(&format!("rollback {line}")).is_err(), "{line}");

@@ -71,6 +71,7 @@ pub(crate) async fn finish(
     if let Some(release) = &plan.release {
         print_output(release, console);
     }
+    let is_cancelled = plan.changes.iter().any(|change| change.action == "cancel");
     let result = match &plan.release {
         Some(release) if release.status == ReleaseStatus::Failed => {
             return Err(failure_of(name, release));
@@ -83,6 +84,9 @@ pub(crate) async fn finish(
             "release {} of {name} is live in space {space}",
             release.number
         ),
+        None if is_cancelled => {
+            format!("the deploy of {name} in space {space} is cancelled; what is live stays")
+        }
         None if plan.changes.is_empty() => format!("nothing changed for {name} in space {space}"),
         None => format!("dry run: {name} in space {space} stays as it is"),
     };

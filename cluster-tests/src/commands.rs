@@ -54,7 +54,7 @@ pub async fn check(node: &Node, id: &str) {
     let missing = run_with_input(node, &["run", id, "--", "no-such-program"], b"");
     let error = String::from_utf8_lossy(&missing.stderr);
     assert!(
-        !missing.status.success() && error.contains("no-such-program"),
+        missing.status.code() == Some(127) && error.contains("no-such-program"),
         "{missing:?}"
     );
 

@@ -7,8 +7,6 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use utoipa::ToSchema;
 
-use crate::SecretRecord;
-
 /// The longest line of a command's request or response.
 pub const LINE_BYTES_MAX: usize = 128 * 1024;
 
@@ -18,8 +16,9 @@ pub const LINE_BYTES_MAX: usize = 128 * 1024;
 pub enum OneOff {
     /// It runs a command. The call's stream has lines of [`RunInput`], and its reply lines of [`RunOutput`].
     Command(RunCommand),
-    /// It gets these sealed values in place of the stored ones, and must pass the function's health check.
-    CheckSecrets(Vec<SecretRecord>),
+    /// It gets other secrets in place of the stored ones, and must pass the function's health check. The payload has them as a JSON
+    /// array of [`crate::SecretRecord`], since they may not fit the head of a peer's message.
+    CheckSecrets,
 }
 
 /// The first line of the request.

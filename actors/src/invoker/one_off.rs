@@ -118,8 +118,10 @@ impl Invoker {
             .as_ref()
             .and_then(|call| call.one_off.as_deref());
         let body = match one_off.ok_or_else(|| invalid("the call asks for no instance"))? {
-            OneOff::CheckSecrets(secrets) => {
-                self.check_secrets(registered, secrets).await?;
+            OneOff::CheckSecrets => {
+                let secrets: Vec<SecretRecord> = serde_json::from_slice(&invocation.payload)
+                    .map_err(|_| invalid("the payload is no list of secrets"))?;
+                self.check_secrets(registered, &secrets).await?;
                 Body::default()
             }
             OneOff::Command(command) => {

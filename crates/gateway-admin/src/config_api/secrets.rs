@@ -14,7 +14,7 @@ use gateway_core::{Error, Segments, Shared};
 use http::StatusCode;
 use protocol::api::{self, Errors};
 use protocol::event::rfc3339;
-use protocol::one_off::OneOff;
+use protocol::one_off::{OneOff, json_line};
 use protocol::{ErrorCode, Failure, Function, SecretName, SecretRecord, Space};
 use serde::Deserialize;
 use serde_json::{Map, Value};
@@ -161,14 +161,7 @@ async fn check(
     function: &Function,
     secrets: &[SecretRecord],
 ) -> Result<(), Failure> {
-    let used = secrets
-        .iter()
-        .filter(|secret| function.has_secret(secret.name.as_str()));
-    let request = one_off_request(
-        function,
-        OneOff::CheckSecrets(used.cloned().collect()),
-        None,
-    );
+    let request = check_request(function, secrets);
     let outcome = shared.node.run_one_off(request).await;
     outcome.map(drop).map_err(|mut failure| {
         let verdict = if failure.code == ErrorCode::StartFailed {
@@ -183,6 +176,16 @@ async fn check(
         );
         failure
     })
+}
+
+fn check_request(function: &Function, secrets: &[SecretRecord]) -> actors::invoker::Request {
+    let used: Vec<_> = secrets
+        .iter()
+        .filter(|secret| function.has_secret(secret.name.as_str()))
+        .collect();
+    let mut request = one_off_request(function, OneOff::CheckSecrets, None);
+    request.payload = json_line(&used);
+    request
 }
 
 fn is_forced(request: &Request) -> Result<bool, Error> {
@@ -297,6 +300,28 @@ mod tests {
         ] {
             assert_eq!(read(body.as_bytes()).unwrap().expose(), expected, "{body}");
         }
+    }
+
+    #[test]
+    fn large_secrets_of_a_check_stay_out_of_the_head() {
+        use protocol::peer::HEAD_BYTES_MAX;
+
+        let record = r#"{"functionId":"f","type":"container","provider":{"image":"app","secrets":[{"name":"key","env":"KEY"}]}}"#;
+        let function = Function::parse("default", None, record.as_bytes()).unwrap();
+        let secrets = [SecretRecord {
+            space: function.space.clone(),
+            name: "key".parse().unwrap(),
+            version: "1".to_owned(),
+            follows: None,
+            sealed: "A".repeat(HEAD_BYTES_MAX),
+            created_at_ms: 0,
+            updated_at_ms: 0,
+        }];
+        let request = check_request(&function, &secrets);
+        let call = serde_json::to_vec(&request.call.as_deref()).unwrap();
+        assert!(call.len() < HEAD_BYTES_MAX);
+        let sent: Vec<SecretRecord> = serde_json::from_slice(&request.payload).unwrap();
+        assert!(sent == secrets);
     }
 
     #[test]

@@ -10,6 +10,7 @@ mod tests;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use accounts::Caller;
 use config::Settings;
@@ -22,6 +23,9 @@ pub use self::audit::{Audit, Finding};
 pub(crate) use self::images::IMAGES_PREFIX;
 use crate::domains::DomainRules;
 use crate::{Catalog, Error, Rules};
+
+/// The longest start or stop timeout that members set. An instance holds its memory for that long without serving.
+const MEMBER_TIMEOUT_MAX: Duration = Duration::from_secs(300);
 
 /// What the operator's settings allow to members and spaces.
 #[derive(Debug)]
@@ -52,6 +56,16 @@ pub enum Privilege {
         name: String,
         /// Those that members may grant.
         allowed: String,
+    },
+    /// A start or stop timeout above the bound for members.
+    #[error("{field} is {seconds}, expected at most {max}: only admins set longer ones")]
+    Timeout {
+        /// The field of the record.
+        field: &'static str,
+        /// Its value.
+        seconds: u64,
+        /// The most seconds that members may set.
+        max: u64,
     },
     /// System events carry the requests and results of all spaces.
     #[error(
@@ -138,6 +152,21 @@ impl Default for AccessRules {
 }
 
 impl Privilege {
+    /// Members may keep or lower a timeout that an admin has set.
+    pub(crate) fn of_timeouts(function: &Function, previous: Option<&Function>) -> Option<Self> {
+        let raised = |field: &'static str, read: fn(&Function) -> Option<Duration>| {
+            let before = previous.and_then(read).unwrap_or_default();
+            let timeout = read(function).filter(|it| *it > before.max(MEMBER_TIMEOUT_MAX))?;
+            Some(Self::Timeout {
+                field,
+                seconds: timeout.as_secs(),
+                max: MEMBER_TIMEOUT_MAX.as_secs(),
+            })
+        };
+        raised("limits.startTimeoutSeconds", Function::own_start_timeout)
+            .or_else(|| raised("limits.stopTimeoutSeconds", Function::stop_timeout))
+    }
+
     /// No pattern matches system events unless it has their prefix.
     pub(crate) fn of_subscription(subscription: &Subscription) -> Option<Self> {
         let event = || Self::SystemEvents(subscription.event.as_str().to_owned());
@@ -168,7 +197,8 @@ impl Catalog {
         record: &R,
         previous: Option<&R>,
     ) -> Result<(), Error> {
-        self.require_admin_for(record.grants(previous, &self.access))
+        self.require_admin_for(record.grants(previous, &self.access))?;
+        self.require_admin_for(record.exceeds_member_limit(previous))
     }
 
     /// Checks that the caller may set a secret.
@@ -189,7 +219,7 @@ impl Catalog {
     /// # Errors
     /// When only admins may.
     pub fn authorize_command(&self, function: &Function) -> Result<(), Error> {
-        self.authorize(function, None)
+        self.require_admin_for(function.grants(None, &self.access))
     }
 
     /// Whether the caller may store what only admins may.

@@ -68,6 +68,10 @@ impl Rules for Function {
         rules.granted_by_function(self, previous)
     }
 
+    fn exceeds_member_limit(&self, previous: Option<&Self>) -> Option<Privilege> {
+        Privilege::of_timeouts(self, previous)
+    }
+
     fn fill_defaults(&mut self, previous: Option<&Previous<Self>>) {
         let previous = previous.and_then(Previous::record);
         self.fill_hops_max(previous);

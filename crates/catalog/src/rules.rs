@@ -84,6 +84,11 @@ pub trait Rules: Guarded {
         None
     }
 
+    /// A limit that it raises above what members may set. Unlike [`Rules::grants`], this gives its code no privilege.
+    fn exceeds_member_limit(&self, _previous: Option<&Self>) -> Option<Privilege> {
+        None
+    }
+
     /// Fills in fields that the client left out, for a record that is created or that replaces a previous one.
     fn fill_defaults(&mut self, _previous: Option<&Previous<Self>>) {}
 

@@ -17,6 +17,7 @@ enum Decision {
 
 const PROCESS: Decision = Checked("`type`: `process`");
 const CAPABILITIES: Decision = Checked("`sandbox.capabilities`");
+const TIMEOUTS: Decision = Checked("`limits.startTimeoutSeconds`");
 const SECRET: Decision = Checked("the value of a secret");
 const IMAGE: Decision = Checked("`provider.image`");
 const ARCHIVE: Decision = Checked("`provider.package`");
@@ -80,7 +81,7 @@ const DECISIONS: &[(&str, Decision, &str)] = &[
     ("key::Record", KEY, "scopes spaces"),
     ("key::Record", Harmless, "name hash created_at_ms expires_at_ms aws sealed_secret"),
     ("limits::LimitsSpec", Harmless, "memory_mb disk_mb threads cpus timeout_ms concurrency body_bytes rate concurrent"),
-    ("limits::LimitsSpec", Harmless, "start_timeout_seconds stop_timeout_seconds"),
+    ("limits::LimitsSpec", TIMEOUTS, "start_timeout_seconds stop_timeout_seconds"),
     ("package::Archive", ARCHIVE, "sha256 size unpacked_size"),
     ("package::LayerUse", Harmless, "name version content"),
     ("package::LayerVersion", Harmless, "space name version content published_at_ms description license runtimes architectures policy"),

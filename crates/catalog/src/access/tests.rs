@@ -335,3 +335,22 @@ async fn audit_lists_what_would_be_refused() {
     scene.admin.share_image("private").await.unwrap();
     assert_eq!(findings().await, expected[..3]);
 }
+
+#[tokio::test]
+async fn only_admins_raise_start_and_stop_timeouts_above_five_minutes() {
+    let Scene { admin, member, .. } = &Scene::start(|_| {});
+    for field in ["startTimeoutSeconds", "stopTimeoutSeconds"] {
+        let function = |seconds: u32| {
+            let mut record = json!({"functionId": field, "type": "container"});
+            record["provider"] = json!({"image": "app"});
+            record["limits"][field] = json!(seconds);
+            parse("team", &record)
+        };
+        check_refused(member.create(function(301)).await, field);
+        member.create(function(300)).await.unwrap();
+        admin.update(function(600), None).await.unwrap();
+        member.update(function(600), None).await.unwrap();
+        member.authorize_command(&function(600)).unwrap();
+        check_refused(member.update(function(601), None).await, field);
+    }
+}

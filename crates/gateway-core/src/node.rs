@@ -6,7 +6,7 @@ use actors::output::Output;
 use actors::view::Readiness;
 use async_trait::async_trait;
 use catalog::{Backup, Catalog};
-use protocol::{FunctionId, Space, api};
+use protocol::{Component, Effect, ErrorCode, FunctionId, Space, api};
 
 /// The node behind the edge, with what it needs beyond events: [`actors::Control`] in a running node, a scripted one in tests.
 #[async_trait]
@@ -44,18 +44,20 @@ pub trait Node: events::Node {
     /// Kills an actor, for fault tests; false when there is none of that name.
     fn kill_actor(&self, name: &str) -> bool;
 
-    /// Starts an instance for a command, or to check secrets, on any node.
+    /// Starts an instance for a command, or to check secrets, on any node. The default refuses.
     ///
     /// # Errors
     /// When no node has room, or the instance fails its check.
     async fn run_one_off(
         &self,
-        request: actors::invoker::Request,
+        _request: actors::invoker::Request,
     ) -> Result<protocol::Reply, protocol::Failure> {
-        let outcome = self.invoke(request).await;
-        outcome
-            .map(|completed| completed.reply)
-            .map_err(|failed| failed.failure)
+        Err(protocol::Failure::new(
+            ErrorCode::Internal,
+            Component::Gateway,
+            Effect::Refused,
+            "this node starts no one-off instances",
+        ))
     }
 }
 

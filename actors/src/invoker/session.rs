@@ -20,8 +20,8 @@ const DURATION_MAX: Duration = Duration::from_secs(86_400);
 /// After this much silence an empty line keeps proxies from closing the connection, and finds a client that has vanished.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How long input is read after the last line. A connection that closes with unread input can lose its last output.
-const LINGER: Duration = Duration::from_secs(2);
+/// How long input is read after the last line, at most. A connection that closes with unread input can lose its last output.
+const LINGER: Duration = Duration::from_secs(10);
 
 /// The command runs while the stream is read.
 pub(super) fn start(prepared: Prepared, mut invocation: Invocation) -> BodyStream {

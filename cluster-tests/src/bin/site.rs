@@ -18,6 +18,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Long enough for a call on another instance to overlap.
 const EXCLUSIVE_TIME: Duration = Duration::from_millis(300);
 
+/// Long enough for the requests of a burst to overlap.
+const SLOW_TIME: Duration = Duration::from_millis(50);
+
 struct Site {
     state: PathBuf,
     release: String,
@@ -55,9 +58,12 @@ impl Site {
     fn work(&self) -> io::Result<()> {
         let earlier = fs::read_to_string(self.state.join("copies")).unwrap_or_default();
         let pids = earlier.lines().filter_map(|line| line.split(' ').next());
-        // The environment of a zombie is empty.
+        // The environment of a zombie is empty, and another program may have got the id.
+        let own = format!("STATE={}\0", self.state.display());
         let running = pids.filter_map(|pid| fs::read(format!("/proc/{pid}/environ")).ok());
-        let others = running.filter(|variables| !variables.is_empty()).count();
+        let others = running
+            .filter(|variables| String::from_utf8_lossy(variables).contains(&own))
+            .count();
         self.note("copies", &format!("{} {} {others}", self.pid, self.release))?;
         if self.release == "broken" {
             return Err(io::Error::other("cannot reach the broker"));
@@ -96,6 +102,7 @@ impl Site {
                 self.hold()?;
             }
             "/upload" => return Ok(response(200, "server-timing: db;dur=1", "<html>")),
+            "/slow" => thread::sleep(SLOW_TIME),
             "/wait" => self.hold()?,
             "/wait-and-call" => {
                 self.hold()?;

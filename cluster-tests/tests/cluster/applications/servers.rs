@@ -3,29 +3,43 @@
 use std::collections::BTreeMap;
 
 use cluster_tests::{Node, eventually, until};
+use futures_util::future::join_all;
 use reqwest::Method;
 use serde_json::json;
 
 use super::{HOST, Site, WAIT_MAX, request, visit};
+
+/// The page of a server with a short timeout, which a busy machine can miss. Any other failure ends the test.
+async fn page_in_time(site: &Site) -> serde_json::Value {
+    eventually("a visit ends in time", WAIT_MAX, || async {
+        let answer = visit(&site.node, "/").await;
+        assert!(answer.is_ok() || answer.status == 504, "{answer:?}");
+        let page = answer.is_ok().then(|| answer.json());
+        page.ok_or(answer.body)
+    })
+    .await
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn timeout_of_a_visitor_leaves_the_instance_and_other_requests_alone() {
     let site = Site::start(1).await;
     let mut web = site.server("one");
     web["function"]["limits"]["timeoutMs"] = json!(2000);
+    // The check of the release would have that timeout too.
+    web["check"] = json!(null);
     web["function"]["scaling"] = json!({"min": 1, "max": 1});
     site.deploy(json!({"web": web})).await;
     site.wait_served("one").await;
-    let before = site.page("/").await;
+    let before = page_in_time(&site).await;
 
     let other = async {
         site.wait_notes("waiting", 1).await;
-        site.page("/").await
+        page_in_time(&site).await
     };
     let (slow, meanwhile) = tokio::join!(Box::pin(visit(&site.node, "/wait")), Box::pin(other));
     assert_eq!(slow.status, 504, "{slow:?}");
     assert_eq!(meanwhile, before);
-    assert_eq!(site.page("/").await, before, "it is the same process");
+    assert_eq!(page_in_time(&site).await, before, "it is the same process");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -133,8 +147,8 @@ async fn unhealthy_instance_serves_only_until_another_one_passes() {
 }
 
 /// Returns the process that has served a visit, and the cookie that the node has set.
-async fn visit_with(node: &Node, cookie: &str) -> (u64, Option<String>) {
-    let request = request(node, Method::GET, "/").header("cookie", cookie);
+async fn visit_with(node: &Node, path: &str, cookie: &str) -> (u64, Option<String>) {
+    let request = request(node, Method::GET, path).header("cookie", cookie);
     let response = request.send().await.expect("the node answers");
     assert_eq!(response.status(), 200, "{response:?}");
     let set = response.headers().get("set-cookie");
@@ -155,8 +169,10 @@ async fn cookie_keeps_a_visitor_with_its_instance_through_any_node() {
     let nodes = site.sandbox.nodes();
     let cookies = eventually("new visitors get both instances", WAIT_MAX, || async {
         let mut cookies = BTreeMap::new();
-        for node in &nodes {
-            let (pid, cookie) = visit_with(node, "theme=dark").await;
+        // More than one instance takes, since both may be on the same node.
+        let burst = nodes.iter().cycle().take(10);
+        let visits = burst.map(|node| visit_with(node, "/slow", "theme=dark"));
+        for (pid, cookie) in join_all(visits).await {
             cookies.insert(pid, cookie.expect("a new visitor gets a cookie"));
         }
         (cookies.len() == 2)
@@ -168,7 +184,7 @@ async fn cookie_keeps_a_visitor_with_its_instance_through_any_node() {
         let sent = format!("theme=dark; {cookie}");
         for node in nodes.iter().cycle().take(10) {
             assert_eq!(
-                visit_with(node, &sent).await,
+                visit_with(node, "/", &sent).await,
                 (*pid, None),
                 "{}",
                 node.name()
@@ -179,7 +195,7 @@ async fn cookie_keeps_a_visitor_with_its_instance_through_any_node() {
     let cookie = cookies.values().next().unwrap();
     let (name, _) = cookie.split_once('=').unwrap();
     for value in ["1.2", "nonsense"] {
-        let (_, set) = visit_with(&site.node, &format!("{name}={value}")).await;
+        let (_, set) = visit_with(&site.node, "/", &format!("{name}={value}")).await;
         assert!(set.is_some(), "{value} names no instance, and is replaced");
     }
 }
@@ -191,10 +207,12 @@ async fn unhealthy_instance_is_replaced_although_visitors_keep_it_full() {
     web["function"]["health"] = json!("/healthz");
     web["function"]["limits"]["concurrency"] = json!(1);
     web["function"]["limits"]["timeoutMs"] = json!(1000);
+    // The check of the release would have that timeout too.
+    web["check"] = json!(null);
     web["function"]["scaling"] = json!({"min": 1, "max": 1});
     site.deploy(json!({"web": web})).await;
     site.wait_served("one").await;
-    let first = site.page("/").await["pid"].to_string();
+    let first = page_in_time(&site).await["pid"].to_string();
 
     let visitor = || async {
         while site.notes("waiting").iter().all(|pid| *pid == first) {

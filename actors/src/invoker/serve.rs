@@ -144,7 +144,13 @@ impl Invoker {
             let why = "the method, path or headers of the forwarded call are not valid HTTP";
             return Err(refusal(ErrorCode::InvalidRequest, Component::Peer, why));
         }
-        let registered = self.registered(&invocation.space, &invocation.function_id, version)?;
+        // A node of an earlier version names the current record, although the version in service is equal to it.
+        let (space, id) = (&invocation.space, &invocation.function_id);
+        let registry = self.parts.registry.load();
+        if let Some(named) = registry.at(space, id, version).filter(|it| it.key == key) {
+            return Ok(Arc::clone(named));
+        }
+        let registered = self.registered(space, id, version)?;
         if registered.key != key {
             return Err(refusal(
                 ErrorCode::Conflict,

@@ -138,3 +138,28 @@ async fn forwarded_call_not_received_by_instance_gets_another() {
     let (reply, _) = invoker.serve(head(&node, key, true), Bytes::new()).await;
     assert_eq!(refused(&reply).code, ErrorCode::Unreachable);
 }
+
+#[tokio::test(start_paused = true)]
+async fn forwarded_call_without_version_is_served_although_an_equal_version_is_live() {
+    let node = TestNode::start().await;
+    let key = node.register("echo", json!({})).await;
+    let function = crate::fixtures::function("echo", &json!({"version": 1}));
+    let version =
+        json!({"version": 1, "function": function, "publishedAtMs": 0, "digest": "", "release": 1});
+    let alias = json!({"space": "default", "functionId": "echo", "name": "live", "version": 1});
+    for (path, record) in [
+        ("versions/default/echo/0000000001", version),
+        ("aliases/default/echo/live", alias),
+    ] {
+        let value = record.to_string().into();
+        node.store.put(path, value, None).await.unwrap();
+    }
+    let invoker = &node.running.control.invoker;
+    until("calls share the instances of the version", || {
+        let callee = invoker.registered(&function.space, &function.function_id, None);
+        callee.is_ok_and(|it| it.key != key)
+    })
+    .await;
+    let (reply, _) = invoker.serve(head(&node, key, true), Bytes::new()).await;
+    assert!(matches!(reply.outcome, ReplyOutcome::Replied { .. }));
+}

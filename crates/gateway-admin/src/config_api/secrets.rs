@@ -151,6 +151,7 @@ async fn store(
         for function in catalog.functions_to_check(&secrets) {
             check(shared, &function, &secrets).await?;
         }
+        catalog.allow_gradual_change(&mut secrets);
     }
     Ok(catalog.store_secrets(space, &secrets).await?)
 }

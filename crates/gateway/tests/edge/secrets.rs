@@ -53,3 +53,19 @@ async fn a_secret_is_set_listed_and_deleted() {
     let expected = r#"{"errors":[{"message":"Secret \"db\" not found."}]}"#;
     assert_eq!(gone.text().trim_end(), expected);
 }
+
+#[tokio::test]
+async fn new_value_follows_the_old_one_unless_it_is_forced() {
+    let sandbox = Sandbox::start();
+    let follows = async || {
+        let catalog = &sandbox.node.records().catalog;
+        let listed = catalog.list::<protocol::SecretRecord>("default").await;
+        let stored = listed.unwrap();
+        json!(stored[0].record.follows)
+    };
+    let (_, first) = put(&sandbox, "db", &json!({"value": "a"})).await;
+    put(&sandbox, "db", &json!({"value": "b"})).await;
+    assert_eq!(follows().await, first["version"]);
+    put(&sandbox, "db?force=true", &json!({"value": "c"})).await;
+    assert_eq!(follows().await, Value::Null);
+}

@@ -320,6 +320,8 @@ impl State {
             entry.report_starting();
         }
         self.activate(key);
+        // A new instance has passed its check, so those that fail make way.
+        self.apply_health(key, now, placement);
         self.blocked.insert(key);
         actions.extend(self.on_capacity_freed(now, placement));
         actions

@@ -330,7 +330,7 @@ impl PoolEntry {
         let for_waiters = waiters
             .saturating_sub(slots_coming)
             .div_ceil(pool.concurrency());
-        if status.failing > 0 && coming == 0 {
+        if status.failing > 0 && status.failing == status.open && coming == 0 {
             // It is a check, which may exceed `scaling.max`: they keep serving until it has passed.
             return (1, "all instances fail their health check".into());
         }

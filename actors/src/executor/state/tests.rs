@@ -14,6 +14,7 @@ mod active;
 mod adoption;
 mod demand;
 mod eviction;
+mod health;
 mod order;
 mod releases;
 mod replacement;

@@ -103,8 +103,6 @@ impl State {
         } else {
             Vec::new()
         };
-        let count =
-            |key: &InstanceKey| self.counted(*key).saturating_add(placement.instances(*key));
         let own_wait = self.waits_without_instance(key);
         let is_overdue = own_wait.is_some_and(|since| now >= since + PATIENCE);
         let on_peers = if others.is_empty() || is_overdue {
@@ -118,14 +116,16 @@ impl State {
                 .is_some_and(waits_longer)
                 || on_peers.contains(other)
         };
-        let taken = others
-            .iter()
-            .map(|other| count(other).max(goes_first(other).into()));
+        let taken = others.iter().map(|other| {
+            let count = self.counted_in_cluster(&[*other], placement);
+            count.max(goes_first(other).into())
+        });
         let taken = taken.fold(0, u32::saturating_add);
         if taken == 0 {
             return wanted;
         }
-        let (own, has_waiters) = (count(&key), self.entries[&key].has_waiters());
+        let own = self.counted_in_cluster(&[key], placement);
+        let has_waiters = self.entries[&key].has_waiters();
         let mut room = self
             .shared_max(key)
             .saturating_sub(taken.saturating_add(own));
@@ -138,10 +138,10 @@ impl State {
             if !is_idle {
                 break;
             }
-            let count =
-                |key: &InstanceKey| self.counted(*key).saturating_add(placement.instances(*key));
-            let taken = others.iter().map(count).fold(own, u32::saturating_add);
-            room = self.shared_max(key).saturating_sub(taken);
+            let taken = self.counted_in_cluster(&others, placement);
+            room = self
+                .shared_max(key)
+                .saturating_sub(taken.saturating_add(own));
         }
         if room < wanted {
             self.blocked.insert(key);
@@ -158,9 +158,7 @@ impl State {
         let mut actions = Vec::new();
         for key in placement.keys_waiting_on_peers() {
             let others = self.other_releases(key);
-            let count =
-                |key: &InstanceKey| self.counted(*key).saturating_add(placement.instances(*key));
-            let taken = others.iter().map(count).fold(0, u32::saturating_add);
+            let taken = self.counted_in_cluster(&others, placement);
             if taken > 0
                 && taken >= self.shared_max(key)
                 && let Some((other, _)) = self.give_way(&others, true, true)
@@ -231,6 +229,13 @@ impl State {
             .and_then(|it| it.functions.get(id));
         let live = version.and_then(|version| registry.version(space, id, *version));
         live.map_or(own, |live| &live.function).scaling().max
+    }
+
+    /// The instances of these pools that count for `scaling.max`, here and on peers.
+    fn counted_in_cluster(&self, keys: &[InstanceKey], placement: &dyn InstancePlacement) -> u32 {
+        keys.iter()
+            .map(|key| self.counted(*key).saturating_add(placement.instances(*key)))
+            .fold(0, u32::saturating_add)
     }
 
     /// The instances of a pool on this node, without those that only finish their calls after a switch.

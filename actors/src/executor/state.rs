@@ -398,6 +398,7 @@ impl State {
                 self.deactivate(key);
             }
         }
+        actions.extend(self.make_room_for_one_off(now));
         actions.extend(self.give_way_to_peers(now, placement));
         actions.extend(self.help_peers(now, placement));
         let budget = &self.dependencies.budget;

@@ -1,10 +1,12 @@
 //! The node's memory and instance limits, from which each start and run reserves a share.
 
+pub(crate) mod one_off;
+
 use std::collections::HashMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use protocol::{InstanceKey, Space};
+use protocol::InstanceKey;
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
@@ -21,8 +23,8 @@ struct Shared {
     used: Mutex<Used>,
     /// The MiB of pools for which instances of other spaces give way. Other pools leave this room free. Locked before `used`.
     claims: Mutex<HashMap<InstanceKey, u32>>,
-    /// The instances that belong to no pool, with their spaces.
-    one_offs: Mutex<HashMap<InstanceKey, Space>>,
+    /// The instances that belong to no pool.
+    one_offs: Mutex<HashMap<InstanceKey, one_off::Entry>>,
     freed: Notify,
 }
 
@@ -46,38 +48,7 @@ pub struct Reservation {
     pub(super) copy: Option<Arc<()>>,
 }
 
-/// The share of an instance that belongs to no pool. The executor leaves the instance alone until this is dropped.
-#[derive(Debug)]
-pub(crate) struct OneOffReservation(Reservation, InstanceKey);
-
-impl Drop for OneOffReservation {
-    fn drop(&mut self) {
-        self.0.shared.one_offs.lock().remove(&self.1);
-    }
-}
-
 impl Budget {
-    /// Reserves a share for an instance with a key of its own; `None` when there is no room, or its space has `count_max` of them.
-    pub(crate) fn reserve_one_off(
-        &self,
-        key: InstanceKey,
-        memory_mb: u32,
-        (space, count_max): (&Space, usize),
-    ) -> Option<OneOffReservation> {
-        let mut one_offs = self.shared.one_offs.lock();
-        if one_offs.values().filter(|other| *other == space).count() >= count_max {
-            return None;
-        }
-        let reservation = self.reserve_for(key, memory_mb)?;
-        one_offs.insert(key, space.clone());
-        Some(OneOffReservation(reservation, key))
-    }
-
-    /// Whether the key is that of such an instance.
-    pub(crate) fn is_one_off(&self, key: &InstanceKey) -> bool {
-        self.shared.one_offs.lock().contains_key(key)
-    }
-
     /// Creates an unused budget.
     pub fn new(memory_max_mb: u64, instances_max: u32) -> Self {
         Self {

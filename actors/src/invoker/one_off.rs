@@ -19,11 +19,10 @@ use super::choose::{Detail, shed};
 use super::{Attempt, AttemptOutcome, Invoker, Mode, Request, refusal, session};
 use crate::health::{HealthRequest, start_healthy};
 use crate::instances::Kind;
-use crate::instances::budget::OneOffReservation;
+use crate::instances::budget::one_off::{
+    OneOffRefusal, OneOffRequest, OneOffReservation, PER_SPACE_MAX,
+};
 use crate::router::pick::ShedReason;
-
-/// The most one-off instances of one space on one node.
-const PER_SPACE_MAX: usize = 4;
 
 /// How much longer than a start the node waits for a peer.
 const REPLY_MARGIN: Duration = Duration::from_secs(5);
@@ -128,7 +127,7 @@ impl Invoker {
                 let record = registered.function.with_user_command(command).ok_or_else(|| {
                     invalid("the function has no image and is no process, so it cannot run a command")
                 })?;
-                let mut prepared = self.prepare(registered, Arc::new(record)).await?;
+                let mut prepared = self.prepare(registered, Arc::new(record), false).await?;
                 prepared.spec.terminal = command.terminal;
                 Body::Stream(session::start(prepared, invocation.clone()))
             }
@@ -157,7 +156,7 @@ impl Invoker {
             launch,
             spec,
             reservation,
-        } = self.prepare(&candidate, Arc::clone(function)).await?;
+        } = self.prepare(&candidate, Arc::clone(function), true).await?;
         let health = HealthRequest::of(function, &self.parts.registry.load());
         let until = Instant::from_std(spec.deadline.instant());
         let (launched, outcome) = match start_healthy(&*launch, spec, health, until, || ()).await {
@@ -178,16 +177,25 @@ impl Invoker {
         &self,
         registered: &Registered,
         function: Arc<Function>,
+        is_check: bool,
     ) -> Result<Prepared, Failure> {
         let launch = self.parts.launchers.get(Kind::of(&function)).cloned();
         let launch = launch.ok_or_else(|| shed(ShedReason::NoSite, registered))?;
         let key = InstanceKey::hash([rand::random::<[u8; 16]>().as_slice()]);
         let (budget, memory_mb) = (&self.parts.site_reader.budget, function.limits().memory_mb);
-        let reservation = budget.reserve_one_off(key, memory_mb, (&function.space, PER_SPACE_MAX));
-        let reservation = reservation.ok_or_else(|| {
-            let why = format!(
-                "the node has no room for one more instance of {memory_mb} MiB, or runs {PER_SPACE_MAX} commands and checks of this space already"
-            );
+        let request = OneOffRequest {
+            space: function.space.clone(),
+            is_check,
+            memory_mb,
+        };
+        let reservation = budget.reserve_one_off(key, request).await.map_err(|refused| {
+            let why = match refused {
+                OneOffRefusal::NoRoom => format!("the node has no room for one more instance of {memory_mb} MiB"),
+                OneOffRefusal::SpaceLimit => format!(
+                    "the node runs at most {PER_SPACE_MAX} {} of a space at once, in half of its memory; wait for one to end",
+                    if is_check { "checks of secrets" } else { "commands" }
+                ),
+            };
             refusal(ErrorCode::Overloaded, Component::Provider, why).retry_after_ms(1000)
         })?;
         let secrets = self.parts.secrets.open(registered).await;

@@ -35,8 +35,7 @@ impl State {
     pub(super) fn make_room(&mut self, for_key: InstanceKey, now: Instant) -> Vec<Action> {
         self.blocked.insert(for_key);
         self.short_of_room.insert(for_key);
-        let is_stopping = |since: &Instant| now.duration_since(*since) < STOP_TIMEOUT;
-        if self.stopping.values().any(is_stopping) {
+        if self.is_room_coming(now) {
             return Vec::new();
         }
         let Some(shortage) = self.shortage(for_key) else {
@@ -67,8 +66,37 @@ impl State {
             let idle = candidates.iter().map(|it| &it.instance.id).collect();
             return self.take_share(for_key, lacking, &idle, now);
         }
+        self.evict(victims(candidates, shortage), now)
+    }
+
+    /// Stops idle instances for a command or a check of secrets that waits, if that makes enough room.
+    pub(super) fn make_room_for_one_off(&mut self, now: Instant) -> Vec<Action> {
+        let budget = &self.dependencies.budget;
+        let Some((key, needed)) = budget.waiting_one_off() else {
+            return Vec::new();
+        };
+        let shortage = Room {
+            memory_mb: needed.memory_mb.saturating_sub(budget.memory_max_mb()),
+            instances: needed
+                .instances
+                .saturating_sub(budget.instances_max())
+                .into(),
+        };
+        let candidates = self.candidates(key);
+        let idle = (candidates.iter()).map(|it| Room::of_instance(it.instance.memory_mb));
+        if self.is_room_coming(now) || idle.fold(shortage, Room::minus) != Room::default() {
+            return Vec::new();
+        }
+        self.evict(victims(candidates, shortage), now)
+    }
+
+    fn is_room_coming(&self, now: Instant) -> bool {
+        (self.stopping.values()).any(|since| now.duration_since(*since) < STOP_TIMEOUT)
+    }
+
+    fn evict(&mut self, victims: Vec<Candidate>, now: Instant) -> Vec<Action> {
         let mut actions = Vec::new();
-        for victim in victims(candidates, shortage) {
+        for victim in victims {
             victim.pool.drain_if_idle(&victim.instance.id, EVICTED);
             actions.extend(self.stop_drained(victim.key, now));
         }

@@ -3,6 +3,7 @@
 use super::super::evict::STOP_TIMEOUT;
 use super::*;
 use crate::instances::WaitError;
+use crate::instances::budget::one_off::OneOffRequest;
 
 #[tokio::test(start_paused = true)]
 async fn longest_idle_instance_above_min_is_evicted() {
@@ -118,4 +119,24 @@ async fn function_with_half_of_the_memory_evicts_nothing() {
     }
     assert_eq!(fixture.pool(&greedy).status().busy, 3);
     assert!(fixture.check_pool(&greedy, &NOT_HOME).is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_instance_gives_way_to_a_command() {
+    let idle = registered("idle", &json!({}));
+    let mut fixture = StateFixture::with_budget(&[&idle], 128);
+    fixture.start_instance(&idle).await.finish(true);
+    let budget = fixture.state.dependencies.budget.clone();
+    let request = OneOffRequest {
+        space: idle.function.space.clone(),
+        is_check: false,
+        memory_mb: 128,
+    };
+    let reserving = budget.reserve_one_off(InstanceKey::hash([b"command".as_slice()]), request);
+    let sweeping = async {
+        let actions = fixture.state.on_sweep(fixture.now, &NOT_HOME);
+        assert_eq!(stopped(&actions), ["started-1"]);
+    };
+    let (reserved, ()) = tokio::join!(biased; reserving, sweeping);
+    reserved.unwrap();
 }

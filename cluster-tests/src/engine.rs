@@ -142,7 +142,7 @@ impl Engine {
     pub async fn program_image(&self, dir: &Path, program: &str, others: &[&str], image: &str) {
         let file = find_program(program).unwrap_or_else(|| panic!("make deps installs {program}"));
         let others = others.iter().copied().filter(|it| Path::new(it).exists());
-        let archive = dir.join(format!("{program}.tar"));
+        let archive = dir.join(format!("{}.tar", program.replace('/', "-")));
         let packed = Command::new("tar")
             .args(["--create", "--dereference", "--absolute-names", "--file"])
             .arg(&archive)
@@ -261,6 +261,9 @@ impl PrivateEngine {
         };
         private.script("start");
         private.wait_up().await;
+        if images.is_empty() {
+            return private;
+        }
         let archive = work.join("images.tar");
         let archive = archive.to_str().expect("temporary directories are UTF-8");
         let save: Vec<_> = ["save", "--output", archive]
@@ -276,6 +279,11 @@ impl PrivateEngine {
     /// A handle for sandboxes.
     pub fn engine(&self) -> Engine {
         self.engine.clone()
+    }
+
+    /// The ids of all its containers. They are read from its disk, so the engine may be stopped.
+    pub fn container_ids(&self) -> Vec<String> {
+        crate::native::containers(&self.work.join("data/docker"))
     }
 
     /// Shuts down the engine and its containers.

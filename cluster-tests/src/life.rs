@@ -7,9 +7,10 @@ mod actions;
 mod application;
 mod checks;
 mod clients;
+mod containers;
 mod plan;
 
-use std::fmt;
+use std::fmt::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -21,10 +22,12 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::clock::Clock;
-use crate::machines::{Machine, Site, wait_healthy};
+use crate::machines::{Machine, Site, WAIT_MAX, wait_healthy};
+use crate::node::Node;
 use crate::process::with_environment;
 use application::{Application, COPIES};
 use checks::{Check, History, KNOWN_FAILURES};
+use containers::{Engines, RUNTIMES};
 pub use plan::Plan;
 
 /// How long the cluster may take after the last repair to end its work, and to pass `hearth doctor`.
@@ -35,6 +38,15 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The violations of each check that the report shows.
 const DETAILS_MAX: usize = 5;
 
+/// What the functions of a run are.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Instances {
+    /// Local commands.
+    Processes,
+    /// Containers of the native runtime on two machines, and of a Docker engine on the third.
+    Containers,
+}
+
 /// One run.
 #[derive(Debug)]
 struct Life {
@@ -43,6 +55,8 @@ struct Life {
     application: Application,
     history: Mutex<History>,
     locks: actions::Locks,
+    /// Only with containers. Dropped before the site, whose namespace an engine uses.
+    engines: Option<Engines>,
     site: Site,
 }
 
@@ -60,9 +74,14 @@ pub struct Outcome {
 ///
 /// # Panics
 /// Without root, or when the cluster or the first release cannot be set up.
-pub async fn run(plan: Plan, programs: &Path) -> Outcome {
-    let life = Arc::new(Box::pin(Life::start(programs)).await);
+pub async fn run(plan: Plan, instances: Instances, programs: &Path) -> Outcome {
+    let life = Arc::new(Box::pin(Life::start(instances, programs)).await);
     let (tasks, stop, begun) = (TaskTracker::new(), CancellationToken::new(), Instant::now());
+    let ended = CancellationToken::new();
+    let record = tasks.spawn({
+        let (life, ended) = (Arc::clone(&life), ended.clone());
+        async move { life.application.write_record(ended).await }
+    });
     let clients = tasks.spawn(Box::pin(Arc::clone(&life).run_clients(stop.clone())));
     let steps = plan.steps().iter().map(|&step| {
         let life = Arc::clone(&life);
@@ -81,10 +100,31 @@ pub async fn run(plan: Plan, programs: &Path) -> Outcome {
             .await
             .map_err(|error| format!("after the last repair: {error}")),
     );
+    ended.cancel();
+    outcomes.push(record.await.map_err(|error| format!("record: {error}")));
 
     let mut life = Arc::into_inner(life).expect("all tasks have ended");
     let history = life.history.get_mut();
-    let mut broken = history.evaluate(&life.application.read_record());
+    let record = life.application.read_record();
+    let (mut broken, mut summary) = (history.evaluate(&record), history.summary());
+    let runtimes: &[&str] = match instances {
+        Instances::Processes => &["process"],
+        Instances::Containers => &RUNTIMES,
+    };
+    for runtime in runtimes {
+        let [started, served] =
+            ["start", "serve"].map(|kind| record.matches(&format!(" {kind} {runtime}\n")).count());
+        let _ = write!(
+            summary,
+            "; {started} {runtime} instances, of which {served} served"
+        );
+        if started == 0 {
+            broken.push((
+                Check::InstancesRun,
+                format!("no {runtime} instance has started"),
+            ));
+        }
+    }
     broken.extend(
         outcomes
             .into_iter()
@@ -93,7 +133,7 @@ pub async fn run(plan: Plan, programs: &Path) -> Outcome {
     );
     let mut outcome = Outcome {
         plan,
-        summary: history.summary(),
+        summary,
         broken,
         kept: None,
     };
@@ -107,12 +147,24 @@ pub async fn run(plan: Plan, programs: &Path) -> Outcome {
 }
 
 impl Life {
-    async fn start(programs: &Path) -> Self {
-        let site = Site::namespaces(3);
-        let machines: [Machine; 3] = site.machines();
+    async fn start(instances: Instances, programs: &Path) -> Self {
+        let mut site = Site::namespaces(3).set("node.labels.runtime=native");
+        let [n1, n2] = site.machines();
+        let (mut engines, mut env) = (None, Vec::new());
+        if instances == Instances::Containers {
+            let Engines { builder, of_n3, .. } =
+                engines.insert(Engines::start(&site, programs).await);
+            env.push(("DOCKER_HOST".to_owned(), builder.engine().host().to_owned()));
+            site = site
+                .set("node.labels.runtime=docker")
+                .set("containers.runtime=engine")
+                .set(&format!("docker.host={}", of_n3.engine().host()));
+        }
+        let [n3] = site.machines();
+        let machines = [n1, n2, n3];
         let clocks = machines.each_ref().map(|machine| {
             let clock = Clock::new(site.dir().join(format!("{}-clock", machine.name())));
-            machine.set_env(clock.env());
+            machine.set_env([clock.env(), env.clone()].concat());
             clock
         });
         let [first, second, third] = &machines;
@@ -120,13 +172,14 @@ impl Life {
         first.start().await;
         tokio::join!(second.join(&token), third.join(&token));
         wait_healthy(&machines.each_ref()).await;
-        let application = Application::create(site.dir(), programs);
+        let application = Application::create(site.dir(), programs, site.test_address()).await;
         let life = Self {
             machines,
             clocks,
             application,
             history: Mutex::default(),
             locks: actions::Locks::default(),
+            engines,
             site,
         };
         life.set_up_application().await;
@@ -161,10 +214,21 @@ impl Life {
         })
         .await;
         self.history.lock().ended_ms = now_ms();
+        if self.engines.is_some() {
+            // Containers outlive a killed node. What outlives one that stops in order, it has lost track of.
+            let nodes = self.machines.each_ref().map(Machine::node);
+            nodes.iter().for_each(Node::term);
+            join_all(nodes.iter().map(|node| node.exited(WAIT_MAX))).await;
+        }
         self.machines.iter().for_each(Machine::kill9);
         let dir = self.site.dir().display().to_string();
         self.expect(Check::NothingIsLeft, STOPPED, || async {
-            with_environment(&dir).pop()
+            with_environment(&dir).pop().or_else(|| {
+                self.machines.iter().find_map(|machine| {
+                    let id = self.containers(machine).pop()?;
+                    Some(format!("the container {id} of {}", machine.name()))
+                })
+            })
         })
         .await;
     }

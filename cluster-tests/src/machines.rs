@@ -73,7 +73,7 @@ impl Site {
         }
     }
 
-    /// Gives all machines a setting, as `KEY=VALUE`.
+    /// Gives a setting, as `KEY=VALUE`, to all machines that are added from now on.
     #[must_use]
     pub fn set(mut self, setting: &str) -> Self {
         self.settings.push(setting.to_owned());

@@ -1,12 +1,14 @@
 //! The web server, the jobs and the worker of the scenario `life`.
 //!
 //! `GET` answers with `RELEASE` and `PASSWORD`; it does not start if one of them is `broken`. `POST` is a job or the slot of a
-//! schedule, and appends `TIME job NAME` or `TIME slot TIME` to the file `LIFE_RECORD`. With the argument `consume` it only
-//! runs, without a port.
+//! schedule, and sends `TIME job NAME` or `TIME slot TIME` to the address `LIFE_RECORD`. Each instance sends `TIME start RUNTIME`,
+//! and `TIME serve RUNTIME` at its first visit, job or slot. Without that address it sends nothing.
+//! With the argument `consume` it only runs, without a port.
 
-use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 use std::{env, thread};
 
@@ -21,23 +23,23 @@ fn main() -> io::Result<()> {
     if page.contains("broken") {
         return Err(io::Error::other("cannot reach the database"));
     }
+    record("start", runtime())?;
     if env::args().any(|word| word == "consume") {
         loop {
             thread::park();
         }
     }
     let port: u16 = variable("PORT").parse().map_err(io::Error::other)?;
-    let record = File::options().append(true).open(variable("LIFE_RECORD"))?;
-    let listener = TcpListener::bind(("127.0.0.1", port))?;
+    let listener = TcpListener::bind(("0.0.0.0", port))?;
     thread::scope(|scope| {
         loop {
-            let ((stream, _), page, record) = (listener.accept()?, &page, &record);
-            scope.spawn(move || serve(&stream, page, record));
+            let ((stream, _), page) = (listener.accept()?, &page);
+            scope.spawn(move || serve(&stream, page));
         }
     })
 }
 
-fn serve(mut stream: &TcpStream, page: &str, record: &File) -> io::Result<()> {
+fn serve(mut stream: &TcpStream, page: &str) -> io::Result<()> {
     let mut reader = BufReader::new(stream);
     loop {
         let (mut length, mut line) = (0, String::new());
@@ -46,25 +48,56 @@ fn serve(mut stream: &TcpStream, page: &str, record: &File) -> io::Result<()> {
             if reader.read_line(&mut line)? == 0 {
                 return Ok(());
             }
+            if line.starts_with("GET / ") {
+                record_first_call()?;
+            }
             if let Some(value) = line.strip_prefix("content-length: ") {
                 length = value.trim().parse().map_err(io::Error::other)?;
             }
         }
         let mut body = Vec::new();
         reader.by_ref().take(length).read_to_end(&mut body)?;
-        work(&serde_json::from_slice(&body).unwrap_or_default(), record)?;
+        work(&serde_json::from_slice(&body).unwrap_or_default())?;
         let head = "HTTP/1.1 200 OK\r\ncontent-type: text/plain\r\ncontent-length";
         stream.write_all(format!("{head}: {}\r\n\r\n{page}", page.len()).as_bytes())?;
     }
 }
 
-fn work(body: &Value, mut record: &File) -> io::Result<()> {
-    let now_ms = UNIX_EPOCH.elapsed().map_err(io::Error::other)?.as_millis();
+fn work(body: &Value) -> io::Result<()> {
     if let Some(name) = body["job"].as_str() {
-        record.write_all(format!("{now_ms} job {name}\n").as_bytes())?;
+        record_first_call()?;
+        record("job", name)?;
         thread::sleep(JOB_TIME);
     } else if let Some(slot) = body["time"].as_str() {
-        record.write_all(format!("{now_ms} slot {slot}\n").as_bytes())?;
+        record_first_call()?;
+        record("slot", slot)?;
     }
     Ok(())
+}
+
+fn record_first_call() -> io::Result<()> {
+    static HAS_SERVED: AtomicBool = AtomicBool::new(false);
+    if HAS_SERVED.swap(true, Ordering::Relaxed) {
+        return Ok(());
+    }
+    record("serve", runtime())
+}
+
+fn record(kind: &str, name: &str) -> io::Result<()> {
+    let now_ms = UNIX_EPOCH.elapsed().map_err(io::Error::other)?.as_millis();
+    let Ok(address) = env::var("LIFE_RECORD") else {
+        return Ok(());
+    };
+    TcpStream::connect(address)?.write_all(format!("{now_ms} {kind} {name}\n").as_bytes())
+}
+
+/// What runs this instance, as its file system shows: the image has no shell, and Docker adds a file.
+fn runtime() -> &'static str {
+    if Path::new("/bin/sh").exists() {
+        "process"
+    } else if Path::new("/.dockerenv").exists() {
+        "docker"
+    } else {
+        "native"
+    }
 }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use nix::sys::signal::Signal;
+use protocol::api::EtcdRole;
 use reqwest::Method;
 use tokio::sync::Mutex;
 
@@ -41,10 +42,13 @@ impl Life {
         self.command(first, &["cluster", "backup", "schedule", &self.backups()])
             .await
             .assert_ok();
+        if self.engines.is_some() {
+            self.load_image().await;
+        }
         self.set_secret(first, "first").await.assert_ok();
         self.application
             .write_manifest(&self.application.next_release(), false);
-        self.command(first, &["up", "--process"]).await.assert_ok();
+        self.up(first).await.assert_ok();
         for machine in &self.machines {
             eventually("the page is served", WAIT_MAX, || self.visit(machine)).await;
         }
@@ -110,7 +114,7 @@ impl Life {
         *has_report ^= step.action == Action::DeployReshaped;
         self.application.write_manifest(&release, *has_report);
         let begun_ms = now_ms();
-        let outcome = self.command(machine, &["up", "--process"]).await;
+        let outcome = self.up(machine).await;
         if is_broken && outcome.is_ok() {
             self.history
                 .lock()
@@ -224,8 +228,12 @@ impl Life {
     }
 
     async fn replace(&self, index: usize, other: &Machine) {
-        let (machine, _node) = (&self.machines[index], self.locks.nodes[index].lock().await);
-        let begun_ms = now_ms();
+        // Two voters survive no fault.
+        let _alone = (
+            self.locks.fault.lock().await,
+            self.locks.nodes[index].lock().await,
+        );
+        let (machine, begun_ms) = (&self.machines[index], now_ms());
         eventually("the machine is removed", WAIT_MAX, || async {
             let outcome = other.cluster(&["remove", machine.name()]).await;
             let is_gone = outcome.is_ok() || outcome.to_string().contains("has no machine");
@@ -234,6 +242,13 @@ impl Life {
         .await;
         machine.node().exited(WAIT_MAX).await;
         join(machine, other).await;
+        eventually("the machine is a voter again", WAIT_MAX, || async {
+            match other.role_of(machine).await {
+                Some(EtcdRole::Voter) => Ok(()),
+                role => Err(format!("{role:?}")),
+            }
+        })
+        .await;
         self.note_window(Disturbance::Absent(index), begun_ms);
     }
 
@@ -280,8 +295,11 @@ impl Life {
                 self.site.network().heal(link);
             }
             _ => {
+                // Containers have network namespaces of their own.
                 self.site.network().signal(link, Signal::SIGSTOP);
+                self.signal_containers(machine, Signal::SIGSTOP);
                 outage(step.length).await;
+                self.signal_containers(machine, Signal::SIGCONT);
                 self.site.network().signal(link, Signal::SIGCONT);
             }
         }
@@ -309,6 +327,15 @@ impl Life {
             })
             .await;
         }
+    }
+
+    async fn up(&self, machine: &Machine) -> Outcome {
+        let words: &[&str] = if self.engines.is_some() {
+            &["up"]
+        } else {
+            &["up", "--process"]
+        };
+        self.command(machine, words).await
     }
 
     async fn set_secret(&self, machine: &Machine, value: &str) -> Outcome {

@@ -1,9 +1,18 @@
 //! The files of the application: a web server, a function for jobs and a schedule, a workflow, and the worker `consumer`.
 
 use std::fs;
+use std::io::Write;
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
+use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::net::TcpListener;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+
+use super::containers::{IMAGE, RUNTIMES};
 use crate::process::with_environment;
 
 pub(super) const DOMAIN: &str = "shop.example.com";
@@ -11,15 +20,21 @@ pub(super) const DOMAIN: &str = "shop.example.com";
 /// The `scaling.min` of the worker.
 pub(super) const COPIES: usize = 2;
 
+/// How long a function may take to send its line. Longer than any pause.
+const LINE_TIMEOUT: Duration = Duration::from_secs(15);
+
 #[derive(Debug)]
 pub(super) struct Application {
     pub(super) dir: PathBuf,
     programs: PathBuf,
     releases: AtomicUsize,
+    /// Receives the lines of the record, since a container cannot write to a file of the machine.
+    listener: TcpListener,
 }
 
 impl Application {
-    pub(super) fn create(site: &Path, programs: &Path) -> Self {
+    /// `address` is one of this process that the functions reach during all faults.
+    pub(super) async fn create(site: &Path, programs: &Path, address: Ipv4Addr) -> Self {
         let dir = site.join("shop");
         fs::create_dir(&dir).expect("make the directory of the application");
         fs::write(dir.join("record"), "").expect("create the record");
@@ -27,6 +42,9 @@ impl Application {
             dir,
             programs: programs.to_owned(),
             releases: AtomicUsize::new(0),
+            listener: TcpListener::bind((address, 0))
+                .await
+                .expect("listen for the record"),
         }
     }
 
@@ -57,10 +75,17 @@ impl Application {
 
     pub(super) fn write_manifest(&self, release: &str, has_report: bool) {
         let (dir, programs) = (self.dir.display(), self.programs.display());
+        let record = self
+            .listener
+            .local_addr()
+            .expect("a listener has an address");
+        let serve = command_fields(&format!(r#""{programs}/shop""#));
+        let consume = command_fields(&format!(r#""{programs}/shop", "consume""#));
+        let checkout = command_fields(&format!(r#""{programs}/workflow""#));
         let shop = |name: &str| {
             format!(
-                "[functions.{name}]\nprocess.command = [\"{programs}/shop\"]\nlimits.concurrency = 16\n\
-                 env = {{ RELEASE = \"{release}\", LIFE_RECORD = \"{dir}/record\", OWNER = \"{dir}/{name}/{release}/\" }}"
+                "[functions.{name}]\n{serve}\nlimits.concurrency = 16\n\
+                 env = {{ RELEASE = \"{release}\", LIFE_RECORD = \"{record}\", OWNER = \"{dir}/{name}/{release}/\" }}"
             )
         };
         let report = if has_report {
@@ -83,14 +108,14 @@ schedules = [{{ scheduleId = "tick", every = "2s" }}]
 
 [functions.consumer]
 worker = true
-process.command = ["{programs}/shop", "consume"]
+{consume}
 limits.memoryMb = 64
 scaling.min = {COPIES}
-env = {{ RELEASE = "{release}", OWNER = "{dir}/consumer/{release}/" }}
+env = {{ RELEASE = "{release}", LIFE_RECORD = "{record}", OWNER = "{dir}/consumer/{release}/" }}
 
 [functions.checkout]
 durable = true
-process.command = ["{programs}/workflow"]
+{checkout}
 limits.concurrency = 8
 env = {{ RELEASE = "{release}", OWNER = "{dir}/checkout/" }}
 
@@ -100,8 +125,44 @@ env = {{ RELEASE = "{release}", OWNER = "{dir}/checkout/" }}
         fs::write(self.dir.join("hearth.toml"), manifest).expect("write the manifest");
     }
 
+    /// A second application, with one function for each runtime. Its instances record nothing.
+    pub(super) fn probe_manifest(&self) -> String {
+        let serve = command_fields(&format!(r#""{}/shop""#, self.programs.display()));
+        let functions = RUNTIMES.map(|runtime| {
+            format!("[functions.probe-{runtime}]\n{serve}\nplacement.runtime = \"{runtime}\"\n")
+        });
+        format!("app = \"probes\"\n{}", functions.concat())
+    }
+
+    /// Appends the lines that the functions send to the record, one for each connection.
+    pub(super) async fn write_record(&self, stop: CancellationToken) {
+        let file = fs::File::options()
+            .append(true)
+            .open(self.dir.join("record"));
+        let mut file = file.expect("open the record");
+        loop {
+            let (stream, _) = tokio::select! {
+                biased;
+                accepted = self.listener.accept() => accepted.expect("accept a connection"),
+                () = stop.cancelled() => return,
+            };
+            let mut line = String::new();
+            let _ = timeout(LINE_TIMEOUT, BufReader::new(stream).read_line(&mut line)).await;
+            if line.ends_with('\n') {
+                file.write_all(line.as_bytes()).expect("write the record");
+            }
+        }
+    }
+
     /// What the functions have written.
     pub(super) fn read_record(&self) -> String {
         fs::read_to_string(self.dir.join("record")).expect("read the record")
     }
+}
+
+/// The fields of a manifest that run a command, with and without `--process`.
+fn command_fields(words: &str) -> String {
+    format!(
+        "image = {{ from = \"{IMAGE}\", name = \"hearth/life\" }}\ncommand = [{words}]\nprocess.command = [{words}]"
+    )
 }

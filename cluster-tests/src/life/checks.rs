@@ -27,9 +27,10 @@ pub(super) enum Check {
     ActionEnds,
     DoctorIsClean,
     NothingIsLeft,
+    InstancesRun,
 }
 
-pub(super) const PROMISES: [(Check, &str); 14] = [
+pub(super) const PROMISES: [(Check, &str); 15] = [
     (
         Check::VisitSucceeds,
         "visits fail only during a fault, and not in a pause of up to 4 s",
@@ -73,7 +74,14 @@ pub(super) const PROMISES: [(Check, &str); 14] = [
         Check::DoctorIsClean,
         "hearth doctor finds nothing after the last repair",
     ),
-    (Check::NothingIsLeft, "no process outlasts the nodes"),
+    (
+        Check::NothingIsLeft,
+        "no process outlasts the nodes, and no container a node that stops in order",
+    ),
+    (
+        Check::InstancesRun,
+        "each runtime of the run starts instances",
+    ),
 ];
 
 /// The promises that Hearth does not keep yet. They are reported, and fail no run.
@@ -105,7 +113,7 @@ pub(super) enum Disturbance {
     Restore,
     /// Only new writes may fail.
     ShortPause,
-    /// The machine with this index is removed, and joins again.
+    /// The machine with this index is removed, joins again, and becomes a voter.
     Absent(usize),
     BrokenSecret,
 }

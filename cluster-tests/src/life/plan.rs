@@ -19,7 +19,7 @@ pub(super) enum Action {
     Cancel,
     Backlog,
     Drain,
-    /// Removes a machine, and joins it again.
+    /// Removes a machine, joins it again, and waits until it votes.
     Replace,
     Rotate,
     RotateKeys,

@@ -67,7 +67,7 @@ async fn main() -> anyhow::Result<ExitCode> {
     if let Some(plan) = options.life {
         print(&format!("life, seed {seed}\n"));
         let programs = std::env::current_exe()?.with_file_name("");
-        let outcome = Box::pin(life::run(plan, &programs)).await;
+        let outcome = Box::pin(life::run(plan, options.instances, &programs)).await;
         print(&outcome.to_string());
         if !options.scenarios.is_empty() {
             append_life(&options.report, &outcome)?;
@@ -162,7 +162,13 @@ fn origin(options: &Options, took: Duration) -> String {
         "--release "
     };
     let events = options.events.map(|events| format!(" --events {events}"));
-    let life = options.life_minutes.map(|it| format!(" --life {it}"));
+    let containers = match options.instances {
+        life::Instances::Processes => "",
+        life::Instances::Containers => " --containers",
+    };
+    let life = options
+        .life_minutes
+        .map(|it| format!(" --life {it}{containers}"));
     format!(
         "Nodes, stores and clients shared {cores} cores of {model}. The scenarios ran {parallel} at a time, and took {} s:\n\n\
         ```sh\nmake chaos ARGS=\"{release}--scenarios {names}{} --parallel {parallel}{} --seed {}\"\n```",

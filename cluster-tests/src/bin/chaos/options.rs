@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use cluster_tests::history::{Scenario, scenario};
-use cluster_tests::life::Plan;
+use cluster_tests::life::{Instances, Plan};
 use cluster_tests::workflows;
 
-pub(crate) const USAGE: &str = "chaos [--minutes N] [--scenarios all|NAME,...] [--events N] [--parallel N] [--workflows N] [--life N] [--seed N] [--report FILE]
-chaos --actions FILE
+pub(crate) const USAGE: &str = "chaos [--minutes N] [--scenarios all|NAME,...] [--events N] [--parallel N] [--workflows N] [--life N] [--containers] [--seed N] [--report FILE]
+chaos --actions FILE [--containers]
 chaos --judge FILE
 
 --minutes N    starts four nodes on one etcd, kills them for N minutes under load, and reports.
@@ -29,6 +29,8 @@ chaos --judge FILE
                drain, remove and restore, and machines are killed, paused, cut off or get a wrong
                clock. Needs root.
 --actions FILE runs that scenario with these actions, as a failed run prints them.
+--containers   runs that scenario in containers: two machines have the native runtime, and n3 has
+               a Docker engine, which the scenario starts.
 --seed N       repeats the decisions of an earlier run.
 --judge FILE   evaluates the record of an earlier run, and starts nothing.
 
@@ -57,6 +59,7 @@ pub(crate) struct Options {
     pub(crate) workflows: Option<usize>,
     pub(crate) life: Option<Plan>,
     pub(crate) life_minutes: Option<usize>,
+    pub(crate) instances: Instances,
     pub(crate) report: PathBuf,
     pub(crate) record: Option<PathBuf>,
     pub(crate) seed: u64,
@@ -68,11 +71,16 @@ pub(crate) fn parse() -> anyhow::Result<Option<Options>> {
     let (mut minutes, mut scenarios, mut seed) = (None, None, now.as_secs());
     let (mut record, mut events, mut parallel) = (None, None, 1);
     let (mut workflows, mut life_minutes, mut life) = (None, None, None);
+    let mut instances = Instances::Processes;
     let mut report = PathBuf::from("target/chaos/chaos.md");
     let mut arguments = std::env::args().skip(1);
     while let Some(flag) = arguments.next() {
         if flag == "--help" {
             return Ok(None);
+        }
+        if flag == "--containers" {
+            instances = Instances::Containers;
+            continue;
         }
         let value = arguments
             .next()
@@ -110,6 +118,8 @@ pub(crate) fn parse() -> anyhow::Result<Option<Options>> {
         }
     }
     let has_life = life.is_some() || life_minutes.is_some();
+    let needs_life = instances == Instances::Containers && !has_life;
+    anyhow::ensure!(!needs_life, "--containers needs --life or --actions");
     if minutes.is_none()
         && scenarios.is_none()
         && record.is_none()
@@ -135,6 +145,7 @@ pub(crate) fn parse() -> anyhow::Result<Option<Options>> {
             ))
         }),
         life_minutes,
+        instances,
         report,
         record,
         seed,

@@ -181,6 +181,7 @@ await step('an admin sees the domains of all spaces, and the backups', async () 
   await link(page, 'Domains').click();
   await row(/pay\.localhost.* default shop pay:live missing/).waitFor();
   await row(/blog\.localhost.* blog – posts/).waitFor();
+  assert.equal(await main.getByText('hearth certificate upload').count(), 1);
   await save('domains');
   await api('PUT', '/v1/cluster/backups/schedule', { destination: `${dir}/backups`, keep: 3 });
   await api('POST', '/v1/cluster/backups');

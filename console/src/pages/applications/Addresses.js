@@ -8,7 +8,7 @@ import { plain } from '../../lib/format.js';
 import { html } from '../../lib/html.js';
 import { spacePath } from '../../lib/paths.js';
 import { useResource } from '../../lib/resource.js';
-import { Certificate } from './Certificate.js';
+import { Certificate, CertificateHint } from './Certificate.js';
 
 const INTERVAL_MS = 10_000;
 
@@ -22,6 +22,9 @@ export function Addresses({ application: { space, domains } }) {
   /** @type {Resource<Api['CertificateList']>} */
   const certificates = useResource(spacePath(space, 'certificates'), INTERVAL_MS);
 
+  /** @param {Api['DomainView']} domain */
+  const findCertificate = ({ name }) => certificates.data?.certificates.find(({ host }) => host === name.split('/')[0]);
+
   /** @type {Column<Api['DomainView']>[]} */
   const columns = [
     {
@@ -34,8 +37,8 @@ export function Addresses({ application: { space, domains } }) {
     {
       title: 'Certificate',
       kind: 'wide',
-      cell({ name }) {
-        const certificate = certificates.data?.certificates.find(({ host }) => host === name.split('/')[0]);
+      cell(domain) {
+        const certificate = findCertificate(domain);
         return certificate ? html`<${Certificate} certificate=${certificate} />` : '–';
       },
     },
@@ -48,6 +51,7 @@ export function Addresses({ application: { space, domains } }) {
       <${Table} label="Addresses" columns=${columns} rows=${rows} keys=${['name']}>
         <${Empty} title="No domains" command="hearth up">Add <code>domains</code> to a function in hearth.toml, and deploy:<//>
       <//>
+      <${CertificateHint} certificates=${rows?.map(findCertificate)} />
     <//>
   `;
 }

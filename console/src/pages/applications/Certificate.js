@@ -5,9 +5,6 @@ import { html } from '../../lib/html.js';
 
 /** @param {{ certificate: Api['CertificateStatus'] }} props */
 export function Certificate({ certificate: { source, state, expiresAtMs, error, nextAttemptAtMs } }) {
-  const remedy = html`
-    <p class="muted">For HTTPS, run <code>hearth certificate upload</code> or, for a public name, <code>hearth certificate acme enable</code>.</p>
-  `;
   return html`
     <p>
       <${Badge} state=${state} />
@@ -16,6 +13,16 @@ export function Certificate({ certificate: { source, state, expiresAtMs, error, 
     </p>
     ${error && html`<p class="bad">The last order failed: ${plain(error, 1000)}</p>`}
     ${nextAttemptAtMs && html`<p class="muted">Next attempt: <${Time} at=${nextAttemptAtMs} /></p>`}
-    ${(state === 'missing' || state === 'expired') && remedy}
+  `;
+}
+
+/**
+ * Says how to get a certificate, once for a table of domains.
+ * @param {{ certificates?: (Api['CertificateStatus'] | undefined)[] }} props
+ */
+export function CertificateHint({ certificates }) {
+  if (!certificates?.some((it) => it?.state === 'missing' || it?.state === 'expired')) return null;
+  return html`
+    <p class="muted">For HTTPS, run <code>hearth certificate upload</code> or, for a public name, <code>hearth certificate acme enable</code>.</p>
   `;
 }

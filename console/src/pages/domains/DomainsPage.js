@@ -9,7 +9,7 @@ import { plain } from '../../lib/format.js';
 import { html } from '../../lib/html.js';
 import { spacePath } from '../../lib/paths.js';
 import { readBody, useCombined } from '../../lib/resource.js';
-import { Certificate } from '../applications/Certificate.js';
+import { Certificate, CertificateHint } from '../applications/Certificate.js';
 
 const INTERVAL_MS = 60_000;
 
@@ -45,6 +45,7 @@ export function DomainsPage() {
         <${Table} label="Domains" columns=${COLUMNS} rows=${list.data} keys=${['name']}>
           <${Empty} title="No domains" command="hearth up">Add <code>domains</code> to a function in hearth.toml, and deploy:<//>
         <//>
+        <${CertificateHint} certificates=${list.data?.map((row) => row.certificate)} />
       <//>
     <//>
   `;

@@ -29,6 +29,7 @@ export function RollBack({ application, release, onDone }) {
     <${DialogButton} label="Roll back to this" title="Roll ${name} back to release ${number}" submit="Roll back" onSubmit=${rollBack}>
       <p>A new release restores its functions, domains, subscriptions and schedules, and deletes those that came later.</p>
       <p>It does not undo release commands, such as migrations.</p>
+      ${application.deploying && html`<p class="notice warn">Release ${application.deploying} is under way. The rollback cancels it.</p>`}
       ${changed.length > 0 && html`<${Facts} facts=${facts} />`}
     <//>
   `;

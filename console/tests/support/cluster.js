@@ -96,8 +96,8 @@ export async function deploy(name, spec) {
 }
 
 /** Sends `GET` to a domain, and returns the status. `fetch` cannot set the host. */
-export async function visitDomain(host, path) {
-  const [response] = await once(get(new URL(path, nodes[0].events), { headers: { host } }), 'response');
+export async function visitDomain(host, path, node = nodes[0]) {
+  const [response] = await once(get(new URL(path, node.events), { headers: { host } }), 'response');
   return response.resume().statusCode;
 }
 

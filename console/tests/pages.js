@@ -62,9 +62,10 @@ await check('sign-in', 'Email');
 await signIn(page, ada.email);
 
 await step('first view', async () => {
+  await see(page.getByRole('main'), 'checkout is failing');
   const sizes = await page.evaluate(() => performance.getEntries().flatMap((entry) => entry.transferSize ?? []));
   const bytes = sizes.reduce((sum, size) => sum + size);
-  assert.ok(bytes > 10_000 && bytes < 190_000, `${bytes} bytes`);
+  assert.ok(bytes > 10_000 && bytes < 150_000, `${bytes} bytes`);
   return `${bytes} bytes in ${sizes.length} responses`;
 });
 

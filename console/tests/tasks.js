@@ -191,6 +191,41 @@ await step('a member sees the space and no nodes; the session is only in the tab
   await member.close();
 });
 
+await step('a page that cannot be loaded says why, and recovers', async () => {
+  const tab = await openConsole(survivors[0].config);
+  const about = `http://${new URL(tab.url()).hostname}:${new URL(survivors[0].functions).port}/`;
+  await signIn(tab, 'ada@example.com');
+  const heading = (name) => tab.getByRole('heading', { name, exact: true, level: 1 }).waitFor();
+
+  await tab.context().setOffline(true);
+  await visit(tab, 'secrets');
+  await see(tab.getByRole('alert'), 'The node does not answer');
+  await tab.context().setOffline(false);
+  await heading('Secrets');
+
+  const answers = [
+    ['Queues', '**/QueuesPage.js', { status: 404 }, 'could not be loaded'],
+    [
+      'Users',
+      about,
+      { json: { version: '99.0.0' }, headers: { 'access-control-allow-origin': '*' } },
+      'runs Hearth 99',
+    ],
+  ];
+  for (const [title, url, answer, reason] of answers) {
+    await eventually(async () =>
+      assert.ok(await tab.evaluate((url) => performance.getEntriesByName(url).length, about)),
+    );
+    await tab.route(url, (route) => route.fulfill(answer));
+    await link(tab, title).click();
+    await see(tab.getByRole('alert'), reason);
+    await tab.unroute(url);
+    await button(tab, 'Reload the console').click();
+    await heading(title);
+  }
+  await tab.close();
+});
+
 await step('the load of processors is described in words', () => {
   const full = { total: 2, asked: 0, pressurePercent: 100, saturated: true };
   const foreign = '2 processors, 100% busy (no time to spare) · no instance is busy, so the load has another cause';

@@ -3,7 +3,9 @@ import { Toast } from '../components/Toast.js';
 import { html } from '../lib/html.js';
 import { useRoute } from '../lib/route.js';
 import { isViewer } from '../lib/session.js';
+import { useEffect } from '../vendor/hooks.js';
 import { Sidebar } from './Sidebar.js';
+import { rememberVersion } from './on-demand.js';
 import { PAGES } from './pages.js';
 
 /**
@@ -12,9 +14,10 @@ import { PAGES } from './pages.js';
  */
 export function Shell({ caller }) {
   const route = useRoute(firstSpace(caller));
+  useEffect(() => void rememberVersion(), []);
   const pages = PAGES.filter((page) => caller.admin || !page.isForAdmins);
   const page = pages.find(({ name }) => name === route.page);
-  const view = ((route.id && page?.detail) || page)?.view;
+  const view = (route.id && page?.detail) || page?.view;
   const notFound = html`<${Page} title="No such page" about="It does not exist, or it is for admins." />`;
   const isReadOnly = page?.group !== 'access' && isViewer(route.space);
   return html`

@@ -70,15 +70,7 @@ async fn index(State(shared): State<Arc<Shared>>, fields: HeaderMap) -> Response
         .chars()
         .filter(is_plain)
         .collect();
-    // Without these, a browser needs a round trip for each level of imports.
-    let modules = FILES.keys().filter(|name| name.ends_with(".js"));
-    let preloads: Vec<_> = modules
-        .map(|name| format!(r#"<link rel="modulepreload" href="{name}">"#))
-        .collect();
-    let page = FILES[INDEX]
-        .text
-        .replace("{{apis}}", &apis)
-        .replace("<!-- modules -->", &preloads.concat());
+    let page = FILES[INDEX].text.replace("{{apis}}", &apis);
     let policy = format!(
         "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self' {apis}; \
          frame-ancestors 'none'; base-uri 'none'; form-action 'none'; require-trusted-types-for 'script'; trusted-types 'none'"

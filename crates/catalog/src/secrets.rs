@@ -5,7 +5,10 @@ use std::sync::Arc;
 
 use config::store::Entry;
 use config::{Revision, retry_on_conflict};
-use protocol::{Function, FunctionId, PublishedVersion, Record, SecretName, SecretRecord, Space};
+use protocol::function::Contract;
+use protocol::{
+    Domain, Function, FunctionId, PublishedVersion, Record, SecretName, SecretRecord, Space,
+};
 use support::clock::now_ms;
 use vault::Plaintext;
 
@@ -161,7 +164,7 @@ impl Catalog {
         outcome
     }
 
-    /// The records in service that have a health check and use one of these secrets, by this node's registry.
+    /// The records in service that use one of these secrets and get a trial instance, by this node's registry.
     pub fn functions_to_check(&self, secrets: &[SecretRecord]) -> Vec<Arc<Function>> {
         let registry = self.registry.load();
         let mut found = BTreeMap::new();
@@ -174,7 +177,7 @@ impl Catalog {
                 .filter_map(|user| registry.in_service(&secret.space, &user.function.function_id));
             let checked = live
                 .map(|it| &it.function)
-                .filter(|it| it.health.is_some() && it.has_secret(name));
+                .filter(|it| it.has_secret(name) && needs_trial(it, &registry));
             found.extend(checked.map(|it| (it.function_id.clone(), Arc::clone(it))));
         }
         found.into_values().collect()
@@ -251,6 +254,14 @@ impl Catalog {
         let shown = all.iter().filter_map(|found| shown(&found.record.function));
         Ok(shown.collect())
     }
+}
+
+/// Whether a function has `health`, or is a server with a domain. A second copy of a worker could do harm.
+fn needs_trial(function: &Function, registry: &Registry) -> bool {
+    let is_server = !function.worker && function.contract() == Some(Contract::Http);
+    let mut domains = registry.table::<Domain>().of_space(function.space.as_str());
+    function.health.is_some()
+        || (is_server && domains.any(|it| it.record.function_id == function.function_id))
 }
 
 fn refuse_if_used(name: &str, users: &[String]) -> Result<(), Error> {

@@ -22,7 +22,7 @@ mod env_file;
 #[cfg(test)]
 mod tests;
 
-/// The node starts an instance of each function with `health` before it answers.
+/// The node starts an instance of each function with `health` or a domain before it answers.
 const SET_TIMEOUT: Duration = Duration::from_secs(900);
 
 /// A `.env` file must fit into one request.
@@ -96,7 +96,7 @@ pub struct ImportArgs {
 
 #[derive(Debug, Clone, Args)]
 struct CheckArgs {
-    /// Apply at once, without a health check of the functions first
+    /// Apply at once, without a trial of the functions first
     #[arg(long)]
     force: bool,
 }

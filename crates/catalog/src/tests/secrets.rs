@@ -167,3 +167,30 @@ async fn webhook_needs_the_secrets_of_its_headers_and_blocks_their_deletion() {
         "Secret \"a\" cannot be deleted because it's used by: f."
     );
 }
+
+#[tokio::test]
+async fn new_value_is_tried_on_functions_with_health_and_servers_with_a_domain() {
+    let (node, _other, _) = two_nodes().await;
+    let written = set(&node, "db", "1").await.unwrap();
+    for (id, contract, health, has_domain) in [
+        ("checked", "http", Some("/up"), false),
+        ("plain", "http", None, false),
+        ("script", "stdio", None, true),
+        ("site", "http", None, true),
+    ] {
+        let provider = json!({"command": ["x"], "contract": contract, "secrets": [{"name": "db"}]});
+        let body = json!({"functionId": id, "type": "process", "provider": provider});
+        let mut function = Function::parse("default", None, body.to_string().as_bytes()).unwrap();
+        function.health = health.map(Into::into);
+        node.catalog.create(function).await.unwrap();
+        if has_domain {
+            let body = json!({"name": format!("{id}.example"), "functionId": id});
+            let domain = protocol::Domain::parse("default", None, body.to_string().as_bytes());
+            node.catalog.create(domain.unwrap()).await.unwrap();
+        }
+    }
+    let secrets = [SecretRecord::clone(&written.stored.record)];
+    let tried = node.catalog.functions_to_check(&secrets);
+    let ids: Vec<_> = tried.iter().map(|it| it.function_id.as_str()).collect();
+    assert_eq!(ids, ["checked", "site"]);
+}

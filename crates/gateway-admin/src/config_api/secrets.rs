@@ -32,7 +32,7 @@ const EXPECTED: &str = r#"expected {"value": "TEXT"} or {"base64": "BYTES"}"#;
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 struct SetOptions {
-    /// Stores the value without a health check.
+    /// Stores the value without a trial.
     #[serde(default)]
     force: bool,
 }
@@ -54,7 +54,7 @@ pub(super) struct Sent {
 /// Set a secret.
 ///
 /// Creates the secret or replaces its value; functions that use it get new instances. One with `health` must first pass its check
-/// with the new value. No API returns the value.
+/// with the new value, and a server with a domain must start with it. Workers are not tried. No API returns the value.
 #[utoipa::path(
     put,
     operation_id = "set_secret",
@@ -65,7 +65,7 @@ pub(super) struct Sent {
     responses(
         (status = 200, description = "The value is replaced", body = api::Secret),
         (status = 201, description = "The secret is created", body = api::Secret),
-        (status = 409, description = "A function fails its health check with the value, or the space has the maximum number of secrets", body = Errors),
+        (status = 409, description = "A function fails its trial with the value, or the space has the maximum number of secrets", body = Errors),
     ),
 )]
 pub(super) async fn set(
@@ -90,7 +90,7 @@ pub(super) async fn set(
 
 /// Set several secrets, all or none.
 ///
-/// The body has up to 100 values by name. Functions with `health` are checked with all new values together. Other secrets stay.
+/// The body has up to 100 values by name. Functions with `health` and servers with a domain are tried with all new values together. Other secrets stay.
 #[utoipa::path(
     patch,
     operation_id = "set_secrets",
@@ -100,7 +100,7 @@ pub(super) async fn set(
     request_body = BTreeMap<String, Sent>,
     responses(
         (status = 200, description = "The secrets that were set", body = api::Secrets),
-        (status = 409, description = "A function fails its health check with the values, or the space would have too many secrets", body = Errors),
+        (status = 409, description = "A function fails its trial with the values, or the space would have too many secrets", body = Errors),
     ),
 )]
 pub(super) async fn set_several(

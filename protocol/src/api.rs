@@ -243,6 +243,9 @@ pub struct Secret {
     pub updated_at: String,
     /// The functions whose instances get it, as the answering node knows them.
     pub functions: Vec<FunctionId>,
+    /// The workers among them, on which a new value is not tried; absent if there are none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub workers: Vec<FunctionId>,
 }
 
 /// `GET /v1/dead-letters`: those that the answering node stores, oldest first.

@@ -214,6 +214,17 @@ impl Catalog {
             .collect()
     }
 
+    /// The workers that use a secret, by this node's registry.
+    pub fn workers_with_secret(&self, secret: &SecretRecord) -> Vec<FunctionId> {
+        let registry = self.registry.load();
+        let mut ids = self.functions_with_secret(secret);
+        ids.retain(|id| {
+            let live = registry.in_service(&secret.space, id);
+            live.is_some_and(|it| it.function.worker)
+        });
+        ids
+    }
+
     /// The functions that name a secret, as of the revision of its guard or later.
     async fn functions_naming(
         &self,

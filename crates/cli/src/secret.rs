@@ -1,5 +1,6 @@
 //! `hearth secret …`: manages secrets. Functions can read their values, users cannot.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -111,13 +112,35 @@ impl CheckArgs {
         let answer = Api::config(options)?
             .call(call.timeout(SET_TIMEOUT))
             .await?;
-        answer.accept().map_err(|failure| {
+        let answer = answer.accept().map_err(|failure| {
             if failure.message.contains("no secret was changed") {
                 return failure
                     .hint("`hearth logs FUNCTION` has the output of the trial; --force stores the value without one");
             }
             failure
-        })
+        })?;
+        if !self.force {
+            warn_of_untried_workers(options, &answer);
+        }
+        Ok(answer)
+    }
+}
+
+/// Names the workers of the answer, which is one secret or a list of them.
+fn warn_of_untried_workers(options: &Options, answer: &Answer) {
+    let said: Value = serde_json::from_str(&answer.text()).unwrap_or_default();
+    let listed = said["secrets"].as_array().into_iter().flatten();
+    let workers: BTreeSet<&str> = listed
+        .chain([&said])
+        .filter_map(|secret| secret["workers"].as_array())
+        .flatten()
+        .filter_map(Value::as_str)
+        .collect();
+    for worker in workers {
+        options.warnings.add(&format!(
+            "worker {worker} restarts with the new value, which was not tried on it; check it with `hearth logs {worker} --space {}`",
+            options.space
+        ));
     }
 }
 

@@ -284,6 +284,7 @@ fn shown(shared: &Shared, stored: &Versioned<SecretRecord>) -> api::Secret {
         created_at: rfc3339(secret.created_at_ms),
         updated_at: rfc3339(secret.updated_at_ms),
         functions: shared.catalog().functions_with_secret(secret),
+        workers: shared.catalog().workers_with_secret(secret),
     }
 }
 

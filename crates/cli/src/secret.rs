@@ -72,8 +72,12 @@ pub enum SecretCommand {
 #[command(after_help = EXAMPLES)]
 pub struct SetArgs {
     /// Name of the secret: letters, digits, `.`, `-` and `_`
-    #[arg(value_name = "NAME", value_parser = name)]
-    name: SecretName,
+    #[arg(value_name = "NAME")]
+    name: String,
+
+    /// Values given by mistake, which the parser's own error would show
+    #[arg(value_name = "VALUE", hide = true)]
+    values: Vec<String>,
 
     /// File with the value, `-` for standard input [default: prompt on the terminal]
     #[arg(long, value_name = "FILE")]
@@ -178,7 +182,12 @@ pub(crate) async fn run(
 }
 
 async fn set(options: &Options, args: &SetArgs, console: &mut Console<'_>) -> Result<(), Failure> {
-    let name = args.name.as_str();
+    if args.name.contains('=') || !args.values.is_empty() {
+        return Err(Failure::usage("expected only the name of the secret: a value on the command line stays in the shell's history")
+            .hint("`hearth secret set NAME` prompts for the value; --file FILE reads it from a file, and --file - from standard input"));
+    }
+    let name = name(&args.name).map_err(|error| Failure::usage(error.to_string()))?;
+    let name = name.as_str();
     let value = match &args.file {
         Some(path) => console.read_bytes(path)?,
         None => password::prompt(

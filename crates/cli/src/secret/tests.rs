@@ -79,10 +79,14 @@ fn invalid_arguments_are_refused_without_a_request() {
             "cannot prompt for the value of db: no terminal",
         ),
         ("secret set db --file /dev/null", "the value is empty"),
+        ("secret set a/b", "a secret's name has at most 128"),
+        ("secret set db=hunter2", "--file -"),
+        ("secret set db hunter2", "--file -"),
     ] {
         let outcome = Server::new(&[]).run(words);
         assert_eq!(outcome.code, 64, "{words}");
         assert!(outcome.err.contains(expected), "{words}: {}", outcome.err);
+        assert!(!outcome.err.contains("hunter2"), "{}", outcome.err);
     }
 }
 
@@ -128,7 +132,7 @@ fn secrets_are_listed_and_deleted() {
 #[test]
 fn a_name_that_no_secret_has_is_refused() {
     for (words, expected) in [
-        ("secret set a/b", "a secret's name has at most 128"),
+        ("secret delete a/b", "a secret's name has at most 128"),
         (
             "function register f --process --secret db=DB -- x",
             "expected NAME, NAME=file:FILE or NAME=env:VARIABLE",

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use catalog::registry::Registered;
 use cluster::LocalState;
 use cluster::membership::Processors;
-use protocol::{Function, NodeId};
+use protocol::{Function, InstanceKey, NodeId};
 
 use super::site::{Needs, Site, rank};
 use super::{PeerRoute, RouteTable};
@@ -79,7 +79,7 @@ impl SiteReader {
             has_problem: self.condition.problem().is_some(),
             is_leaving: self.condition.is_leaving(),
             memory_load: ratio(self.budget.used().memory_mb, self.budget.memory_max_mb()),
-            rank: rank(registered.key, &self.node_id),
+            rank: rank(ranking_key(function, registered.key), &self.node_id),
             zone: self.zone,
             ..site
         }
@@ -136,9 +136,19 @@ pub(crate) fn complete(site: Site, route: &PeerRoute, registered: &Registered) -
         is_leaving: state.is_leaving,
         is_earlier: state.processors.total_millis == 0,
         memory_load: ratio(load.memory_used_mb, load.memory_max_mb),
-        rank: rank(registered.key, &route.peer.id),
+        rank: rank(ranking_key(function, registered.key), &route.peer.id),
         zone: zone_hash(state),
         ..site
+    }
+}
+
+/// The key by which nodes are ranked. A new value of a secret changes the instance key, but must not move a worker's shares in
+/// `scaling.min`: its copies are replaced in place, so a node with a new share would start one too many.
+fn ranking_key(function: &Function, key: InstanceKey) -> InstanceKey {
+    if function.worker && function.secret_names().next().is_some() {
+        function.copies_key()
+    } else {
+        key
     }
 }
 
@@ -164,5 +174,22 @@ fn ratio(used: u64, max: u64) -> f64 {
         1.0
     } else {
         used as f64 / max as f64
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn new_secret_keeps_the_ranks_of_a_worker() {
+        let provider = json!({"command": ["run"], "secrets": [{"name": "db"}]});
+        let body = json!({"functionId": "f", "type": "process", "provider": provider, "worker": true, "scaling": {"min": 2}});
+        let worker = Function::parse("default", None, body.to_string().as_bytes()).unwrap();
+        let [old, new] = ["1", "2"].map(|version| worker.instance_key(|_| Some(version)));
+        assert_ne!(old, new);
+        assert_eq!(ranking_key(&worker, old), ranking_key(&worker, new));
     }
 }

@@ -202,7 +202,13 @@ pub(crate) fn start_failed(function: &Function, why: &str, tail: &str) -> Error 
         );
     }
     if why.starts_with("nothing listened") {
-        hints.push_str("; listen on 0.0.0.0:$PORT or set the function's port, and raise limits.startTimeoutSeconds for a slow start");
+        hints.push_str("; listen on 0.0.0.0:$PORT, not on 127.0.0.1 or localhost, or set the field `port` to the program's port; for a slow start, raise limits.startTimeoutSeconds");
+    }
+    if why.contains("exit code 0") && function.contract() == Some(Contract::Http) {
+        hints.push_str("; the program must stay in the foreground, not become a daemon");
+    }
+    if tail.contains("$PORT") {
+        hints.push_str("; $PORT in a command is expanded only by a shell, such as sh -c");
     }
     let hint = if sandbox.read_only_root && text.contains("read-only file system") {
         Some("sandbox.readOnlyRoot forbids writing")
@@ -226,7 +232,7 @@ pub(crate) fn start_failed(function: &Function, why: &str, tail: &str) -> Error 
         );
     }
     Error::NotReady {
-        why: format!("{why}{output}{hints}"),
+        why: format!("{why}{hints}{output}"),
         cause: format!("{why}{hints}"),
     }
 }
@@ -241,6 +247,24 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn advice_for_a_failed_start_precedes_the_output() {
+        let record = json!({
+            "space": "default", "functionId": "f", "type": "container", "provider": {"image": "i"},
+        });
+        let function: Function = serde_json::from_value(record).unwrap();
+        for (why, tail, advice) in [
+            ("nothing listened on port 80", "up", "the field `port`"),
+            ("it ended with exit code 0", "up", "foreground"),
+            ("it ended with exit code 2", "bad port $PORT", "sh -c"),
+        ] {
+            let error = start_failed(&function, why, tail).to_string();
+            let (cause, output) = error.split_once("; the end of its output: ").unwrap();
+            assert!(cause.contains(advice), "{error}");
+            assert_eq!(output, tail);
+        }
+    }
 
     #[test]
     fn refused_connection_in_the_output_names_host_ports() {

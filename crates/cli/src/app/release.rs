@@ -22,6 +22,8 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(5);
 const FAILING_MAX: Duration = Duration::from_secs(60);
 /// How long the command waits for a release.
 const WAIT_MAX: Duration = Duration::from_secs(2 * 60 * 60);
+/// How many lines are printed after a failed check. A check is repeated, and so is the traceback that it causes.
+const CHECK_LINES_MAX: usize = 40;
 
 /// Posts to `releases` or `rollback` of an application.
 ///
@@ -161,16 +163,67 @@ async fn follow(
 
 /// Prints the last output of the release command, or of what has failed.
 fn print_output(release: &ReleaseView, console: &mut Console<'_>) {
-    if let Some(output) = release.output.as_deref().filter(|it| !it.is_empty()) {
-        let lines = output.trim_end().replace('\n', "\n  ");
+    let error = release.error.as_deref().unwrap_or_default();
+    let lines = output_lines(release.output.as_deref().unwrap_or_default(), error);
+    if !lines.is_empty() {
         // If the stream is broken, the exit code still reports the result.
-        let _ = writeln!(console.err, "last output:\n  {lines}");
+        let _ = writeln!(console.err, "last output:\n  {}", lines.join("\n  "));
+    }
+}
+
+/// The lines to print, without the node's notice that repeats the error.
+fn output_lines<'a>(output: &'a str, error: &str) -> Vec<&'a str> {
+    let mut lines: Vec<&str> = output.trim_end().lines().collect();
+    lines.retain(|line| {
+        !(line.starts_with("the instance did not start: ") && error.contains(*line))
+    });
+    if error.contains(".check: ") && lines.len() > CHECK_LINES_MAX {
+        lines = lines.split_off(lines.len() - CHECK_LINES_MAX);
+        lines.insert(0, "(`hearth logs FUNCTION` has the earlier lines)");
+    }
+    lines
+}
+
+/// The error without the output that it quotes, if all of that is printed before it.
+fn without_printed_output<'a>(error: &'a str, output: &str) -> &'a str {
+    let Some((cause, quoted)) = error.split_once("; the end of its output: ") else {
+        return error;
+    };
+    let printed = output_lines(output, error).join("\n");
+    if quoted.lines().all(|line| printed.contains(line.trim())) {
+        cause
+    } else {
+        error
     }
 }
 
 fn failure_of(name: &ApplicationName, release: &ReleaseView) -> Failure {
     let number = release.number;
     let why = release.error.as_deref().unwrap_or("no reason is stored");
+    let why = without_printed_output(why, release.output.as_deref().unwrap_or_default());
+    // The API nests the record in `function`; hearth.toml does not.
+    let why = why.replacen(".function.worker: ", ".worker: ", 1);
     let message = format!("release {number} of {name} failed, and nothing was switched: {why}");
     Failure::new(Exit::Failed, message)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn quoted_output_stays_unless_it_is_printed() {
+        let error = "exit code 2; the end of its output: a\nb";
+        assert_eq!(without_printed_output(error, "a\n\nb"), "exit code 2");
+        assert_eq!(without_printed_output(error, "a"), error);
+        assert_eq!(without_printed_output(error, ""), error);
+    }
+
+    #[test]
+    fn only_the_output_of_a_check_is_shortened() {
+        let output = "line\n".repeat(120);
+        let count = |error: &str| output_lines(&output, error).len();
+        assert_eq!(count("functions.web.check: 400"), CHECK_LINES_MAX + 1);
+        assert_eq!(count("functions.web.release: exit code 1"), 120);
+    }
 }

@@ -57,6 +57,18 @@ fn failed_release_prints_its_output() {
 }
 
 #[test]
+fn failed_worker_is_reported_once_with_its_field() {
+    let failed = r#"{"number":4,"status":"failed","author":"a","createdAtMs":1,
+        "error":"functions.web.function.worker: the instance did not start: exit code 2; the end of its output: boom",
+        "output":"boom\nthe instance did not start: exit code 2"}"#;
+    let server = Server::new(&[SAME, BEGUN, ("200 OK", &[], failed)]);
+    let outcome = Work::new(SHOP).run(&server, "up", "--process");
+    let expected = "last output:\n  boom\nhearth: release 4 of shop failed, and nothing was switched: \
+                    functions.web.worker: the instance did not start: exit code 2\n";
+    assert!(outcome.err.ends_with(expected), "{}", outcome.err);
+}
+
+#[test]
 fn refused_application_is_not_built() {
     let work = Work::new(SHOP);
     let text = SHOP.replace('\n', "\r\n");

@@ -176,8 +176,13 @@ pub(crate) async fn roll_back(
 ) -> Result<(), Failure> {
     if let Some(function) = args.function.clone() {
         let Some(name) = args.alias.clone() else {
+            let expected = if function.as_str().parse::<u64>().is_ok() {
+                format!("`hearth rollback --to {function}` for a release")
+            } else {
+                format!("`hearth rollback --app {function}` for an application")
+            };
             return Err(Failure::usage(format!(
-                "expected `hearth rollback --app {function}` for an application, or `hearth rollback {function} ALIAS` for a function"
+                "expected {expected}, or `hearth rollback {function} ALIAS` for a function"
             )));
         };
         return alias::roll_back(options, &AliasArgs { function, name }, console).await;
@@ -343,6 +348,8 @@ mod tests {
             assert_eq!(outcome.code, 64, "{}", outcome.err);
             assert!(outcome.err.contains("--app shop"), "{}", outcome.err);
         }
+        let err = server.run("rollback 3").err;
+        assert!(err.contains("`hearth rollback --to 3`"), "{err}");
         assert!(server.requests().is_empty());
     }
 

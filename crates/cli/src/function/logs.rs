@@ -162,11 +162,14 @@ pub(crate) async fn print_invocations(
     warn(&warnings, console)
 }
 
-/// Adds to the failure for an unknown function what has become of its logs.
+/// Adds to the failure for an unknown function how to read an application's logs, and what has become of a removed function's.
 fn explain_missing(failure: Failure, follows: bool) -> Failure {
     if !failure.message.starts_with("Function ") || !failure.message.ends_with(" not found.") {
         return failure;
     }
+    let failure = failure.hint(
+        "for an application, name one of its functions, which `hearth app list` shows; `hearth logs` alone searches the whole space",
+    );
     failure.hint(if follows {
         "if a release has removed the function, read its logs without --follow"
     } else {

@@ -74,7 +74,7 @@ fn an_unknown_function_fails() {
         (outcome.code, outcome.err.as_str()),
         (
             1,
-            "hearth: Function \"hello\" not found.\nhint: if a release has removed the function, read its logs without --follow\n"
+            "hearth: Function \"hello\" not found.\nhint: for an application, name one of its functions, which `hearth app list` shows; `hearth logs` alone searches the whole space\nhint: if a release has removed the function, read its logs without --follow\n"
         )
     );
 }
@@ -216,4 +216,12 @@ fn period_that_ends_before_it_begins_is_refused() {
         assert_eq!(outcome.code, 64, "{}", outcome.err);
         assert!(outcome.err.contains("before --until"), "{}", outcome.err);
     }
+}
+
+#[test]
+fn unknown_function_points_to_the_functions_of_applications() {
+    let body = r#"{"errors":[{"message":"Function \"shop\" not found."}]}"#;
+    let server = Server::new(&[("404 Not Found", &[], body)]);
+    let err = server.run("function logs shop").err;
+    assert!(err.contains("`hearth app list`"), "{err}");
 }

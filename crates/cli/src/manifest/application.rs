@@ -205,6 +205,9 @@ impl Application {
                 "give the environment a domain of its own, in its table: functions.ID.domains = [\"staging.example.com\"]",
             );
         }
+        if let Some(hint) = local_domain_hint(&failure.message) {
+            failure = failure.hint(hint);
+        }
         if let Some((function, rest)) = self.subject(&failure.message) {
             let message = format!("functions.{}{}", function.id, function.own_field(rest));
             failure.message = self.locator.locate(&message);
@@ -222,6 +225,17 @@ impl Application {
         // One ID may begin with another and a dot.
         found.min_by_key(|(_, rest)| rest.len())
     }
+}
+
+/// Advice for a refused `.localhost` domain, which `hearth init` writes. The API's message lists the space's patterns, then the host.
+fn local_domain_hint(message: &str) -> Option<String> {
+    let (_, advice) = message.split_once(".localhost is not allowed for space ")?;
+    let (_, patterns) = advice.split_once("--domains '")?;
+    let hint = "a .localhost name works only on your own machine; for a cluster, set `domains` to";
+    Some(match patterns.rsplit_once(',') {
+        Some((allowed, _)) => format!("{hint} a name that the space may use: {allowed}"),
+        None => format!("{hint} your real domain, and have an admin allow that"),
+    })
 }
 
 impl SimilarIds {

@@ -281,3 +281,16 @@ fn pasted_lookalike_character_is_named() {
         assert!(shown.contains(expected), "{shown}");
     }
 }
+
+#[test]
+fn refused_local_domain_names_the_domains_of_the_space() {
+    let hint = |host: &str, allowed: &str| {
+        super::local_domain_hint(&format!(
+            "host {host} is not allowed for space team; an admin allows it with: hearth space set --space team --domains '{allowed}{host}'"
+        ))
+    };
+    let with_patterns = hint("a.localhost", "*.b.test,c.test,").unwrap();
+    assert!(with_patterns.ends_with("may use: *.b.test,c.test"));
+    assert!(hint("a.localhost", "").unwrap().contains("real domain"));
+    assert_eq!(hint("a.test", "*.b.test,"), None);
+}

@@ -7,7 +7,6 @@ import { deploy, nodes, settle, visitDomain } from './cluster.js';
 
 /** Runs the shop under load. Midway, release 2 breaks `pay`; later, release 3 fails in its migration. */
 export async function runIncident(durationMs) {
-  await settle();
   assert.equal((await deployShop('4f1c9ab', 'EUR')).status, 'live');
   await settle();
   void sendVisitors();

@@ -31,6 +31,8 @@ pub(super) struct Session {
     pub(super) ttl: Duration,
     /// How many transactions it has made.
     version: i64,
+    /// Whether an earlier attempt of the current transaction may have been written.
+    is_in_doubt: bool,
 }
 
 /// The status that a session publishes.
@@ -141,6 +143,7 @@ impl Session {
             lease,
             ttl,
             version: 0,
+            is_in_doubt: false,
         }
     }
 
@@ -154,13 +157,14 @@ impl Session {
         changes: &Changes,
     ) -> Result<CommitOutcome, CommitError> {
         let request = self.request(keys, status, changes);
-        let mut may_have_happened = false;
+        let (mut may_have_happened, was_in_doubt) = (false, self.is_in_doubt);
         let mut attempts = members.attempts();
         while let Some(attempt) = attempts.next().await {
             let call = send(Arc::clone(&attempt.member), request.clone());
             match attempt.run(call).await {
                 Ok(response) => {
                     attempts.answered();
+                    self.is_in_doubt = false;
                     let outcome = self.read(&response, status.number);
                     if matches!(outcome, CommitOutcome::Written(_)) {
                         self.version += 1;
@@ -170,20 +174,23 @@ impl Session {
                 Err(fault) => {
                     may_have_happened |= fault.kind == FaultKind::Unknown;
                     let is_out_of_space = fault.kind == FaultKind::OutOfSpace;
+                    // A transaction that etcd will never accept must not block those after it.
+                    let stays_in_doubt = was_in_doubt && !fault.kind.is_final();
                     if let Err(error) = attempts.failed(&attempt, fault).await {
-                        let why = why(error);
+                        self.is_in_doubt = may_have_happened || stays_in_doubt;
                         return Err(CommitError {
-                            why,
-                            may_have_happened,
+                            why: why(error),
+                            may_have_happened: self.is_in_doubt,
                             is_out_of_space,
                         });
                     }
                 }
             }
         }
+        self.is_in_doubt = may_have_happened || was_in_doubt;
         Err(CommitError {
             why: why(attempts.exhausted(Effect::Refused)),
-            may_have_happened,
+            may_have_happened: self.is_in_doubt,
             is_out_of_space: false,
         })
     }

@@ -123,6 +123,38 @@ async fn a_lost_answer_is_found_again() {
     assert_eq!(held.count(), 6);
 }
 
+/// As when all members restart: the answer is lost, and then no connection is accepted for a while.
+#[tokio::test]
+async fn a_lost_answer_and_refused_connections_do_not_end_the_session() {
+    let etcd = Etcd::temporary().await;
+    let link = Link::to(etcd.address()).await;
+    let mut cluster = Cluster::on(&etcd);
+    cluster.settings = EtcdSettings {
+        operation_timeout: Duration::from_secs(1),
+        ..settings([link.url()])
+    };
+    let queue = cluster.node("n1").await;
+    let ids = enqueue(&queue, 1).await;
+    let running = lease_all(&queue, &ids).await;
+    link.lose_responses();
+    let answer = queue.enqueue(one()).await.unwrap_err();
+    assert!(matches!(answer, Error::MayBeAccepted(_)), "{answer}");
+    let address = link.address();
+    drop(link);
+    until("connections are refused", async || {
+        let refused = queue.enqueue(one()).await.unwrap_err();
+        refused.to_string().contains("Connection refused")
+    })
+    .await;
+    let _link = Link::between(address, etcd.address()).await;
+    until("events are accepted again", async || {
+        queue.enqueue(one()).await.is_ok()
+    })
+    .await;
+    let settled = queue.settle(&running[0].lease, Outcome::Delivered).await;
+    assert_eq!(settled, Ok(()));
+}
+
 /// A node that etcd does not hear for longer than its session delivers nothing more, and starts a new session.
 #[tokio::test]
 async fn a_node_that_is_cut_off_gives_up_what_it_has() {

@@ -28,6 +28,8 @@ struct State {
     writes: BTreeMap<String, StagedWrite>,
     /// What must hold of the base.
     preconditions: BTreeMap<String, Precondition>,
+    /// The revisions that were last read from the base. Checks use them instead of a round trip, since the base checks again.
+    read: BTreeMap<String, Option<Revision>>,
 }
 
 #[derive(Debug, Clone)]
@@ -75,6 +77,21 @@ impl Staging {
         self.state.lock().writes.get(key).cloned()
     }
 
+    async fn read_base(&self, key: &str) -> Result<Option<Entry>, Error> {
+        let entry = self.base.get(key).await?;
+        let revision = entry.as_ref().map(|entry| entry.revision);
+        self.state.lock().read.insert(key.to_owned(), revision);
+        Ok(entry)
+    }
+
+    async fn base_revision(&self, key: &str) -> Result<Option<Revision>, Error> {
+        let known = self.state.lock().read.get(key).copied();
+        match known {
+            Some(revision) => Ok(revision),
+            None => Ok(self.read_base(key).await?.map(|entry| entry.revision)),
+        }
+    }
+
     fn staged_under(&self, prefix: &str) -> Vec<(String, StagedWrite)> {
         let mut writes = Vec::from_iter(self.state.lock().writes.clone());
         writes.retain(|(key, _)| key.starts_with(prefix));
@@ -107,10 +124,7 @@ impl Staging {
                 write.value.map(|_| STAGED),
                 write.before.map_or(Precondition::Absent, Precondition::At),
             ),
-            None => {
-                let entry = self.base.get(key).await?;
-                (entry.map(|entry| entry.revision), precondition)
-            }
+            None => (self.base_revision(key).await?, precondition),
         };
         let holds = match precondition {
             Precondition::Absent => revision.is_none(),
@@ -136,7 +150,7 @@ impl Store for Staging {
     async fn get(&self, key: &str) -> Result<Option<Entry>, Error> {
         match self.staged(key) {
             Some(write) => Ok(write.into_entry(key.to_owned())),
-            None => self.base.get(key).await,
+            None => self.read_base(key).await,
         }
     }
 
@@ -176,7 +190,11 @@ impl Store for Staging {
         for (key, precondition) in transaction.preconditions {
             match self.check(&key, precondition).await? {
                 Some(of_base) => preconditions.push((key, of_base)),
-                None => return Err(Error::Precondition { key }),
+                None => {
+                    // The caller may know a later revision, from a listing.
+                    self.state.lock().read.remove(&key);
+                    return Err(Error::Precondition { key });
+                }
             }
         }
         for write in transaction.writes {
@@ -186,7 +204,7 @@ impl Store for Staging {
             };
             let before = match self.staged(&key) {
                 Some(staged) => staged.before,
-                None => self.base.get(&key).await?.map(|entry| entry.revision),
+                None => self.base_revision(&key).await?,
             };
             writes.push((key, StagedWrite { before, value }));
         }
@@ -218,7 +236,9 @@ impl Store for Staging {
 
 #[cfg(test)]
 mod tests {
-    use config::store::MemoryStore;
+    use std::sync::atomic::Ordering;
+
+    use config::store::{FaultyStore, MemoryStore};
     use protocol::{ErrorCode, Function, Subscription};
     use serde_json::json;
 
@@ -228,6 +248,24 @@ mod tests {
     fn route(path: &str) -> Subscription {
         let body = json!({"event": "http", "method": "GET", "path": path, "functionId": "f"});
         Subscription::parse("default", body.to_string().as_bytes()).unwrap()
+    }
+
+    #[tokio::test]
+    async fn change_of_a_record_that_was_read_needs_no_further_round_trip() {
+        let store = Arc::new(FaultyStore::default());
+        let staging = Staging {
+            base: Arc::clone(&store) as Arc<dyn Store>,
+            state: Mutex::default(),
+        };
+        assert_eq!(staging.get("key").await.unwrap(), None);
+        store.is_down.store(true, Ordering::SeqCst);
+        let preconditions = vec![("key".to_owned(), Precondition::Absent)];
+        let change = Transaction {
+            preconditions: preconditions.clone(),
+            writes: vec![Write::Put("key".to_owned(), Bytes::new())],
+        };
+        staging.commit(change).await.unwrap();
+        assert_eq!(staging.transaction().preconditions, preconditions);
     }
 
     #[tokio::test]

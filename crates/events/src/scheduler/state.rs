@@ -30,9 +30,9 @@ const BEGIN_OFFSET_MS: u64 = 750;
 /// A schedule whose first slot follows that time by at most this many milliseconds begins at once.
 const BEGIN_LEAD_MS: u64 = 10_000;
 
-/// How long the claim of a node that gossip calls dead stays valid. Gossip can be wrong for a moment, and a node that has just
-/// written to the store is probably still queueing its slot.
-const DEAD_GRACE: Duration = Duration::from_secs(2);
+/// How long the claim of a node that gossip calls dead stays valid. It outlasts a pause of 4 s, after which that node goes on
+/// queueing its slot.
+const DEAD_GRACE: Duration = Duration::from_secs(6);
 
 /// The pause after another node was first, until the watch has reported its change.
 const LOST_PAUSE: Duration = Duration::from_millis(250);

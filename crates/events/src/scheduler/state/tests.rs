@@ -249,8 +249,8 @@ fn claim_of_dead_node_is_taken_over() {
     for (claim, known_members, from) in [
         (("n2", 7), vec![alive(7)], takeover),
         (("n2", 7), vec![], takeover),
-        // Not at once: a node that is only late with its gossip would fire the slot as well.
-        (("n2", 7), vec![dead()], T + 3 * SECOND),
+        // Not at once: a node that is only paused would fire the slot as well.
+        (("n2", 7), vec![dead()], T + 7 * SECOND),
         (("n2", 7), vec![alive(8)], T + SECOND),
         (("n1", 5), vec![], T + SECOND),
         (("n1", 4), vec![], T + SECOND),

@@ -149,7 +149,8 @@ impl Shared {
         }
     }
 
-    /// Writes a new record. If its answer is lost it is written again, which does nothing if the first attempt succeeded.
+    /// Writes a new record. If its answer is lost, it is written again only when NATS says that it is missing. A write without that
+    /// answer could wait in the client until the end of an outage, and bring back a record that a peer has delivered meanwhile.
     async fn put_new(&self, batch: &Batch, body: Bytes, deadline: Instant) -> Result<u64, Failed> {
         let subject = self.names.batch(batch.key);
         let half = Instant::now() + deadline.saturating_duration_since(Instant::now()) / 2;
@@ -161,17 +162,17 @@ impl Shared {
                 .put(&subject, Some(0), headers, body.clone(), until);
             match put.await {
                 Ok(Fenced::Done(sequence)) => return Ok(sequence),
-                Ok(Fenced::Moved) => {
-                    let Ok(last) = self.api.last(&self.names.held, &subject).await else {
-                        return Err(failed);
-                    };
-                    let ours = last.filter(|stored| stored.owner == self.session);
-                    return ours.map(|stored| stored.sequence).ok_or(failed);
-                }
+                Ok(Fenced::Moved) => {}
                 Err(unknown @ Failed::Unknown(_)) => failed = unknown,
                 // The result of the first attempt is still unknown.
                 Err(_) if matches!(failed, Failed::Unknown(_)) => return Err(failed),
                 Err(failed) => return Err(failed),
+            }
+            match timeout_at(deadline, self.api.last(&self.names.held, &subject)).await {
+                Ok(Ok(Some(stored))) if stored.owner == self.session => return Ok(stored.sequence),
+                // While the session is held, no peer can have taken the record.
+                Ok(Ok(None)) if self.sessions.is_held() => {}
+                _ => break,
             }
         }
         Err(failed)

@@ -105,6 +105,41 @@ async fn a_node_that_was_cut_off_settles_nothing() {
     assert_nothing_left(&nats).await;
 }
 
+/// NATS stores a record, but its answer and the connection are lost. A peer delivers the record before the node is back.
+#[tokio::test]
+async fn unanswered_write_does_not_bring_back_a_delivered_record() {
+    let nats = Nats::temporary().await;
+    let link = Link::to(nats.address()).await;
+    let url = format!("nats://{}", link.address());
+    let mut options = with_short_session(options_of("cut", &url, "c"));
+    options.settings.operation_timeout = SHORT_SESSION;
+    let cut = open(options).await;
+    let other = open(with_short_session(options_of("other", &nats.url(), "c"))).await;
+    link.lose_responses_from(&["unanswered"]);
+    let sent = cut.enqueue(conformance::deliveries("unanswered", 1)).await;
+    assert!(matches!(sent, Err(Error::MayBeAccepted(_))), "{sent:?}");
+    let taken = next(&other).await.remove(0);
+    other
+        .settle(&taken.lease, Outcome::Delivered)
+        .await
+        .unwrap();
+    drop(other);
+    link.heal();
+    // This write follows all that waited in the client.
+    let later = conformance::deliveries("later", 1);
+    until("the node is back", async || {
+        cut.enqueue(later.clone()).await.is_ok()
+    })
+    .await;
+    let leased = next(&cut).await;
+    let ids: Vec<_> = leased.iter().map(|leased| leased.lease.id).collect();
+    assert_eq!(ids, [later[0].id]);
+    cut.settle(&leased[0].lease, Outcome::Delivered)
+        .await
+        .unwrap();
+    wait_until_empty(&nats, &cut).await;
+}
+
 /// A node that shuts down leaves waiting deliveries to the others at once, and none of them counts an attempt.
 #[tokio::test]
 async fn a_node_that_ends_leaves_what_waits() {

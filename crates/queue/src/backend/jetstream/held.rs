@@ -5,7 +5,7 @@
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::fmt::Write as _;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use tokio::sync::Mutex;
 
@@ -35,6 +35,8 @@ pub(super) struct Batch {
     ids: Box<[DeliveryId]>,
     /// Increased by every change that has to be written to the record.
     version: AtomicU64,
+    /// Set if a sweep missed its record while others could take this node for dead.
+    pub(super) may_be_taken_over: AtomicBool,
     /// Locked by the task that writes the record. It writes all changes so far, so that tasks that wait for the lock need not.
     pub(super) kept: Mutex<StoredRecord>,
 }
@@ -122,6 +124,7 @@ impl Batch {
             key,
             ids: ids.into_iter().collect(),
             version: AtomicU64::new(0),
+            may_be_taken_over: AtomicBool::new(false),
             kept: Mutex::new(StoredRecord { place, version: 0 }),
         }
     }

@@ -5,6 +5,7 @@
 //! late they arrive.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use async_nats::HeaderMap;
@@ -215,7 +216,9 @@ impl Shared {
     /// A record that is gone was taken over and has ended, if others may have taken this node for dead. Otherwise nobody can have taken
     /// it over, so its deliveries do not count as given up, and the next audit reports them as missing.
     pub(super) fn drop_lost_batch(&self, batch: &Arc<Batch>, new_owner: NewOwner) {
-        let is_explained = new_owner == NewOwner::OtherNode || !self.sessions.is_held();
+        let is_explained = new_owner == NewOwner::OtherNode
+            || !self.sessions.is_held()
+            || batch.may_be_taken_over.load(Ordering::Acquire);
         let began = {
             let mut held = self.held.lock();
             let (all, began) = held.forget(batch);

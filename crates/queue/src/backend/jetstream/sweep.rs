@@ -2,6 +2,7 @@
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
@@ -118,7 +119,12 @@ impl Shared {
         batches: HashMap<BatchKey, Arc<Batch>>,
         sequences: &HashMap<BatchKey, u64>,
     ) {
+        let is_held = self.sessions.is_held();
         for (key, batch) in batches {
+            if !is_held && !sequences.contains_key(&key) {
+                // This node may learn that only after the sweep, when its session is held again.
+                batch.may_be_taken_over.store(true, Ordering::Release);
+            }
             // The task that is writing the record finds out whether it is still there.
             let Ok(mut kept) = batch.kept.try_lock() else {
                 continue;

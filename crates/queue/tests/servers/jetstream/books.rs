@@ -3,6 +3,7 @@
 use queue::Outcome;
 use queue::backend::Change;
 use serde_json::json;
+use test_servers::Link;
 
 use super::*;
 
@@ -43,4 +44,31 @@ async fn a_record_that_was_deleted_by_hand_is_missed_for_good() {
     let audit = queue.audit().await.unwrap();
     assert_eq!((audit.held, audit.drift()), (0, 3), "{}", audit.books);
     assert_eq!(audit.books.count(Change::GivenUp), 0);
+}
+
+/// The node learns of the takeover from a write that times out after its session is held again.
+#[tokio::test]
+async fn record_that_a_peer_has_ended_during_a_slow_write_is_not_missed() {
+    let nats = Nats::temporary().await;
+    let link = Link::to(nats.address()).await;
+    let url = format!("nats://{}", link.address());
+    let mut options = with_short_session(options_of("cut", &url, "c"));
+    options.settings.operation_timeout = 4 * SHORT_SESSION;
+    let cut = open(options).await;
+    let other = open(with_short_session(options_of("other", &nats.url(), "c"))).await;
+    let pair = conformance::deliveries("unanswered", 2);
+    cut.enqueue(pair).await.unwrap();
+    let first = next(&cut).await.remove(0);
+    link.lose_responses_from(&["unanswered"]);
+    let take_over = async {
+        let taken = next(&other).await.remove(0);
+        let settled = other.settle(&taken.lease, Outcome::Delivered).await;
+        settled.unwrap();
+        link.heal();
+    };
+    let _ = tokio::join!(cut.settle(&first.lease, Outcome::Delivered), take_over);
+    until("it is forgotten", async || cut.stats() == Stats::default()).await;
+    let audit = cut.audit().await.unwrap();
+    assert_eq!(audit.drift(), 0, "{}", audit.books);
+    assert_eq!(audit.books.count(Change::GivenUp), 1);
 }

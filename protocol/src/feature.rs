@@ -72,11 +72,25 @@ pub enum Feature {
     Workers,
     /// A node starts an instance for one command, or to check new secrets, when a peer asks.
     OneOffInstances,
+    /// An ended workflow is reduced to a small record, and failed ones are indexed.
+    WorkflowSummaries,
+    /// A failed workflow goes on, or a workflow moves to another version.
+    WorkflowResume,
+    /// The end of a workflow is sent to the destinations of its function.
+    WorkflowDestinations,
+    /// Executions are indexed by time, and delayed ones wait in the store.
+    ExecutionTimers,
+    /// A function holds its background work.
+    Pause,
+    /// A function has its own pauses between attempts.
+    Backoff,
+    /// The work of a group runs in order.
+    Groups,
 }
 
 impl Feature {
     /// The features of this version.
-    pub const ALL: [Self; 34] = [
+    pub const ALL: [Self; 41] = [
         Self::DiskLimit,
         Self::StoredImages,
         Self::LoopLimit,
@@ -111,6 +125,13 @@ impl Feature {
         Self::Affinity,
         Self::Workers,
         Self::OneOffInstances,
+        Self::WorkflowSummaries,
+        Self::WorkflowResume,
+        Self::WorkflowDestinations,
+        Self::ExecutionTimers,
+        Self::Pause,
+        Self::Backoff,
+        Self::Groups,
     ];
 
     /// Its name in gossip and in messages. A released name never changes.
@@ -150,6 +171,13 @@ impl Feature {
             Self::Affinity => "affinity",
             Self::Workers => "worker",
             Self::OneOffInstances => "instances.oneOff",
+            Self::WorkflowSummaries => "workflows.summaries",
+            Self::WorkflowResume => "workflows.resume",
+            Self::WorkflowDestinations => "workflows.destinations",
+            Self::ExecutionTimers => "executions.timers",
+            Self::Pause => "paused",
+            Self::Backoff => "delivery.backoff",
+            Self::Groups => "delivery.concurrentPerGroup",
         }
     }
 

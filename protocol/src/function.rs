@@ -15,6 +15,7 @@ use crate::version::Version;
 
 mod attached_delivery;
 mod aws;
+mod backoff;
 mod cloud;
 mod command;
 mod delivery;
@@ -38,6 +39,7 @@ pub use attached_delivery::QualifiedDelivery;
 pub use aws::{
     AwsCredentials, AwsFirehoseProvider, AwsKinesisProvider, AwsLambdaProvider, AwsSqsProvider,
 };
+pub use backoff::BackoffSpec;
 pub use cloud::{
     AzureFunctionProvider, GcloudFunctionProvider, OpenWhiskProvider, ServiceAccountKey,
 };
@@ -265,6 +267,7 @@ impl Record for Function {
             .chain(self.health.as_ref().map(|_| Feature::Health))
             .chain(self.affinity.map(|_| Feature::Affinity))
             .chain(self.worker.then_some(Feature::Workers))
+            .chain(delivery.and_then(|it| it.backoff).map(|_| Feature::Backoff))
             .chain(self.attached_features())
             .collect()
     }

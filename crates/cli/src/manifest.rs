@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use protocol::application::VersionCheck;
 use protocol::function::IN_DIRECTORY;
 use protocol::function::{
-    Affinity, DeliverySpec, DurableSpec, LimitsSpec, SandboxSpec, ScalingSpec,
+    Affinity, BackoffSpec, DeliverySpec, DurableSpec, LimitsSpec, SandboxSpec, ScalingSpec,
 };
 use protocol::json::fields;
 use protocol::{ApplicationName, DomainName, Function, FunctionId, RateSpec, SecretUse, Space};
@@ -522,6 +522,7 @@ fn describe_unknown(message: &str) -> Option<String> {
         "limits.rate" => fields::<RateSpec>(),
         "scaling" => fields::<ScalingSpec>(),
         "delivery" => fields::<DeliverySpec>(),
+        "delivery.backoff" => fields::<BackoffSpec>(),
         "durable" => fields::<DurableSpec>(),
         "sandbox" => fields::<SandboxSpec>(),
         _ => {

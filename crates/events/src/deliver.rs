@@ -409,6 +409,9 @@ impl Deliver for Invocations {
             statuses: (subscription_spec.and_then(|spec| spec.retry_on.clone()))
                 .or_else(|| function_spec?.retry_on.clone())
                 .unwrap_or_default(),
+            backoff: function_spec
+                .and_then(|spec| spec.backoff)
+                .unwrap_or_default(),
         }
     }
 

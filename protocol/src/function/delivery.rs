@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::Function;
+use super::{BackoffSpec, Function};
 use crate::destination::Destination;
 
 /// `delivery` as it was set.
@@ -24,6 +24,9 @@ pub struct DeliverySpec {
     /// Statuses of the function's answer that are retried, besides those that always are: at most 32, each from 300 to 599.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry_on: Option<Vec<u16>>,
+    /// The pauses between attempts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backoff: Option<BackoffSpec>,
     /// The destination that is notified when a queued event or invocation succeeded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub on_success: Option<Destination>,

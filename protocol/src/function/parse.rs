@@ -228,6 +228,7 @@ impl Function {
         if let Some(delivery) = &self.delivery {
             check_delivery(delivery.attempts, delivery.max_age_seconds)?;
             check_retry_on(delivery.retry_on.as_deref())?;
+            delivery.backoff.unwrap_or_default().check()?;
             check_range("delivery.hopsMax", delivery.hops_max, 0, 1_000_000)?;
             for (field, destination) in delivery.destinations() {
                 destination.check(field).map_err(Invalid)?;

@@ -25,7 +25,8 @@ mod tests {
     use std::collections::BTreeSet;
 
     use protocol::function::{
-        Contract, DeliverySpec, DurableSpec, EventFormat, LimitsSpec, SandboxSpec, ScalingSpec,
+        BackoffSpec, Contract, DeliverySpec, DurableSpec, EventFormat, LimitsSpec, SandboxSpec,
+        ScalingSpec,
     };
     use protocol::json::fields;
     use protocol::{RateSpec, SecretUse};
@@ -75,6 +76,7 @@ mod tests {
         check("rate", fields::<RateSpec>());
         check("scaling", fields::<ScalingSpec>());
         check("delivery", fields::<DeliverySpec>());
+        check("backoff", fields::<BackoffSpec>());
         check("durable", fields::<DurableSpec>());
         check("sandbox", fields::<SandboxSpec>());
     }

@@ -40,8 +40,12 @@ async fn subscription_retry_settings_override_those_of_function() {
         assert_eq!(retry.attempts_max, attempts, "{subscribed} {functions}");
         let age = seconds.map(Duration::from_secs);
         assert_eq!(retry.until_age, age, "{subscribed} {functions}");
+        let initial = json!(retry.backoff.initial_seconds);
+        assert_eq!(initial, functions["backoff"]["initialSeconds"]);
     };
     check(json!(null), json!(null), (None, None));
+    let backoff = json!({"backoff": {"initialSeconds": 30}});
+    check(json!({"attempts": 2}), backoff, (Some(2), None));
     check(json!({"attempts": 2}), json!(null), (Some(2), None));
     check(json!(null), json!({"attempts": 5}), (Some(5), None));
     check(

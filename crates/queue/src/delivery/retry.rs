@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use protocol::function::BackoffSpec;
 use protocol::{Component, Effect, ErrorCode, Failure};
 use support::Backoff;
 
@@ -38,6 +39,8 @@ pub struct RetryOverride {
     pub until_age: Option<Duration>,
     /// Statuses that are retried besides 408, 429 and 5xx.
     pub statuses: Vec<u16>,
+    /// The pauses between attempts.
+    pub backoff: BackoffSpec,
 }
 
 /// The retry settings of one delivery.
@@ -72,11 +75,13 @@ impl Shared {
             DeliveryGuarantee::AtMostOnce => RetryOverride::default(),
             DeliveryGuarantee::AtLeastOnce => self.args.deliver.retry_override(&leased.delivery),
         };
+        let (backoff, backoff_max) = overrides.backoff.pauses((retry.backoff, retry.backoff_max));
         Policy {
             retry: Retry {
+                backoff,
+                backoff_max,
                 attempts_max: overrides.attempts_max.unwrap_or(retry.attempts_max),
                 until_age: overrides.until_age.unwrap_or(retry.until_age),
-                ..retry
             },
             statuses: overrides.statuses,
         }

@@ -1,5 +1,7 @@
 //! The retry settings of functions, and the hook for failed attempts.
 
+use protocol::function::BackoffSpec;
+
 use super::*;
 use crate::delivery::RetryOverride;
 
@@ -32,6 +34,14 @@ impl Deliver for Failing {
             },
             "patient" => RetryOverride {
                 statuses: vec![404],
+                ..RetryOverride::default()
+            },
+            // Its first pause exceeds the maximum age.
+            "slow" => RetryOverride {
+                backoff: BackoffSpec {
+                    initial_seconds: Some(61),
+                    max_seconds: None,
+                },
                 ..RetryOverride::default()
             },
             _ => RetryOverride::default(),
@@ -84,12 +94,20 @@ async fn function_retry_settings_replace_the_defaults() {
         },
         meters: Meters::custom(),
     });
-    for function in ["noted", "once", "fresh", "thrice", "patient", "unrecorded"] {
+    for function in [
+        "noted",
+        "once",
+        "fresh",
+        "thrice",
+        "patient",
+        "unrecorded",
+        "slow",
+    ] {
         let deliveries = conformance::deliveries(function, 1);
         queue.enqueue(deliveries).await.unwrap();
     }
     // All except `noted`.
-    let dead = directory.dead(&queue, 5).await;
+    let dead = directory.dead(&queue, 6).await;
     let ended = |function: &str| {
         let calls = failing.calls.lock();
         let calls = calls.iter().filter(|called| *called == function).count();
@@ -101,6 +119,7 @@ async fn function_retry_settings_replace_the_defaults() {
     assert_eq!(ended("once"), (1, Some(ErrorCode::FunctionFailed)));
     assert_eq!(ended("fresh"), (0, Some(ErrorCode::Expired)));
     assert_eq!(ended("thrice"), (3, Some(ErrorCode::FunctionFailed)));
+    assert_eq!(ended("slow"), (1, Some(ErrorCode::FunctionFailed)));
     assert_eq!(ended("noted"), (1, None));
     assert_eq!(ended("patient"), (3, Some(ErrorCode::FunctionFailed)));
     assert_eq!(ended("unrecorded"), (1, Some(ErrorCode::Interrupted)));

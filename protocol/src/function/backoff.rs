@@ -1,0 +1,98 @@
+//! `delivery.backoff`: the pauses between the attempts of a function's queued work.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::Invalid;
+use super::parse::check_range;
+
+/// One day.
+const SECONDS_MAX: u32 = 86_400;
+
+/// The pauses between attempts. They double from the first to the longest, and each is up to half longer at random.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct BackoffSpec {
+    /// Seconds before the second attempt, from 1 to 86400; the node's `queue.retry_backoff` when absent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub initial_seconds: Option<u32>,
+    /// Seconds at which the doubling ends, from `initialSeconds` to 86400; the higher of that and the node's
+    /// `queue.retry_backoff_max` when absent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_seconds: Option<u32>,
+}
+
+impl BackoffSpec {
+    /// The first and the longest pause, on a node that has these two.
+    pub fn pauses(self, (initial, max): (Duration, Duration)) -> (Duration, Duration) {
+        let duration = |seconds: u32| Duration::from_secs(seconds.into());
+        let own_initial = self.initial_seconds.map(duration);
+        let default_max = max.max(own_initial.unwrap_or_default());
+        let max = self.max_seconds.map_or(default_max, duration);
+        (own_initial.unwrap_or(initial).min(max), max)
+    }
+
+    pub(super) fn check(self) -> Result<(), Invalid> {
+        let (initial, max) = (self.initial_seconds, self.max_seconds);
+        check_range("delivery.backoff.initialSeconds", initial, 1, SECONDS_MAX)?;
+        let least = initial.unwrap_or(1);
+        check_range("delivery.backoff.maxSeconds", max, least, SECONDS_MAX)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::{Feature, Function, Record};
+
+    fn parse(backoff: &Value) -> Result<Function, Invalid> {
+        let body = json!({"type": "process", "provider": {"command": ["a"]}, "delivery": {"backoff": backoff}});
+        Function::parse("default", Some("f"), body.to_string().as_bytes())
+    }
+
+    #[test]
+    fn absent_pauses_are_those_of_the_node() {
+        let seconds = Duration::from_secs;
+        for (sent, initial, max) in [
+            (json!({}), 5, 300),
+            (json!({"initialSeconds": 10}), 10, 300),
+            (json!({"initialSeconds": 600}), 600, 600),
+            (json!({"maxSeconds": 2}), 2, 2),
+            (json!({"initialSeconds": 30, "maxSeconds": 900}), 30, 900),
+        ] {
+            let function = parse(&sent).unwrap();
+            assert_eq!(function.features(), [Feature::Backoff]);
+            let backoff = function.delivery.unwrap().backoff.unwrap();
+            let pauses = backoff.pauses((seconds(5), seconds(300)));
+            assert_eq!(pauses, (seconds(initial), seconds(max)), "{sent}");
+        }
+    }
+
+    #[test]
+    fn invalid_pauses_are_refused() {
+        for (sent, expected) in [
+            (
+                json!({"initialSeconds": 0}),
+                "delivery.backoff.initialSeconds is 0, expected 1 to 86400",
+            ),
+            (
+                json!({"maxSeconds": 86_401}),
+                "delivery.backoff.maxSeconds is 86401, expected 1 to 86400",
+            ),
+            (
+                json!({"initialSeconds": 9, "maxSeconds": 8}),
+                "delivery.backoff.maxSeconds is 8, expected 9 to 86400",
+            ),
+            (
+                json!({"initial": 9}),
+                "unknown field \"delivery.backoff.initial\" for type process",
+            ),
+        ] {
+            assert_eq!(parse(&sent).unwrap_err().0, expected);
+        }
+    }
+}

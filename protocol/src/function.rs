@@ -268,6 +268,7 @@ impl Record for Function {
             .chain(self.affinity.map(|_| Feature::Affinity))
             .chain(self.worker.then_some(Feature::Workers))
             .chain(delivery.and_then(|it| it.backoff).map(|_| Feature::Backoff))
+            .chain(self.concurrent_per_group().map(|_| Feature::Groups))
             .chain(self.attached_features())
             .collect()
     }

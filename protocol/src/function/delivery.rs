@@ -38,6 +38,9 @@ pub struct DeliverySpec {
     /// stored value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hops_max: Option<u32>,
+    /// How many jobs, events and workflows of one group run at once, from 1 to 1000. With 1, they run in the order of their acceptance.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub concurrent_per_group: Option<u32>,
 }
 
 impl DeliverySpec {
@@ -57,11 +60,38 @@ impl DeliverySpec {
 }
 
 impl Function {
+    /// `delivery.concurrentPerGroup`, if it is set.
+    pub fn concurrent_per_group(&self) -> Option<u32> {
+        self.delivery.as_ref()?.concurrent_per_group
+    }
+
     /// Whether an interrupted invocation may be run again.
     pub fn is_idempotent(&self) -> bool {
         self.delivery
             .as_ref()
             .and_then(|delivery| delivery.idempotent)
             .unwrap_or(false)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use crate::{Feature, Function, Record};
+
+    #[test]
+    fn concurrency_of_groups_is_checked_and_needs_its_feature() {
+        let parse = |count: u32| {
+            let body = json!({"type": "process", "provider": {"command": ["a"]}, "delivery": {"concurrentPerGroup": count}});
+            Function::parse("default", Some("f"), body.to_string().as_bytes())
+        };
+        let function = parse(1).unwrap();
+        assert_eq!(function.concurrent_per_group(), Some(1));
+        assert_eq!(function.features(), [Feature::Groups]);
+        for count in [0, 1_001] {
+            let expected = format!("delivery.concurrentPerGroup is {count}, expected 1 to 1000");
+            assert_eq!(parse(count).unwrap_err().0, expected);
+        }
     }
 }

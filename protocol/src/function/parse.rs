@@ -230,6 +230,8 @@ impl Function {
             check_retry_on(delivery.retry_on.as_deref())?;
             delivery.backoff.unwrap_or_default().check()?;
             check_range("delivery.hopsMax", delivery.hops_max, 0, 1_000_000)?;
+            let per_group = delivery.concurrent_per_group;
+            check_range("delivery.concurrentPerGroup", per_group, 1, 1_000)?;
             for (field, destination) in delivery.destinations() {
                 destination.check(field).map_err(Invalid)?;
             }

@@ -85,6 +85,7 @@ fn from_options(
             on_success: args.on_success.clone(),
             on_failure: args.on_failure.clone(),
             hops_max: args.hops_max,
+            concurrent_per_group: None,
         }),
         sandbox: unless_default(SandboxSpec {
             read_only_root: args.read_only_root.then_some(true),

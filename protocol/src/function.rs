@@ -26,6 +26,7 @@ mod headers;
 mod hops;
 mod limits;
 mod parse;
+mod pause;
 mod placement;
 mod sandbox;
 mod scaling;
@@ -107,6 +108,12 @@ pub struct Function {
     /// How the visitors of its domains stay with an instance.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub affinity: Option<Affinity>,
+    /// Since when its background work is held, in milliseconds since 1970. Set by the node, never by a client.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub paused_at_ms: Option<u64>,
+    /// When its last pause ended, unless it is paused again. Set by the node, never by a client.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub resumed_at_ms: Option<u64>,
     /// Names and values that the owner attaches.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub metadata: Option<BTreeMap<String, String>>,
@@ -269,6 +276,7 @@ impl Record for Function {
             .chain(self.worker.then_some(Feature::Workers))
             .chain(delivery.and_then(|it| it.backoff).map(|_| Feature::Backoff))
             .chain(self.concurrent_per_group().map(|_| Feature::Groups))
+            .chain(self.is_paused().then_some(Feature::Pause))
             .chain(self.attached_features())
             .collect()
     }

@@ -107,7 +107,7 @@ pub(crate) fn without_attached(mut function: Function) -> Function {
     if let Some(metadata) = &mut function.metadata {
         metadata.retain(|key, _| !key.starts_with(PREFIX));
     }
-    function
+    function.without_pause()
 }
 
 /// The provisioned instances of each version. Those of an alias are divided by its weights, and rounded up.

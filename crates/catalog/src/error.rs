@@ -111,6 +111,11 @@ pub enum Error {
         /// The setting.
         max: u64,
     },
+    /// A worker was to be paused.
+    #[error(
+        "function {0} is a worker, expected one that gets jobs or events: a pause would not stop it"
+    )]
+    WorkerPause(String),
     /// A version or an alias.
     #[error(transparent)]
     Version(#[from] VersionError),
@@ -200,6 +205,7 @@ impl Error {
             | Self::UnknownAuthorizer => ErrorCode::FunctionNotFound,
             Self::Identity { .. }
             | Self::ScheduleLimit(_)
+            | Self::WorkerPause(_)
             | Self::UnknownSecret { .. }
             | Self::SecretSize { .. } => ErrorCode::InvalidRequest,
             Self::Version(error) => error.code(),

@@ -131,6 +131,23 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn pause_needs_all_nodes_and_resuming_does_not() {
+        let (node, nodes, _) = start();
+        let catalog = &node.catalog;
+        catalog
+            .create(function(&Value::Null, &Value::Null))
+            .await
+            .unwrap();
+        let refused = catalog.set_paused("default", "f", true).await.unwrap_err();
+        assert!(refused.to_string().starts_with("paused needs"), "{refused}");
+        nodes.are_upgraded.store(true, Ordering::Relaxed);
+        catalog.set_paused("default", "f", true).await.unwrap();
+        nodes.are_upgraded.store(false, Ordering::Relaxed);
+        let resumed = catalog.set_paused("default", "f", false).await.unwrap();
+        assert!(!resumed.record.is_paused());
+    }
+
+    #[tokio::test]
     async fn import_with_an_unsupported_feature_writes_nothing() {
         let (node, nodes, store) = start();
         let backup = Backup::new(Arc::clone(&store), vault(&store)).with_nodes_of(&node.catalog);

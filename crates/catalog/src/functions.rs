@@ -72,6 +72,10 @@ impl Rules for Function {
         Privilege::of_timeouts(self, previous)
     }
 
+    fn keep_state(&mut self, previous: &Self) {
+        self.inherit_pause(previous);
+    }
+
     fn fill_defaults(&mut self, previous: Option<&Previous<Self>>) {
         let previous = previous.and_then(Previous::record);
         self.fill_hops_max(previous);

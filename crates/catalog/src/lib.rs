@@ -29,6 +29,7 @@ mod functions;
 mod guards;
 mod kinds;
 mod layers;
+mod pauses;
 pub mod progress;
 mod records;
 mod rules;

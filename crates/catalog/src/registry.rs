@@ -183,6 +183,12 @@ impl Registry {
         self.functions.get(space.as_str(), id.as_str())
     }
 
+    /// Whether the background work of a function is held.
+    pub fn is_paused(&self, space: &Space, id: &FunctionId) -> bool {
+        self.function(space, id)
+            .is_some_and(|registered| registered.function.is_paused())
+    }
+
     /// Finds an event type.
     pub fn event_type(
         &self,

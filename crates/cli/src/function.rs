@@ -12,6 +12,7 @@ use crate::records;
 pub(crate) mod invoke;
 pub(crate) mod list;
 pub(crate) mod logs;
+mod pause;
 mod record;
 mod register;
 mod scaling;
@@ -31,6 +32,12 @@ pub enum FunctionCommand {
 
     /// Delete a function; its instances stop after their last invocation
     Delete(FunctionArgs),
+
+    /// Hold the events, jobs and workflows of a function; synchronous calls go on
+    Pause(FunctionArgs),
+
+    /// Run the events, jobs and workflows of a paused function again
+    Resume(FunctionArgs),
 
     /// Invoke a function and print its result
     Invoke(invoke::InvokeArgs),
@@ -67,6 +74,8 @@ pub(crate) async fn run(
             records::get(options, Call::get(&path), console).await
         }
         FunctionCommand::Delete(args) => delete(options, args, console).await,
+        FunctionCommand::Pause(args) => pause::run(options, &args.id, true, console).await,
+        FunctionCommand::Resume(args) => pause::run(options, &args.id, false, console).await,
         FunctionCommand::Invoke(args) => invoke::run(options, args, console).await,
         FunctionCommand::Logs(args) => Box::pin(logs::run(options, args, console)).await,
         FunctionCommand::Scaling(args) => Box::pin(scaling::run(options, args, console)).await,

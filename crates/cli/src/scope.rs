@@ -30,7 +30,7 @@ const COMMANDS: [(SpaceUse, &[&str]); 4] = [
         "dev", "up", "console", "migrate aws", "context add", "invoke", "list", "logs", "delete", "emit", "rollback",
         "releases", "app list", "app delete",
         "function register", "function list", "function get", "function delete", "function invoke", "function logs",
-        "function scaling", "version publish", "version list", "version delete",
+        "function scaling", "function pause", "function resume", "version publish", "version list", "version delete",
         "alias set", "alias list", "alias show", "alias delete",
         "subscription create", "subscription list", "subscription get", "subscription delete",
         "event-type create", "event-type list", "event-type get", "event-type delete",

@@ -14,7 +14,7 @@ use protocol::{
     Answered, Component, Destination, Effect, ErrorCode, Event, Failure, Function, InvocationId,
     Reply, Version, subscription,
 };
-use queue::delivery::RetryOverride;
+use queue::delivery::{FunctionState, RetryOverride};
 use queue::{
     Attempt, Completion as Settled, Deliver, Delivery, DeliveryGuarantee, Leased, Origin, Outcome,
 };
@@ -29,7 +29,7 @@ use crate::emit::Emitter;
 use crate::event_log::StepKind;
 use crate::executions::deliver as executions;
 use crate::scheduler::overlap;
-use crate::{content, loops, node, workflows};
+use crate::{content, loops, node, pause, workflows};
 
 /// The pause before a retry of a delivery that failed for good, but whose `onFailure` could not be notified.
 const NOTIFY_RETRY_PAUSE: Duration = Duration::from_secs(5);
@@ -413,6 +413,10 @@ impl Deliver for Invocations {
                 .and_then(|spec| spec.backoff)
                 .unwrap_or_default(),
         }
+    }
+
+    fn function_state(&self, delivery: &Delivery) -> FunctionState {
+        pause::function_state(&self.emitter.node().registry(), delivery)
     }
 
     async fn failed(&self, leased: &Leased, failure: &Failure, outcome: Outcome) -> Outcome {

@@ -327,7 +327,10 @@ impl Emitter {
             };
             last = Some((event, bytes.clone()));
             let accepted_at = *accepted_at.get_or_insert_with(support::clock::now);
-            deliveries.push(delivery(subscription, bytes, ordinal, accepted_at));
+            let mut queued = delivery(subscription, bytes, ordinal, accepted_at);
+            // A function is often paused because it fails, and its events must then be kept.
+            queued.may_overflow &= !registry.is_paused(&queued.space, &queued.function_id);
+            deliveries.push(queued);
         }
     }
 }

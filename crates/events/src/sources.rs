@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use catalog::registry::Table;
 use catalog::{Reader, Registry};
 use cluster::Members;
 use config::{Settings, Store};
@@ -138,8 +137,8 @@ async fn run_pollers(
 ) {
     let mut pollers: BTreeMap<String, DropGuard> = BTreeMap::new();
     loop {
-        let table = args.registry.get().table::<EventSourceMapping>().clone();
-        let mut mappings = enabled_mappings(&table);
+        let registry = args.registry.get();
+        let mut mappings = enabled_mappings(&registry);
         let keys: Keys = mappings.keys().cloned().collect();
         enabled_keys.send_if_modified(|known| std::mem::replace(known, keys) != *known);
         let held = held_keys.borrow_and_update().clone();
@@ -161,20 +160,26 @@ async fn run_pollers(
         }
         metrics::gauge!("hearth_event_source_pollers").set(pollers.len() as f64);
         tokio::select! {
-            true = wait_for_change(&args.registry, &table) => {}
+            true = wait_for_change(&args.registry, &registry) => {}
             Ok(()) = held_keys.changed() => {}
             else => return,
         }
     }
 }
 
-/// Waits until the registry has other mappings than these; false when it will change no more.
-async fn wait_for_change(registry: &Reader<Registry>, known: &Table<EventSourceMapping>) -> bool {
+/// Waits until the registry has other mappings or functions than this one; false when it will change no more.
+async fn wait_for_change(registry: &Reader<Registry>, known: &Registry) -> bool {
     let mut changes = registry.changes();
     let is_unchanged = || {
         let registry = registry.load();
         let table = registry.table::<EventSourceMapping>();
-        table.changes_since(known).is_empty()
+        table
+            .changes_since(known.table::<EventSourceMapping>())
+            .is_empty()
+            && registry
+                .functions
+                .changes_since(&known.functions)
+                .is_empty()
     };
     while is_unchanged() {
         if changes.changed().await.is_err() {
@@ -184,16 +189,43 @@ async fn wait_for_change(registry: &Reader<Registry>, known: &Table<EventSourceM
     true
 }
 
-fn enabled_mappings(
-    table: &Table<EventSourceMapping>,
-) -> BTreeMap<String, Arc<EventSourceMapping>> {
+/// The messages of a paused function stay in their queue, where each receipt would count as an attempt.
+fn enabled_mappings(registry: &Registry) -> BTreeMap<String, Arc<EventSourceMapping>> {
+    let table = registry.table::<EventSourceMapping>();
     let all = table.iter().map(|stored| &stored.record);
-    all.filter(|mapping| mapping.enabled)
-        .map(|mapping| {
-            (
-                format!("{}/{}", mapping.space, mapping.uuid),
-                Arc::clone(mapping),
-            )
-        })
-        .collect()
+    all.filter(|mapping| {
+        mapping.enabled && !registry.is_paused(&mapping.space, &mapping.function_id)
+    })
+    .map(|mapping| {
+        (
+            format!("{}/{}", mapping.space, mapping.uuid),
+            Arc::clone(mapping),
+        )
+    })
+    .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use catalog::Versioned;
+    use protocol::{Function, Space};
+
+    use super::*;
+
+    #[test]
+    fn mapping_of_a_paused_function_is_not_polled() {
+        for is_paused in [true, false] {
+            let body = br#"{"type":"http","provider":{"url":"http://a.example/"}}"#;
+            let mut function = Function::parse("default", Some("f"), body).unwrap();
+            function.set_paused(is_paused, 1);
+            let mapping = EventSourceMapping::new(
+                Space::default_space(),
+                "arn:aws:sqs:eu-west-1:123456789012:q".parse().unwrap(),
+                function.function_id.clone(),
+            );
+            let mut registry = catalog::testing::registry([function], []);
+            registry.insert::<EventSourceMapping>(Versioned::new(mapping, config::Revision(1)));
+            assert_eq!(enabled_mappings(&registry).is_empty(), is_paused);
+        }
+    }
 }

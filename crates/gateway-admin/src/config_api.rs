@@ -179,6 +179,8 @@ fn all_records() -> OpenApiRouter<Arc<Shared>> {
             functions::replace,
             functions::delete
         ))
+        .routes(routes!(functions::pause))
+        .routes(routes!(functions::resume))
         .routes(routes!(logs::read_function_logs))
         .routes(routes!(scaling::read))
         .routes(routes!(function_check::check))

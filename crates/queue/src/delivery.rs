@@ -14,7 +14,9 @@ use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::backend::{Delivery, DeliveryGuarantee, Leased, Outcome, Permits, Queue, Stats};
+use crate::backend::{
+    Delivery, DeliveryGuarantee, Leased, Outcome, Permits, Queue, Stats, WaitCause,
+};
 
 mod attempt;
 pub(crate) mod log_throttle;
@@ -36,6 +38,17 @@ pub enum Completion {
     Delivered,
     /// There was nothing left to do, as its execution had ended.
     Void,
+}
+
+/// Whether a function takes deliveries.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FunctionState {
+    /// It takes them.
+    Active,
+    /// They wait in line, and do not expire.
+    Paused,
+    /// Its last pause ended this long ago. No delivery counts as older than that.
+    Resumed(Duration),
 }
 
 /// Hands an event, or an invocation, to a function.
@@ -61,6 +74,11 @@ pub trait Deliver: Send + Sync + fmt::Debug + 'static {
     /// The settings of the subscription or function that replace those of [`Retry`]. Runs for every delivery, so it must be cheap.
     fn retry_override(&self, _delivery: &Delivery) -> RetryOverride {
         RetryOverride::default()
+    }
+
+    /// The state of the function that a delivery calls. Runs twice for every delivery, so it must be cheap.
+    fn function_state(&self, _delivery: &Delivery) -> FunctionState {
+        FunctionState::Active
     }
 
     /// Records a failed attempt before the delivery is settled. Returns the outcome to settle it with.
@@ -297,13 +315,18 @@ impl Shared {
         let Args { queue, deliver, .. } = &self.args;
         fault_point!("loop.begun");
         let readiness = deliver.ready().await;
-        let retry = self.retry(leased);
+        let state = deliver.function_state(&leased.delivery);
+        if state == FunctionState::Paused && !leased.handling.is_overflow {
+            return AttemptEnd::held();
+        }
+        let retry = self.retry(leased, state);
         let attempt = Attempt::new(
             &**queue,
             leased,
             retry.attempts_max(),
             self.paused.subscribe(),
-        );
+        )
+        .made_by(&**deliver);
         let (failure, outcome) = if let Err(failure) = readiness {
             (
                 failure.clone(),
@@ -361,6 +384,20 @@ impl Shared {
         let Args { queue, meters, .. } = &self.args;
         if queue.guarantee() == DeliveryGuarantee::AtMostOnce {
             meters.lost.increment(count as u64);
+        }
+    }
+}
+
+impl AttemptEnd {
+    /// The end of a lease whose function is paused. Its lane leases the first in line again within a second.
+    fn held() -> Self {
+        let outcome = Outcome::Wait {
+            at_least: Duration::ZERO,
+            cause: WaitCause::Busy,
+        };
+        Self {
+            settled: outcome.clone(),
+            outcome,
         }
     }
 }

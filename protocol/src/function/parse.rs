@@ -92,6 +92,12 @@ struct Sent {
     #[serde(default)]
     affinity: Option<super::Affinity>,
     #[serde(default)]
+    #[expect(dead_code, reason = "a record that was read can be sent back")]
+    paused_at_ms: Option<u64>,
+    #[serde(default)]
+    #[expect(dead_code, reason = "a record that was read can be sent back")]
+    resumed_at_ms: Option<u64>,
+    #[serde(default)]
     metadata: Option<BTreeMap<String, String>>,
 }
 
@@ -149,6 +155,8 @@ impl Function {
             health: sent.health,
             health_host: sent.health_host,
             affinity: sent.affinity,
+            paused_at_ms: None,
+            resumed_at_ms: None,
             metadata: sent.metadata.filter(|metadata| !metadata.is_empty()),
         };
         function.check_ranges()?;

@@ -55,6 +55,12 @@ struct Record {
     health_host: Option<String>,
     /// How the visitors of its domains stay with an instance.
     affinity: Option<super::Affinity>,
+    /// Since when its background work is held, in milliseconds since 1970; absent unless it is paused.
+    #[schema(read_only)]
+    paused_at_ms: Option<u64>,
+    /// When its last pause ended, unless it is paused again.
+    #[schema(read_only)]
+    resumed_at_ms: Option<u64>,
     /// Names and values that the owner attaches.
     metadata: Option<BTreeMap<String, String>>,
 }

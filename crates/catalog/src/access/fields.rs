@@ -68,7 +68,7 @@ const DECISIONS: &[(&str, Decision, &str)] = &[
     ("function::ContainerProvider", ARCHIVE, "package"),
     ("function::ContainerProvider", Harmless, "contract port entrypoint command working_directory env secrets"),
     ("function::Function", Harmless, "space function_id version provider limits scaling delivery sandbox placement event_format metadata"),
-    ("function::Function", Harmless, "durable worker health health_host affinity"),
+    ("function::Function", Harmless, "durable worker health health_host affinity paused_at_ms resumed_at_ms"),
     ("function::HttpProvider", URL, "url headers"),
     ("function::ProcessProvider", PROCESS, "command contract env secrets"),
     ("function::Provider", PROCESS, "Process"),

@@ -189,7 +189,7 @@ impl Catalog {
         if !is_own {
             claim.adopting.insert(function_id.clone());
         }
-        let mut fields = changed_fields(&current, &wanted.current_record());
+        let mut fields = changed_fields(&current.without_pause(), &wanted.current_record());
         let live = owners.application.functions.get(id).copied();
         for version in [live, restored] {
             let Some(version) = version else { continue };
@@ -247,7 +247,7 @@ impl Catalog {
         for (id, wanted) in &release.functions {
             let record = wanted.current_record();
             let current = self.read::<Function>(space.as_str(), id.as_str()).await?;
-            if current.as_ref() != Some(&record) {
+            if current.map(Function::without_pause).as_ref() != Some(&record) {
                 let updated = self.update(record, None).boxed().await;
                 updated.map_err(|error| in_field(id, "function", error))?;
             }

@@ -317,6 +317,27 @@ async fn changed_command_or_check_runs_without_a_new_version() {
 }
 
 #[tokio::test]
+async fn pause_outlasts_releases_and_rollbacks_and_is_no_change() {
+    let shop = Shop::start();
+    let catalog = &shop.node.catalog;
+    let release = |program: &str| deploy(json!({"web": serving(program, "/")}));
+    shop.apply(release("one")).await;
+    let paused = catalog.set_paused("default", "web", true).await.unwrap();
+    assert!(paused.record.is_paused());
+    let (plan, _) = shop.begin(release("one")).await.unwrap();
+    assert!(plan.changes.is_empty(), "{plan:?}");
+    for (next, program) in [
+        (release("two"), "two"),
+        (request(ReleaseSource::Rollback(None)), "one"),
+    ] {
+        shop.apply(next).await;
+        assert_eq!(shop.live("web"), program);
+        let current = catalog.get::<Function>("default", "web").await.unwrap();
+        assert_eq!(current.record.paused_at_ms, paused.record.paused_at_ms);
+    }
+}
+
+#[tokio::test]
 async fn rollback_without_a_number_only_cancels_a_deploy_under_way() {
     let shop = Shop::start();
     let version = |program: &str| deploy(json!({"web": serving(program, "/")}));

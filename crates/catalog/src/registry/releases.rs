@@ -182,7 +182,7 @@ pub(super) fn same_as_current(
     let comparable = |function: &Function| {
         let mut copy = Function {
             version: None,
-            ..function.clone()
+            ..function.clone().without_pause()
         };
         let scaling = copy.scaling.get_or_insert_default();
         // Its default follows `min`.

@@ -96,8 +96,13 @@ fn row(record: &Value) -> [String; 8] {
     let (limits, scaling) = (function.limits(), function.scaling());
     let is_pooled = function.is_pooled();
     let has_instances = function.contract().is_some();
+    let mark = if function.is_paused() {
+        " (paused)"
+    } else {
+        ""
+    };
     [
-        function.function_id.to_string(),
+        format!("{}{mark}", function.function_id),
         function.type_name().to_owned(),
         function
             .contract()

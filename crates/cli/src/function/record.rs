@@ -50,6 +50,8 @@ fn from_options(
         health: None,
         health_host: None,
         affinity: None,
+        paused_at_ms: None,
+        resumed_at_ms: None,
         space: options.space.clone(),
         function_id: id.clone(),
         version: None,

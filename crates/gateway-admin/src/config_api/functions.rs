@@ -151,6 +151,53 @@ pub(super) async fn delete(
     Ok(gone())
 }
 
+/// Pause the background work of a function.
+///
+/// Its events, jobs and workflows are accepted and wait, in all versions, and its SQS queues are not polled. Running work and
+/// synchronous calls go on.
+#[utoipa::path(
+    post,
+    operation_id = "pause_function",
+    path = "/v1/spaces/{space}/functions/{id}/pause",
+    tag = "config",
+    params(("space" = Space, Path, description = "The space"), ("id" = FunctionId, Path, description = "The function's id")),
+    responses(
+        (status = 200, description = "The record, also if it was paused already", body = Function),
+        (status = 400, description = "The function is a worker", body = Errors),
+        (status = 404, description = "There is no such function", body = Errors),
+        (status = 409, description = "Some nodes are of a version that would ignore the pause", body = Errors),
+    ),
+)]
+pub(super) async fn pause(
+    State(shared): State<Arc<Shared>>,
+    Segments((space, id)): Segments<(String, String)>,
+) -> Result<Response, Error> {
+    let stored = shared.catalog().set_paused(&space, &id, true).await?;
+    Ok(tags::record(&stored))
+}
+
+/// Resume the background work of a function.
+///
+/// The maximum age of its waiting work starts anew.
+#[utoipa::path(
+    post,
+    operation_id = "resume_function",
+    path = "/v1/spaces/{space}/functions/{id}/resume",
+    tag = "config",
+    params(("space" = Space, Path, description = "The space"), ("id" = FunctionId, Path, description = "The function's id")),
+    responses(
+        (status = 200, description = "The record, also if it was not paused", body = Function),
+        (status = 404, description = "There is no such function", body = Errors),
+    ),
+)]
+pub(super) async fn resume(
+    State(shared): State<Arc<Shared>>,
+    Segments((space, id)): Segments<(String, String)>,
+) -> Result<Response, Error> {
+    let stored = shared.catalog().set_paused(&space, &id, false).await?;
+    Ok(tags::record(&stored))
+}
+
 /// The function, and the unknown fields that are ignored.
 fn parse(
     space: &str,

@@ -26,6 +26,26 @@ async fn register(sandbox: &Sandbox, url: &str) {
 }
 
 #[tokio::test]
+async fn pause_outlasts_an_update_and_is_in_no_version() {
+    let sandbox = Sandbox::start();
+    assert_eq!(send(&sandbox, "POST", "pause", "").await.status, 404);
+    register(&sandbox, "http://a.example").await;
+    let paused = read(&send(&sandbox, "POST", "pause", "").await);
+    assert!(paused["pausedAtMs"].is_u64(), "{paused}");
+    assert_eq!(read(&send(&sandbox, "POST", "pause", "").await), paused);
+    register(&sandbox, "http://b.example").await;
+    let updated = read(&sandbox.admin(Call::get(FUNCTION)).await);
+    assert_eq!(updated["provider"]["url"], "http://b.example");
+    assert_eq!(updated["pausedAtMs"], paused["pausedAtMs"]);
+    let version = read(&send(&sandbox, "POST", "versions", "").await);
+    assert_eq!(version["function"].get("pausedAtMs"), None);
+    let resumed = read(&send(&sandbox, "POST", "resume", "").await);
+    assert_eq!(resumed.get("pausedAtMs"), None);
+    assert!(resumed["resumedAtMs"].is_u64(), "{resumed}");
+    assert_eq!(read(&send(&sandbox, "POST", "versions", "").await), version);
+}
+
+#[tokio::test]
 async fn versions_are_published_read_and_deleted() {
     let sandbox = Sandbox::start();
     let missing = send(&sandbox, "POST", "versions", "").await;

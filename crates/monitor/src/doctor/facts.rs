@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use config::Settings;
 use config::etcd::MemberHealth;
+use events::PausedFunction;
 use protocol::certificate::CertificateStatus;
 use protocol::{ExecutionId, Space};
 use serde::Deserialize;
@@ -48,6 +49,7 @@ pub(super) struct Facts<'a> {
     pub(super) lacking_archives: Vec<(Space, ExecutionId)>,
     /// Why the stream of NATS has recently refused events.
     pub(super) queue_overflow: Option<String>,
+    pub(super) paused_functions: Vec<PausedFunction>,
 }
 
 /// The spaces whose workflows lack room in the store.

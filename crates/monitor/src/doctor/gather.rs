@@ -151,6 +151,7 @@ impl Doctor {
                 .map(|it| it.lacking_archives())
                 .unwrap_or_default(),
             queue_overflow: emitter.queue().recent_overflow(),
+            paused_functions: emitter.paused_functions(),
         }
     }
 

@@ -8,6 +8,7 @@ use super::facts::Facts;
 use crate::api::MissingNode;
 
 mod domains;
+mod functions;
 mod machine;
 mod peers;
 mod store;
@@ -31,6 +32,7 @@ pub const CHECKS: &[&str] = &[
     "etcd_tls",
     "firewall",
     "nodes",
+    "paused_functions",
     "ports",
     "queue",
     "settings",
@@ -60,6 +62,7 @@ const RULES: [Rule; CHECKS.len()] = [
     store::etcd_tls,
     machine::firewall,
     peers::nodes,
+    functions::paused,
     peers::ports,
     store::queue,
     peers::settings,

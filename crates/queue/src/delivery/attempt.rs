@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use protocol::{Component, Effect, ErrorCode, Failure};
 use tokio::sync::watch;
 
+use super::{Deliver, FunctionState};
 use crate::backend::{DeliveryGuarantee, Leased, Origin, Queue};
 
 /// An attempt that waits for a slot of its function, or has started.
@@ -17,6 +18,8 @@ pub struct Attempt<'a> {
     queue: &'a dyn Queue,
     /// Whether this node starts no attempts.
     paused: watch::Receiver<bool>,
+    /// Knows whether the function is paused.
+    deliver: Option<&'a dyn Deliver>,
     is_started: AtomicBool,
 }
 
@@ -34,8 +37,15 @@ impl<'a> Attempt<'a> {
             attempts_max: is_repeated.then_some(attempts_max),
             queue,
             paused,
+            deliver: None,
             is_started: AtomicBool::new(false),
         }
+    }
+
+    /// Keeps the attempt from starting if its function is paused while it waits for a slot.
+    pub(super) fn made_by(mut self, deliver: &'a dyn Deliver) -> Self {
+        self.deliver = Some(deliver);
+        self
     }
 
     /// Counts the attempt. Call it when the function has a slot for the delivery, and before the function can see it.
@@ -45,6 +55,17 @@ impl<'a> Attempt<'a> {
     pub async fn start(&self) -> Result<(), Failure> {
         if *self.paused.borrow() {
             return Err(draining());
+        }
+        if let Some(deliver) = self.deliver
+            && deliver.function_state(&self.leased.delivery) == FunctionState::Paused
+        {
+            let (code, queue) = (ErrorCode::FunctionBusy, Component::Queue);
+            return Err(Failure::new(
+                code,
+                queue,
+                Effect::Refused,
+                "the function is paused",
+            ));
         }
         self.is_started.store(true, Ordering::Release);
         let started = self

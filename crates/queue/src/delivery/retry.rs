@@ -7,7 +7,7 @@ use protocol::function::BackoffSpec;
 use protocol::{Component, Effect, ErrorCode, Failure};
 use support::Backoff;
 
-use super::Shared;
+use super::{FunctionState, Shared};
 use crate::backend::{DeliveryGuarantee, Leased, Outcome, WaitCause, overflow_reason};
 
 /// The longest pause of a function whose endpoint is ejected. A change of its record ends the ejection at once.
@@ -47,6 +47,8 @@ pub struct RetryOverride {
 pub(super) struct Policy {
     retry: Retry,
     statuses: Vec<u16>,
+    /// How much of its maximum age the delivery has used.
+    age: Duration,
 }
 
 impl Shared {
@@ -63,13 +65,13 @@ impl Shared {
         if leased.attempts >= retry.attempts_max {
             return Some(attempts_exhausted(leased.attempts, retry.attempts_max));
         }
-        (age(leased) > retry.until_age).then(|| {
+        (policy.age > retry.until_age).then(|| {
             let text = format!("it waited for longer than {:?}", retry.until_age);
             Failure::new(ErrorCode::Expired, Component::Queue, Effect::Refused, text)
         })
     }
 
-    pub(super) fn retry(&self, leased: &Leased) -> Policy {
+    pub(super) fn retry(&self, leased: &Leased, state: FunctionState) -> Policy {
         let retry = self.args.retry;
         let overrides = match self.args.queue.guarantee() {
             DeliveryGuarantee::AtMostOnce => RetryOverride::default(),
@@ -84,6 +86,10 @@ impl Shared {
                 until_age: overrides.until_age.unwrap_or(retry.until_age),
             },
             statuses: overrides.statuses,
+            age: match state {
+                FunctionState::Resumed(since) => age(leased).min(since),
+                FunctionState::Active | FunctionState::Paused => age(leased),
+            },
         }
     }
 
@@ -97,7 +103,7 @@ impl Shared {
         let is_repeated = self.args.queue.guarantee() == DeliveryGuarantee::AtLeastOnce;
         let retry = policy.retry;
         // In an at-least-once queue, its next lease finds it expired.
-        if is_capacity_refusal(&failure) && (is_repeated || age(leased) < retry.until_age) {
+        if is_capacity_refusal(&failure) && (is_repeated || policy.age < retry.until_age) {
             return wait(&failure);
         }
         let may_pass = !is_permanent(failure.code)
@@ -107,7 +113,7 @@ impl Shared {
                 failure.effect == Effect::Refused
             };
         let after = retry.pause(leased.attempts).max(requested_pause(&failure));
-        if !may_pass || age(leased) + after > retry.until_age {
+        if !may_pass || policy.age + after > retry.until_age {
             return self.give_up(leased, failure);
         }
         let delivery = &leased.delivery;

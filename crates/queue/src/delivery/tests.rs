@@ -10,6 +10,7 @@ use crate::backend::memory::{Limits, MemoryQueue};
 use crate::backend::{DlqEntry, conformance, memory};
 
 mod own;
+mod pause;
 
 /// The time limit of each wait.
 const PATIENCE: Duration = Duration::from_secs(600);

@@ -112,6 +112,7 @@ fn healthy(settings: &Settings) -> Facts<'_> {
         workflow_quota: WorkflowQuota::default(),
         lacking_archives: Vec::new(),
         queue_overflow: None,
+        paused_functions: Vec::new(),
     }
 }
 
@@ -176,7 +177,7 @@ fn checks_without_facts_do_not_count_as_passed() {
         backup: Backup::Unscheduled,
         ..healthy(&settings)
     };
-    let expected = "client_tls cluster_secret disk drains firewall nodes queue settings sign_up versions workflow_archives workflow_quota";
+    let expected = "client_tls cluster_secret disk drains firewall nodes paused_functions queue settings sign_up versions workflow_archives workflow_quota";
     assert_eq!(apply(&facts).checks.join(" "), expected);
 }
 
@@ -258,6 +259,21 @@ fn full_stream_and_lost_archive_are_errors_with_a_remedy() {
     let lose = |facts: &mut Facts<'_>| facts.lacking_archives.push(("shop".parse().unwrap(), id));
     let command = format!("hearth execution cancel {id} --space shop");
     check(&by_hand(), lose, "error workflow_archives -", &command);
+}
+
+#[test]
+fn paused_function_is_a_warning_with_its_backlog() {
+    let pause = |facts: &mut Facts<'_>| {
+        facts.paused_functions.push(events::PausedFunction {
+            space: "shop".parse().unwrap(),
+            function_id: "mail".parse().unwrap(),
+            paused_at_ms: NOW_MS,
+            queued: 12,
+        });
+    };
+    for text in ["with 12 waiting", "function resume mail --space shop"] {
+        check(&by_hand(), pause, "warning paused_functions a", text);
+    }
 }
 
 #[test]

@@ -1,0 +1,43 @@
+//! Pauses and resumes the background work of functions.
+
+use config::retry_on_conflict;
+use protocol::{Function, Record};
+use support::clock::now_ms;
+
+use crate::records::{describe, known_record};
+use crate::{Catalog, Change, Error, Versioned};
+
+impl Catalog {
+    /// Pauses or resumes a function, and changes nothing if it is in that state. This grants no privilege and needs no claim of an
+    /// application, so it also works during a release.
+    ///
+    /// # Errors
+    /// When the function is missing or a worker, or some node would ignore the pause.
+    pub async fn set_paused(
+        &self,
+        space: &str,
+        id: &str,
+        is_paused: bool,
+    ) -> Result<Versioned<Function>, Error> {
+        let key = Function::key_of(space, id);
+        retry_on_conflict!(describe::<Function>(id), {
+            let previous = self.previous::<Function>(&key, id, None).await?;
+            let mut function = known_record(&previous)?.clone();
+            let revision = if function.is_paused() == is_paused {
+                Some(previous.entry.revision)
+            } else if is_paused && function.worker {
+                return Err(Error::WorkerPause(id.to_owned()));
+            } else {
+                function.set_paused(is_paused, now_ms());
+                self.require_new_features(&function, previous.record())?;
+                let mut change = Change::default();
+                change.replace(Some(&previous.entry), &function);
+                self.commit(change).await?
+            };
+            if let Some(revision) = revision {
+                self.applied::<Function>(revision).await;
+                return Ok(Versioned::new(function, revision));
+            }
+        })
+    }
+}

@@ -1,0 +1,65 @@
+//! `hearth function pause` and `hearth function resume`.
+
+use protocol::FunctionId;
+use reqwest::Method;
+use serde_json::Value;
+
+use crate::api::{Api, Call};
+use crate::console::Console;
+use crate::failure::Failure;
+use crate::options::Options;
+
+/// Pauses or resumes a function, and prints a confirmation.
+///
+/// # Errors
+/// When the request fails, or the node refuses it.
+pub(super) async fn run(
+    options: &Options,
+    id: &FunctionId,
+    is_paused: bool,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    let space = options.space.as_str();
+    let action = if is_paused { "pause" } else { "resume" };
+    let path = ["v1", "spaces", space, "functions", id.as_str(), action];
+    let call = Call::new(Method::POST, &path, None);
+    let answer = Api::config(options)?.call(call).await?.accept()?;
+    if is_paused && answer.json::<Value>()?["durable"].is_object() {
+        writeln!(
+            console.err,
+            "warning: the timeouts of its workflows and their callbacks keep running, and synchronous calls of {id} wait for `hearth function resume`"
+        )?;
+    }
+    if options.json {
+        return Ok(console.json(&answer.text())?);
+    }
+    Ok(console.text(&format!("{action}d {id} in space {space}"))?)
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::testing::{Server, check_ok};
+
+    #[test]
+    fn pause_and_resume_post_to_their_routes() {
+        for (action, record, warns) in [
+            ("pause", "{}", false),
+            ("pause", r#"{"durable":{}}"#, true),
+            ("resume", r#"{"durable":{}}"#, false),
+        ] {
+            let server = Server::new(&[("200 OK", &[], record)]);
+            let outcome = server.run(&format!("function {action} hello"));
+            let line = format!("POST /v1/spaces/default/functions/hello/{action}");
+            assert_eq!(server.requests()[0].line, line);
+            check_ok(&outcome, &format!("{action}d hello in space default\n"));
+            assert_eq!(outcome.err.contains("timeouts"), warns, "{}", outcome.err);
+        }
+    }
+
+    #[test]
+    fn list_marks_a_paused_function() {
+        let body = r#"{"functions":[{"space":"default","functionId":"hook","type":"http","provider":{"url":"http://x"},"pausedAtMs":1}]}"#;
+        let outcome = Server::new(&[("200 OK", &[], body)]).run("function list");
+        assert!(outcome.out.contains("\nhook (paused)  http"), "{outcome:?}");
+    }
+}

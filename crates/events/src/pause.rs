@@ -1,0 +1,123 @@
+//! What the pause of a function holds. See docs/guides/background-work.md.
+
+use std::time::Duration;
+
+use catalog::Registry;
+use protocol::{Destination, FunctionId, Space};
+use queue::delivery::FunctionState;
+use queue::{Delivery, Origin};
+use support::clock::now_ms;
+
+use crate::destinations::CompletionNotice;
+use crate::emit::Emitter;
+
+/// A function whose background work is held.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct PausedFunction {
+    /// Its space.
+    pub space: Space,
+    /// Its id.
+    pub function_id: FunctionId,
+    /// When it was paused, in milliseconds since 1970.
+    pub paused_at_ms: u64,
+    /// Its deliveries in this node's queue.
+    pub queued: usize,
+}
+
+impl Emitter {
+    /// The paused functions, by space and id. Visits all functions and, if one is paused, all deliveries of this node.
+    pub fn paused_functions(&self) -> Vec<PausedFunction> {
+        let registry = self.node().registry();
+        let paused = registry.iter().filter_map(|registered| {
+            let function = &registered.function;
+            Some(PausedFunction {
+                paused_at_ms: function.paused_at_ms?,
+                space: function.space.clone(),
+                function_id: function.function_id.clone(),
+                queued: 0,
+            })
+        });
+        let mut paused: Vec<_> = paused.collect();
+        if paused.is_empty() {
+            return paused;
+        }
+        paused.sort();
+        for backlog in self.queue().backlogs() {
+            let key = (&backlog.space, &backlog.function_id);
+            if let Ok(index) = paused.binary_search_by(|it| (&it.space, &it.function_id).cmp(&key))
+            {
+                paused[index].queued = backlog.waiting + backlog.leased;
+            }
+        }
+        paused
+    }
+}
+
+/// The state of a delivery's function. That of the current record applies to all versions.
+pub(crate) fn function_state(registry: &Registry, delivery: &Delivery) -> FunctionState {
+    let Some(registered) = registry.function(&delivery.space, &delivery.function_id) else {
+        return FunctionState::Active;
+    };
+    let function = &registered.function;
+    if function.is_paused() && calls_function(delivery) {
+        return FunctionState::Paused;
+    }
+    let now_ms = now_ms();
+    let since = |start_ms: u64| Duration::from_millis(now_ms.saturating_sub(start_ms));
+    function
+        .age_start_ms(now_ms)
+        .map(since)
+        .map_or(FunctionState::Active, FunctionState::Resumed)
+}
+
+/// A notification to a URL, an event type or an ARN is queued for the function that ended, but does not call it.
+fn calls_function(delivery: &Delivery) -> bool {
+    !matches!(delivery.origin, Origin::End(_))
+        || CompletionNotice::read(delivery)
+            .is_ok_and(|notice| matches!(notice.destination, Destination::Function(..)))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use config::Settings;
+    use protocol::{Event, Function, Subscription};
+
+    use super::*;
+    use crate::fixtures::{TestNode, until};
+    use crate::testing::Queues;
+
+    fn registry(is_paused: bool) -> Arc<Registry> {
+        let body = br#"{"type":"http","provider":{"url":"http://a.example/"}}"#;
+        let mut function = Function::parse("default", Some("f"), body).unwrap();
+        function.set_paused(is_paused, now_ms());
+        let body = br#"{"event":"a","functionId":"f","delivery":{"whenFull":"deadLetter"}}"#;
+        let subscription = Subscription::parse("default", body).unwrap();
+        Arc::new(catalog::testing::registry([function], [subscription]))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn event_of_a_paused_function_waits_until_it_is_resumed() {
+        let node = Arc::new(TestNode::default());
+        *node.registry.lock() = registry(true);
+        let queues = Queues::start(&Settings::default(), Arc::clone(&node) as _, None);
+        let (emitter, event) = (&queues.emitter, Event::of_json("a", "/", &1, 0));
+        let deliveries = || {
+            emitter
+                .own_deliveries(&Space::default_space(), &event, "/")
+                .unwrap()
+        };
+        assert!(!deliveries()[0].may_overflow);
+        emitter.enqueue(deliveries()).await.unwrap();
+        // Beyond the maximum age, on the paused clock.
+        tokio::time::sleep(Settings::default().queue.retry_for * 2).await;
+        assert!(node.requests.lock().is_empty());
+        assert_eq!(emitter.paused_functions()[0].queued, 1);
+
+        *node.registry.lock() = registry(false);
+        until("it is delivered", || node.requests.lock().len() == 1).await;
+        assert!(emitter.paused_functions().is_empty());
+        assert!(deliveries()[0].may_overflow);
+    }
+}

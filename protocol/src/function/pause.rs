@@ -1,0 +1,71 @@
+//! The pause of a function's background work. It is state of the current record: no update changes it, and no version has it.
+
+use super::Function;
+
+impl Function {
+    /// Whether its background work is held.
+    pub fn is_paused(&self) -> bool {
+        self.paused_at_ms.is_some()
+    }
+
+    /// Begins or ends a pause at this time.
+    pub fn set_paused(&mut self, is_paused: bool, now_ms: u64) {
+        self.paused_at_ms = is_paused.then_some(now_ms);
+        self.resumed_at_ms = (!is_paused).then_some(now_ms);
+    }
+
+    /// The time from which the maximum age of its waiting work counts at the earliest: now during a pause, else the end of the
+    /// last one. `None` if it was never paused.
+    pub fn age_start_ms(&self, now_ms: u64) -> Option<u64> {
+        self.paused_at_ms.map(|_| now_ms).or(self.resumed_at_ms)
+    }
+
+    /// Takes over the pause of the record that this one replaces.
+    pub fn inherit_pause(&mut self, previous: &Self) {
+        self.paused_at_ms = previous.paused_at_ms;
+        self.resumed_at_ms = previous.resumed_at_ms;
+    }
+
+    /// The record as a version or a release has it.
+    #[must_use]
+    pub fn without_pause(self) -> Self {
+        Self {
+            paused_at_ms: None,
+            resumed_at_ms: None,
+            ..self
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Feature, Record};
+
+    fn function() -> Function {
+        let body = br#"{"type":"process","provider":{"command":["a"]}}"#;
+        Function::parse("default", Some("f"), body).unwrap()
+    }
+
+    #[test]
+    fn age_starts_anew_when_a_pause_ends() {
+        let mut function = function();
+        assert_eq!(function.age_start_ms(9), None);
+        function.set_paused(true, 5);
+        assert_eq!(function.age_start_ms(9), Some(9));
+        assert_eq!(function.features(), [Feature::Pause]);
+        function.set_paused(false, 7);
+        assert_eq!(function.age_start_ms(9), Some(7));
+        assert!(function.features().is_empty());
+    }
+
+    #[test]
+    fn pause_in_a_sent_record_is_ignored() {
+        for is_paused in [true, false] {
+            let mut read = function();
+            read.set_paused(is_paused, 5);
+            let body = serde_json::to_vec(&read).unwrap();
+            assert_eq!(Function::parse("default", None, &body), Ok(function()));
+        }
+    }
+}

@@ -28,6 +28,9 @@ pub struct Workflow {
     pub version: Option<Version>,
     /// Whether it has not ended, and holds no instance.
     pub is_waiting: bool,
+    /// Whether its input, its operations and a large result were removed to make room in the store.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub details_removed: bool,
 }
 
 /// `GET /v1/spaces/{space}/executions/{id}/operations`.

@@ -6,8 +6,8 @@ use super::error::above_zero;
 use super::field::{section, size};
 use super::{Error, QueueSettings, StoreSettings};
 
-/// The default of `bytes_max` for a store that has room for it.
-const BYTES_MAX: ByteSize = ByteSize::mib(512);
+/// The default of `bytes_max` for a store that has room for it. One space then keeps 700,000 summaries and 7,000 failed workflows.
+const BYTES_MAX: ByteSize = ByteSize::mib(1152);
 
 /// Divides etcd's quota for the default of `bytes_max`. Running workflows go on up to 150%, and etcd needs up to twice their size.
 /// That is three sevenths of the quota, and the queue refuses events from half of it.
@@ -16,7 +16,7 @@ const ETCD_QUOTA_DIVISOR: u64 = 7;
 section! {
     /// Workflows, which are the executions of durable functions.
     pub struct WorkflowsSettings {
-        /// Size of all workflows in the config store from which none can start. A space gets two thirds of what the others leave. From 80% of that, it loses its oldest ended workflows; running ones go on up to 150%. The default is `512MiB`, and with etcd at most a seventh of `queue.storage_max`.
+        /// Size of all workflows in the config store from which none can start. A space gets two thirds of what the others leave. From 80% of that, its oldest succeeded and stopped workflows lose their details; running ones go on up to 150%. The default is `1152MiB`, and with etcd at most a seventh of `queue.storage_max`.
         #[serde(with = "size::option")]
         pub bytes_max: Option<ByteSize> = None,
         /// Maximum size of the history of one workflow, with its payloads. Beyond it, the workflow fails.
@@ -57,10 +57,10 @@ mod tests {
     fn default_quota_leaves_room_for_the_queue_in_etcd() {
         let etcd = "store.etcd.endpoints = ['http://a:1']";
         for (text, expected_mib) in [
-            ("queue.storage_max = '1GiB'".to_owned(), 512),
+            ("queue.storage_max = '1GiB'".to_owned(), 1152),
             (etcd.to_owned(), 292),
             (format!("{etcd}\nqueue.storage_max = '700MiB'"), 100),
-            (format!("{etcd}\nqueue.storage_max = '8GiB'"), 512),
+            (format!("{etcd}\nqueue.storage_max = '8GiB'"), 1152),
             (format!("{etcd}\nworkflows.bytes_max = '1GiB'"), 1024),
         ] {
             let settings: Settings = toml::from_str(&text).unwrap();

@@ -70,11 +70,16 @@ impl Arns {
             json!({"ExecutionTimeout": spec.timeout_seconds(), "RetentionPeriodInDays": spec.retention_days()})
         });
         let data = |value: Value| if includes_data { value } else { Value::Null };
+        let input = (!head.is_reduced()).then(|| state.input());
         let more = object([
             ("Version", version_name(head.version).into()),
             ("DurableConfig", durable.into()),
-            ("ExecutionDataIncluded", includes_data.into()),
-            ("InputPayload", data(json!(state.input()))),
+            (
+                "ExecutionDataIncluded",
+                (includes_data && !head.is_reduced()).into(),
+            ),
+            ("DetailsRemoved", head.is_reduced().then_some(true).into()),
+            ("InputPayload", data(json!(input))),
             ("Result", data(json!(outcome.result))),
             ("Error", data(json!(outcome.error))),
         ]);

@@ -42,6 +42,11 @@ pub enum Error {
         /// The execution that has it.
         id: ExecutionId,
     },
+    /// The execution has succeeded, and is reduced to a summary without its result.
+    #[error(
+        "execution {0} has succeeded, but its result was removed with its details to make room (workflows.bytes_max)"
+    )]
+    ResultRemoved(ExecutionId),
     /// Workflows have used their part of the store.
     #[error("{0}")]
     Full(String),
@@ -65,6 +70,7 @@ impl Error {
         match self {
             Self::NotFound(_) | Self::Refused(Refusal::UnknownCallback) => ErrorCode::NotFound,
             Self::NameTaken { .. }
+            | Self::ResultRemoved(_)
             | Self::Refused(Refusal::CallbackEnded(_) | Refusal::Ended(_)) => ErrorCode::Conflict,
             Self::Refused(Refusal::Invalid(_) | Refusal::StaleToken) => ErrorCode::InvalidRequest,
             Self::Full(_) => ErrorCode::RateLimited,

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Arc;
 
 use protocol::application::ReleaseId;
 use protocol::function::DurableSpec;
@@ -9,6 +10,7 @@ use protocol::{ExecutionId, FunctionId, InvocationId, Space, Version};
 use serde::{Deserialize, Serialize};
 
 use crate::ErrorObject;
+use crate::summary::Summary;
 
 /// Work that is due within this time enters the queue.
 pub(crate) const HORIZON_MS: u64 = 10_000;
@@ -17,9 +19,9 @@ pub(crate) const HORIZON_MS: u64 = 10_000;
 const REQUEUE_MS: (u64, u64) = (20_000, 600_000);
 
 /// How long an ended execution is kept at least, so that a repeated start finds it.
-pub(crate) const RETENTION_MIN_MS: u64 = 600_000;
+const RETENTION_MIN_MS: u64 = 600_000;
 
-/// The summary of an execution. Times are in milliseconds since 1970.
+/// An execution without its history. Times are in milliseconds since 1970.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Head {
@@ -136,13 +138,16 @@ pub(crate) struct Timer {
 }
 
 /// The stored history.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Log {
     pub(crate) entries: u32,
     /// What they count towards `workflows.bytes_max`.
     pub(crate) bytes: u64,
     /// CRC-32 of all entries, which shows a cached history that a restored store does not have.
     pub(crate) checksum: u32,
+    /// What the store has in place of the head and the entries, once the execution is reduced.
+    #[serde(skip)]
+    pub(crate) summary: Option<Arc<Summary>>,
 }
 
 impl Head {
@@ -162,6 +167,13 @@ impl Head {
         let retention_ms = (u64::from(days) * 86_400_000).max(RETENTION_MIN_MS);
         let ended_at_ms = self.ended_at_ms.filter(|_| self.is_settled());
         ended_at_ms.unwrap_or(self.deadline_ms) + retention_ms
+    }
+}
+
+impl Status {
+    /// Whether it has failed or timed out.
+    pub(crate) fn is_failure(self) -> bool {
+        matches!(self, Self::Failed | Self::TimedOut)
     }
 }
 

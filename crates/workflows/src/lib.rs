@@ -8,6 +8,7 @@ mod event;
 mod head;
 mod service;
 mod state;
+mod summary;
 mod timeline;
 mod update;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use actors::calls::FunctionKey;
 use blob_store::Packages;
-use catalog::{Reader, Registry};
+use catalog::{Catalog, Reader, Registry};
 use config::Store;
 use config::settings::{LambdaSettings, WorkflowsSettings};
 use config::store::{Error as StoreError, GroupCommit};
@@ -28,9 +28,11 @@ mod cache;
 mod checks;
 mod deliver;
 mod failures;
+mod index;
 mod keys;
 mod list;
 mod maintenance;
+mod reduce;
 mod start;
 mod storage;
 #[cfg(test)]
@@ -62,6 +64,8 @@ pub struct Args {
     pub queue: Arc<dyn Queue>,
     /// The functions.
     pub registry: Reader<Registry>,
+    /// Knows which features all nodes have.
+    pub catalog: Catalog,
     /// Has the large parts of histories. Without it, the store must take them.
     pub packages: Option<Packages>,
     /// Whether only the current invocation of an execution may write. False only to prove that the chaos checker notices.
@@ -186,6 +190,10 @@ impl Workflows {
             self.admit_progress(space, id).await?;
         }
         let changed = self.change((space, id), Read::First, |state, now_ms| {
+            if state.head.is_reduced() {
+                let why = "its execution has ended, and its details were removed";
+                return Err(Refusal::CallbackEnded(why));
+            }
             state.callback(callback, action, now_ms)
         });
         changed.await.map_err(|error| match error {

@@ -76,6 +76,7 @@ impl Head {
                 name: self.name(),
                 version: self.version,
                 is_waiting: self.status == Status::Running && self.invocation.is_none(),
+                details_removed: self.is_reduced(),
             }),
         }
     }

@@ -377,6 +377,7 @@ impl Startup<'_> {
             store: Arc::clone(&self.store),
             queue: Arc::clone(queues.custom()),
             registry: control.registry.clone(),
+            catalog: control.catalog.clone(),
             packages: control.catalog.packages().cloned(),
             is_fenced: !cfg!(debug_assertions) || std::env::var_os(NO_FENCING).is_none(),
         }));

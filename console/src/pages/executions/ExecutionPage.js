@@ -58,9 +58,11 @@ function Details({ execution, after }) {
   return html`
     <${Card}><${Facts} facts=${facts} /><//>
     ${isPayloadMissing && html`<p class="notice warn">Its payload is not kept, so it cannot be retried.</p>`}
+    ${workflow?.detailsRemoved && html`<p class="notice warn">Its payload, its operations and any large result were removed to make room.</p>`}
     ${payload && html`<${ContentCard} title="Payload" content=${payload} />`}
     ${result && html`<${ContentCard} title="Result" content=${result} />`}
     ${!result && error?.answer && html`<${Card} title="Last answer"><${Payload} text=${error.answer} /><//>`}
-    ${workflow ? html`<${Timeline} execution=${execution} after=${after} />` : html`<${AttemptTable} execution=${execution} />${logs}`}
+    ${workflow && !workflow.detailsRemoved && html`<${Timeline} execution=${execution} after=${after} />`}
+    ${!workflow && html`<${AttemptTable} execution=${execution} />${logs}`}
   `;
 }

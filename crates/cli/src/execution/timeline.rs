@@ -9,7 +9,7 @@ use reqwest::Method;
 use super::{Answered, accept, format_time, one, shown_status};
 use crate::api::{Api, Call};
 use crate::console::Console;
-use crate::failure::Failure;
+use crate::failure::{Exit, Failure};
 use crate::function::logs;
 use crate::options::Options;
 use crate::table::table;
@@ -67,7 +67,7 @@ pub(super) async fn show(
         ))?);
     }
     console.text(&summary(&execution, &answer.json()?))?;
-    if let Some(timeline) = timeline {
+    if let Some(timeline) = timeline.filter(|_| !lacks_details(&execution)) {
         console.text(&format!(
             "\n{}\n\n{}",
             operations(&timeline),
@@ -85,6 +85,13 @@ pub(super) async fn print_logs(
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     let execution: Execution = one(api, options, Method::GET, id).await?.json()?;
+    if lacks_details(&execution) {
+        let function = &execution.function_id;
+        let message = format!(
+            "the invocations of workflow {id} were removed with its details: search the logs of function {function}"
+        );
+        return Err(Failure::new(Exit::Failed, message));
+    }
     let invocations: Vec<InvocationId> = if execution.workflow.is_some() {
         let timeline = read_page(api, options, id, "limit=1").await?;
         timeline.invocations.into_iter().map(|it| it.id).collect()
@@ -107,6 +114,12 @@ async fn read_page(
     accept(answer)?.json()
 }
 
+/// Whether a workflow is reduced to its name and its outcome.
+pub(super) fn lacks_details(execution: &Execution) -> bool {
+    let workflow = execution.workflow.as_ref();
+    workflow.is_some_and(|it| it.details_removed)
+}
+
 fn summary(execution: &Execution, answered: &Answered) -> String {
     let workflow = execution.workflow.as_ref();
     let version = workflow.and_then(|it| it.version);
@@ -123,6 +136,10 @@ fn summary(execution: &Execution, answered: &Answered) -> String {
         ("input", input.map(|it| one_line(it.value.get()))),
         ("result", result.map(|it| one_line(it.value.get()))),
         ("error", error.map(|it| cut(&it.message, ERROR_CHARS_MAX))),
+        (
+            "details",
+            lacks_details(execution).then(|| "removed to make room".to_owned()),
+        ),
     ];
     let lines = fields
         .into_iter()

@@ -9,7 +9,8 @@ use reqwest::StatusCode;
 use support::Backoff;
 use tokio::time::Instant;
 
-use super::{Reference, accept, print_result, shown_status};
+use super::timeline::lacks_details;
+use super::{Answered, Reference, accept, print_result, shown_status};
 use crate::api::{Answer, Api, Call};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
@@ -90,6 +91,12 @@ fn ended(
         print_result(answer, console)?;
     }
     if execution.status == Status::Succeeded {
+        if lacks_details(execution) && answer.json::<Answered>()?.result.is_none() {
+            writeln!(
+                console.err,
+                "the result was removed with the details of the workflow"
+            )?;
+        }
         return Ok(());
     }
     let Execution { id, status, .. } = execution;

@@ -161,7 +161,7 @@ pub(super) fn detail(state: &workflows::State, bytes_max: usize) -> api::Executi
     if let (Some(shown), Some(error)) = (&mut execution.error, &outcome.error) {
         shown.message = error.shortened(bytes_max).to_string();
     }
-    let result = (head.status == Status::Succeeded).then(|| {
+    let result = (head.status == Status::Succeeded && !head.lacks_result()).then(|| {
         let shown = content::payload(&outcome.result_json(), "application/json", bytes_max);
         api::ExecutionResult {
             status: 200,
@@ -177,7 +177,7 @@ pub(super) fn detail(state: &workflows::State, bytes_max: usize) -> api::Executi
     api::ExecutionDetail {
         execution,
         result,
-        payload: (has_failed || state.input().len() <= bytes_max)
+        payload: (has_failed || (!head.is_reduced() && state.input().len() <= bytes_max))
             .then(|| content::payload(state.input().as_bytes(), "application/json", usize::MAX)),
         logs: format!(
             "/v1/spaces/{}/functions/{}/logs",

@@ -62,7 +62,7 @@ pub(super) struct WorkflowQuota {
 }
 
 impl WorkflowQuota {
-    /// Above the part from which ended executions are removed early.
+    /// Above the part from which ended executions lose their details.
     pub(super) const WARNING_PERCENT: u64 = 90;
 }
 

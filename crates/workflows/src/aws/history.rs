@@ -45,7 +45,7 @@ impl Arns {
         let history = History {
             state,
             arns: self,
-            includes_data: query.includes_data,
+            includes_data: query.includes_data && !state.head.is_reduced(),
         };
         let events = events
             .into_iter()
@@ -59,7 +59,12 @@ impl Arns {
             bytes += event.bytes();
             page.push(history.event(id, event));
         }
-        object([("Events", page.into()), ("NextMarker", next.into())])
+        let is_removed = state.head.is_reduced().then_some(true);
+        object([
+            ("Events", page.into()),
+            ("NextMarker", next.into()),
+            ("DetailsRemoved", is_removed.into()),
+        ])
     }
 }
 

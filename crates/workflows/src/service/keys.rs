@@ -1,23 +1,106 @@
 //! The keys of workflows in the store. See docs/internals/formats.md.
 
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
 use protocol::workflow::{ARCHIVES_PREFIX, release_prefix, version_prefix};
 use protocol::{ExecutionId, FunctionId, Space};
 
-use crate::Head;
+use crate::{Head, Status};
 
 pub(super) const HEADS: &str = "workflows/heads/";
 pub(super) const TIMERS: &str = "workflows/timers/";
 pub(super) const USAGE: &str = "workflows/usage/";
 /// When a node last counted the heads.
 pub(super) const COUNTED: &str = "workflows/counted";
+/// Up to which head the keys of [`of_end`] are known to exist.
+pub(super) const INDEXED: &str = "workflows/indexed";
+
+/// The bits of an id that follow its time.
+const ID_RANDOM_BITS: u32 = 80;
+
+/// All keys that follow from a head, with their values. Each change of a head writes the difference.
+pub(super) fn derived(head: &Head) -> BTreeMap<String, Bytes> {
+    let mut keys = of_end(head);
+    keys.insert(timer_of(head), Bytes::new());
+    if let Some(own) = &head.name {
+        let key = name(&head.space, &head.function_id, own);
+        keys.insert(key, head.id.to_string().into());
+    }
+    if head.status == Status::Running {
+        keys.extend(running(head).map(|key| (key, Bytes::new())));
+    }
+    keys
+}
+
+/// Those of them that index ended executions. Nodes without `workflows.summaries` neither write nor delete these.
+pub(super) fn of_end(head: &Head) -> BTreeMap<String, Bytes> {
+    let (space, mut keys) = (&head.space, BTreeMap::new());
+    if head.status.is_failure() && head.durable.is_some() {
+        for function_id in [None, Some(&head.function_id)] {
+            keys.insert(
+                newest_first(&failed(space, function_id), head.id),
+                Bytes::new(),
+            );
+        }
+    }
+    if let Some(at_ms) = head.ended_at_ms.filter(|_| head.is_reducible()) {
+        let key = format!("{}/{}", reducible_at(space, at_ms), head.id);
+        keys.insert(key, head.stored_bytes().to_string().into());
+    }
+    keys
+}
 
 pub(super) fn heads(space: &Space) -> String {
     format!("{HEADS}{space}/")
 }
 
-/// The smaller the key, the later the execution was started.
 pub(super) fn head(space: &Space, id: ExecutionId) -> String {
-    format!("{HEADS}{space}/{:032x}", !id.as_u128())
+    newest_first(&heads(space), id)
+}
+
+/// The key before which are the heads that were started after this time.
+pub(super) fn heads_since(space: &Space, at_ms: u64) -> String {
+    head(
+        space,
+        ExecutionId::from_u128(u128::from(at_ms) << ID_RANDOM_BITS),
+    )
+}
+
+/// The execution in the key of a head.
+pub(super) fn parse_head(key: &str) -> Option<(Space, ExecutionId)> {
+    let (space, _) = key.strip_prefix(HEADS)?.split_once('/')?;
+    Some((space.parse().ok()?, parse_newest_first(key)?))
+}
+
+/// The prefix of the failed and timed-out executions of a space, or of one function.
+pub(super) fn failed(space: &Space, function_id: Option<&FunctionId>) -> String {
+    let function = function_id.map_or("*", |id| id.as_str());
+    format!("workflows/failed/{space}/{function}/")
+}
+
+/// A key below [`heads`] or [`failed`]. The smaller it is, the later the execution was started.
+pub(super) fn newest_first(prefix: &str, id: ExecutionId) -> String {
+    format!("{prefix}{:032x}", !id.as_u128())
+}
+
+pub(super) fn parse_newest_first(key: &str) -> Option<ExecutionId> {
+    let inverted = u128::from_str_radix(key.rsplit_once('/')?.1, 16).ok()?;
+    Some(ExecutionId::from_u128(!inverted))
+}
+
+/// The prefix of the executions that may be reduced to summaries, in the order of their ends.
+pub(super) fn reducible(space: &Space) -> String {
+    format!("workflows/reducible/{space}/")
+}
+
+/// Those that ended at a time are the first keys after this.
+pub(super) fn reducible_at(space: &Space, at_ms: u64) -> String {
+    format!("{}{at_ms:015}", reducible(space))
+}
+
+pub(super) fn parse_reducible(key: &str) -> Option<ExecutionId> {
+    key.rsplit_once('/')?.1.parse().ok()
 }
 
 pub(super) fn log(space: &Space, id: ExecutionId) -> String {
@@ -38,7 +121,7 @@ pub(super) fn name(space: &Space, function_id: &FunctionId, name: &str) -> Strin
 }
 
 /// The keys by which a running execution keeps its version, and the functions of its release.
-pub(super) fn running(head: &Head) -> impl Iterator<Item = String> {
+fn running(head: &Head) -> impl Iterator<Item = String> {
     let prefix = version_prefix(head.space.as_str(), head.function_id.as_str(), head.version);
     let prefixes = std::iter::once(prefix).chain(head.release.as_ref().map(release_prefix));
     prefixes.map(|prefix| format!("{prefix}{}", head.id))

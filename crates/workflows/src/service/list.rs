@@ -1,11 +1,15 @@
-//! Lists the workflows of a space by their heads.
+//! Lists the workflows of a space by their heads, and the failed ones by an index.
 
 use std::collections::VecDeque;
 
+use config::store::Entry;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use protocol::time::unix_ms;
 use protocol::workflow::RUNNING_PREFIX;
 use protocol::{ExecutionId, FunctionId, Space, Version};
+use support::clock::now_ms;
 
-use super::storage::parse_head;
+use super::storage::{damaged, parse_head};
 use super::{Workflows, keys};
 use crate::{Error, Head, Status};
 
@@ -14,6 +18,18 @@ pub(super) const PAGE_LEN: usize = 500;
 
 /// Heads that one request reads at most, whether they match the filter or not.
 const SCANNED_MAX: usize = 5_000;
+
+/// The span of start times in which a page of heads is looked for first. etcd visits all keys of a range, however few it returns.
+const WINDOW_MS: u64 = 6 * 3_600_000;
+
+/// The least entries per page of the index of failed workflows.
+const INDEX_PAGE_LEN_MIN: usize = 100;
+
+/// Heads that are read at once for a page of the index.
+const READS_MAX: usize = 32;
+
+/// Workflows that may match a filter, newest first. An outdated entry of the index has no head.
+type Candidates = Vec<(ExecutionId, Option<Head>)>;
 
 /// Selects the workflows of a list. Times are in milliseconds since 1970.
 #[derive(Debug, Clone, Default)]
@@ -60,29 +76,37 @@ impl Workflows {
                 .or_else(|| name.parse().ok());
             return self.page_of_one(space, id, filter).await;
         }
+        let uses_index = filter.selects_only_failures() && self.is_indexed().await?;
+        let len = if uses_index {
+            len_max
+                .saturating_add(1)
+                .clamp(INDEX_PAGE_LEN_MIN, PAGE_LEN)
+        } else {
+            PAGE_LEN
+        };
         let mut heads = Vec::new();
         for _ in 0..SCANNED_MAX / PAGE_LEN {
-            let key = after.map(|id| keys::head(space, id));
-            let entries = self
-                .args
-                .store
-                .list_page(&keys::heads(space), key.as_deref(), PAGE_LEN)
-                .await?;
-            for entry in &entries {
+            let candidates = if uses_index {
+                self.failed_candidates(space, filter, after, len).await?
+            } else {
+                self.all_candidates(space, after, len).await?
+            };
+            let is_last = candidates.len() < len;
+            for (id, head) in candidates {
                 if heads.len() == len_max {
                     return Ok(Page { heads, next: after });
                 }
-                let head = parse_head(entry)?;
+                after = Some(id);
+                let Some(head) = head else { continue };
                 if filter
                     .since_ms
                     .is_some_and(|since| head.started_at_ms < since)
                 {
                     return Ok(Page { heads, next: None });
                 }
-                after = Some(head.id);
                 heads.extend(filter.accepts(&head).then_some(head));
             }
-            if entries.len() < PAGE_LEN {
+            if is_last {
                 return Ok(Page { heads, next: None });
             }
         }
@@ -128,6 +152,67 @@ impl Workflows {
         Ok(!first.is_empty())
     }
 
+    /// Up to `len` stored heads, newest first, that were started before the one of `after`.
+    pub(super) async fn head_entries(
+        &self,
+        space: &Space,
+        after: Option<ExecutionId>,
+        len: usize,
+    ) -> Result<Vec<Entry>, Error> {
+        let (store, prefix) = (&self.args.store, keys::heads(space));
+        let from_ms = after.map_or_else(now_ms, |id| unix_ms(id.created_at()));
+        let end = keys::heads_since(space, from_ms.saturating_sub(WINDOW_MS));
+        let after = after.map(|id| keys::head(space, id));
+        let range = (after.as_deref(), end.as_str());
+        let mut entries = store.list_range(&prefix, range, len).await?;
+        if entries.len() < len {
+            let last = entries.last().map(|entry| entry.key.clone()).or(after);
+            let rest = len - entries.len();
+            entries.extend(store.list_page(&prefix, last.as_deref(), rest).await?);
+        }
+        Ok(entries)
+    }
+
+    async fn all_candidates(
+        &self,
+        space: &Space,
+        after: Option<ExecutionId>,
+        len: usize,
+    ) -> Result<Candidates, Error> {
+        let mut candidates = Vec::new();
+        for entry in self.head_entries(space, after, len).await? {
+            let head = parse_head(&entry)?;
+            candidates.push((head.id, Some(head)));
+        }
+        Ok(candidates)
+    }
+
+    async fn failed_candidates(
+        &self,
+        space: &Space,
+        filter: &Filter,
+        after: Option<ExecutionId>,
+        len: usize,
+    ) -> Result<Candidates, Error> {
+        let prefix = keys::failed(space, filter.function_id.as_ref());
+        let after = after.map(|id| keys::newest_first(&prefix, id));
+        let entries = self
+            .args
+            .store
+            .list_page(&prefix, after.as_deref(), len)
+            .await?;
+        let read = |entry: Entry| async move {
+            let id = keys::parse_newest_first(&entry.key).ok_or_else(|| damaged(&entry.key))?;
+            let found = self.indexed_head(space, id, entry.key).await?;
+            Ok::<_, Error>((id, found.map(|(head, _)| head)))
+        };
+        stream::iter(entries)
+            .map(read)
+            .buffered(READS_MAX)
+            .try_collect()
+            .await
+    }
+
     async fn page_of_one(
         &self,
         space: &Space,
@@ -147,6 +232,11 @@ impl Workflows {
 }
 
 impl Filter {
+    fn selects_only_failures(&self) -> bool {
+        let statuses = self.statuses.as_ref();
+        statuses.is_some_and(|statuses| statuses.iter().all(|it| it.is_failure()))
+    }
+
     fn accepts(&self, head: &Head) -> bool {
         head.durable.is_some()
             && self

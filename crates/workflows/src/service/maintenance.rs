@@ -1,8 +1,8 @@
-//! What each node does in the background: queues the timers that are about to be due, and removes what has expired.
+//! What each node does in the background: queues the timers that are about to be due, removes what has expired, and makes room.
 //!
 //! All nodes do the same. The revision of a head decides which one succeeds.
 
-use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,22 +18,31 @@ use tokio::time::Instant;
 
 use super::list::PAGE_LEN;
 use super::storage::{head_transaction, parse_head};
-use super::usage::{EVICTION_PERCENT, Sizes};
 use super::{Workflows, keys};
-use crate::head::{HORIZON_MS, RETENTION_MIN_MS};
+use crate::head::HORIZON_MS;
 use crate::{Error, Head};
 
 /// The pause between two looks at the timers. It is well below the time by which they are queued early.
 const SCAN_INTERVAL: Duration = Duration::from_secs(2);
 
-/// How often one node counts all executions: usually, and while the store is nearly full.
-const COUNT_INTERVALS: (Duration, Duration) = (Duration::from_secs(3600), Duration::from_secs(60));
+/// The least time between two counts of all executions.
+const COUNT_PAUSE: Duration = Duration::from_secs(3600);
+
+/// How long a node that has started waits for gossip to name the nodes that cannot read summaries.
+const GOSSIP_WAIT: Duration = Duration::from_secs(30);
 
 /// Executions that are handled at once, and so share commits.
 const CONCURRENCY: usize = 32;
 
 /// Keys that are deleted at once; etcd takes 128 writes in a transaction.
 const DELETIONS_MAX: usize = 100;
+
+/// When the recorded usage was last in doubt: at the node's start, since a killed node loses changes, or when a space became full.
+#[derive(Debug, Default)]
+struct CountRequest {
+    at_ms: AtomicU64,
+    was_full: AtomicBool,
+}
 
 impl Workflows {
     /// Runs the background work, except while `paused` is true. Never returns.
@@ -52,8 +61,21 @@ impl Workflows {
         let usage = repeat("reading the usage of workflows", || async {
             Ok(self.usage.exchange(&*self.args.store).await?)
         });
-        let count = repeat("counting workflows", || self.count_if_due());
-        tokio::join!(timers, usage, count);
+        let room = async {
+            tokio::time::sleep(GOSSIP_WAIT).await;
+            let request = CountRequest::default();
+            request.at_ms.store(now_ms(), Ordering::Relaxed);
+            let step = || async {
+                if is_active() && !self.usage.is_empty() && self.index_next().await? {
+                    self.count_if_requested(&request).await?;
+                    self.make_room(now_ms()).await
+                } else {
+                    Ok(())
+                }
+            };
+            repeat("making room for workflows", step).await;
+        };
+        tokio::join!(timers, usage, Box::pin(room));
     }
 
     /// Removes all executions of a space, also running ones.
@@ -62,11 +84,7 @@ impl Workflows {
     /// When the store fails, or one was changed meanwhile; a repetition removes the rest.
     pub async fn delete_space(&self, space: &Space) -> Result<(), Error> {
         loop {
-            let entries = self
-                .args
-                .store
-                .list_page(&keys::heads(space), None, PAGE_LEN)
-                .await?;
+            let entries = self.head_entries(space, None, PAGE_LEN).await?;
             if entries.is_empty() {
                 return Ok(());
             }
@@ -103,9 +121,18 @@ impl Workflows {
             return Ok(());
         };
         let (before, revision) = match self.versioned_head(&space, id).await {
-            Err(Error::NotFound(_)) => return self.remove_log(key, &space, id).await,
+            Err(Error::NotFound(_)) => {
+                return self
+                    .remove_log(key, (&space, id), Precondition::Absent)
+                    .await;
+            }
             found => found?,
         };
+        if before.is_reduced() && key == keys::timer(0, &space, id) {
+            return self
+                .remove_log(key, (&space, id), Precondition::At(revision))
+                .await;
+        }
         if keys::timer_of(&before) != key {
             // It has moved since it was listed.
             return Ok(());
@@ -131,14 +158,7 @@ impl Workflows {
     /// Removes a head. A timer without a head is left, which leads to the removal of its log.
     async fn remove(&self, head: &Head, revision: Revision) -> Result<(), Error> {
         let (space, key) = (&head.space, keys::head(&head.space, head.id));
-        let name = head
-            .name
-            .as_ref()
-            .map(|name| keys::name(space, &head.function_id, name));
-        let deleted = [key.clone(), keys::timer_of(head)]
-            .into_iter()
-            .chain(keys::running(head))
-            .chain(name);
+        let deleted = keys::derived(head).into_keys().chain([key.clone()]);
         let mut writes: Vec<_> = deleted.map(Write::Delete).collect();
         writes.push(Write::Put(keys::timer(0, space, head.id), Bytes::new()));
         let preconditions = vec![(key, Precondition::At(revision))];
@@ -148,13 +168,19 @@ impl Workflows {
                 writes,
             })
             .await?;
-        self.usage.resize(space, head.id, head.stored_bytes(), 0);
+        self.usage.resize(space, head.stored_bytes(), 0);
         Ok(())
     }
 
-    async fn remove_log(&self, timer: String, space: &Space, id: ExecutionId) -> Result<(), Error> {
+    /// Removes a log while its head, which is removed or reduced, meets `precondition`.
+    async fn remove_log(
+        &self,
+        timer: String,
+        (space, id): (&Space, ExecutionId),
+        precondition: Precondition,
+    ) -> Result<(), Error> {
         let delete = |writes| {
-            let preconditions = vec![(keys::head(space, id), Precondition::Absent)];
+            let preconditions = vec![(keys::head(space, id), precondition)];
             self.commits.commit(Transaction {
                 preconditions,
                 writes,
@@ -176,23 +202,23 @@ impl Workflows {
         Ok(delete(writes).await.map(drop)?)
     }
 
-    /// Counts, unless another node has done so recently.
-    async fn count_if_due(&self) -> Result<(), Error> {
-        if self.usage.is_empty() {
-            return Ok(());
-        }
+    /// Counts, unless a node has done so since the request, or recently.
+    async fn count_if_requested(&self, request: &CountRequest) -> Result<(), Error> {
         let (store, now_ms) = (&self.args.store, now_ms());
-        let interval = if self.usage.is_tight() {
-            COUNT_INTERVALS.1
-        } else {
-            COUNT_INTERVALS.0
-        };
+        let is_full = !self.usage.spaces_above(100).is_empty();
+        let was_full = request.was_full.swap(is_full, Ordering::Relaxed);
+        if is_full && !was_full {
+            request.at_ms.store(now_ms, Ordering::Relaxed);
+        }
+        let requested_ms = request.at_ms.load(Ordering::Relaxed);
         let last = store.get(keys::COUNTED).await?;
         let last_ms = last
             .as_ref()
             .and_then(|last| String::from_utf8_lossy(&last.value).parse().ok());
-        // The absolute difference, so that a clock that was set back stops nothing.
-        if last_ms.is_some_and(|last_ms| now_ms.abs_diff(last_ms) < duration_ms(interval)) {
+        let is_recent = |last_ms: u64| {
+            last_ms >= requested_ms || now_ms.abs_diff(last_ms) < duration_ms(COUNT_PAUSE)
+        };
+        if last_ms.is_some_and(is_recent) {
             return Ok(());
         }
         let precondition =
@@ -200,77 +226,33 @@ impl Workflows {
         store
             .put(keys::COUNTED, now_ms.to_string().into(), Some(precondition))
             .await?;
-        self.count(now_ms).await
+        self.count().await
     }
 
-    /// Corrects the usage of each space, and removes the oldest ended executions of those that are nearly full.
-    pub(super) async fn count(&self, now_ms: u64) -> Result<(), Error> {
-        let (store, mut after) = (&*self.args.store, None::<String>);
-        let mut ended = HashMap::<Space, Vec<_>>::new();
-        let listing = async {
-            let mut sizes = Sizes::new();
+    /// Corrects the usage of each space. Changes during the count are added as usual: most are of the newest heads, which it has read.
+    pub(super) async fn count(&self) -> Result<(), Error> {
+        for space in self.usage.spaces() {
+            self.usage.exchange(&*self.args.store).await?;
+            let (recorded, mut counted, mut after) = (self.usage.bytes_of(&space), 0_u64, None);
             loop {
-                let entries = store
-                    .list_page(keys::HEADS, after.as_deref(), 4 * PAGE_LEN)
-                    .await?;
-                for head in entries.iter().filter_map(|entry| parse_head(entry).ok()) {
-                    let of_space = sizes.entry(head.space.clone()).or_default();
-                    of_space.insert(head.id, head.stored_bytes());
-                    if let Some(at_ms) = head
-                        .ended_at_ms
-                        .filter(|at_ms| head.is_settled() && at_ms + RETENTION_MIN_MS <= now_ms)
-                    {
-                        ended.entry(head.space.clone()).or_default().push((
-                            at_ms,
-                            head.id,
-                            head.stored_bytes(),
-                        ));
-                    }
+                let entries = self.head_entries(&space, after, 4 * PAGE_LEN).await?;
+                let heads = entries.iter().filter_map(|entry| parse_head(entry).ok());
+                counted += heads.map(|head| head.stored_bytes()).sum::<u64>();
+                after = entries
+                    .last()
+                    .and_then(|last| keys::parse_newest_first(&last.key));
+                if after.is_none() {
+                    break;
                 }
-                let Some(last) = entries.last() else { break };
-                after = Some(last.key.clone());
             }
-            Ok(sizes)
-        };
-        let bytes = self.usage.recount(store, listing).await?;
-        let total = bytes.values().sum();
-        for (space, mut ended) in ended {
-            if self.usage.excess(bytes[&space], total, EVICTION_PERCENT.0) > 0 {
-                ended.sort_unstable();
-                self.evict(
-                    &space,
-                    &ended,
-                    self.usage.excess(bytes[&space], total, EVICTION_PERCENT.1),
-                )
-                .await?;
-            }
+            self.usage.resize(&space, recorded, counted);
         }
         Ok(())
-    }
-
-    async fn evict(
-        &self,
-        space: &Space,
-        ended: &[(u64, ExecutionId, u64)],
-        mut excess: u64,
-    ) -> Result<(), Error> {
-        let oldest = ended.iter().take_while(|(_, _, bytes)| {
-            let is_needed = excess > 0;
-            excess = excess.saturating_sub(*bytes);
-            is_needed
-        });
-        let ids: Vec<_> = oldest.map(|(_, id, _)| *id).collect();
-        tracing::warn!(%space, executions = ids.len(), "removing ended workflows before their retention ends (workflows.bytes_max)");
-        let removed = for_each(ids, |id| async move {
-            let (head, revision) = self.versioned_head(space, id).await?;
-            self.remove(&head, revision).await
-        });
-        removed.await
     }
 }
 
 /// Handles all items, and returns the first error, except that another node came first.
-async fn for_each<T, F: Future<Output = Result<(), Error>>>(
+pub(super) async fn for_each<T, F: Future<Output = Result<(), Error>>>(
     items: Vec<T>,
     handle: impl FnMut(T) -> F,
 ) -> Result<(), Error> {

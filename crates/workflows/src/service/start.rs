@@ -88,7 +88,7 @@ impl Workflows {
             return created;
         };
         let known = self.read(space, id, |state| {
-            (*state.input() == input).then(|| state.head.clone())
+            state.has_input(&input).then(|| state.head.clone())
         });
         known.await?.ok_or(Error::NameTaken { name, id })
     }
@@ -96,8 +96,16 @@ impl Workflows {
     /// Waits until an execution has ended, for at most 15 minutes. It goes on without its caller.
     ///
     /// # Errors
-    /// When it takes longer, or is removed.
+    /// When it takes longer, or it or its result is removed.
     pub async fn wait(&self, space: &Space, id: ExecutionId) -> Result<(Head, Outcome), Error> {
+        let (head, outcome) = self.wait_for_end(space, id).await?;
+        if head.lacks_result() {
+            return Err(Error::ResultRemoved(id));
+        }
+        Ok((head, outcome))
+    }
+
+    async fn wait_for_end(&self, space: &Space, id: ExecutionId) -> Result<(Head, Outcome), Error> {
         let (until, mut backoff) = (Instant::now() + WAIT_MAX, POLL_BACKOFF);
         let slot = self.cache.slot(space, id);
         let ended = |state: &State| {

@@ -13,6 +13,7 @@ use super::failures::Failures;
 use super::{Workflows, keys};
 use crate::event::Event;
 use crate::head::Log;
+use crate::summary::Summary;
 use crate::{Error, Head, Refusal, State, Status};
 
 /// Larger entries of the log go to the archives.
@@ -20,6 +21,9 @@ const INLINE_BYTES_MAX: usize = 64 << 10;
 
 /// What a key takes in etcd besides its value.
 const KEY_BYTES: u64 = 128;
+
+/// The size of an id as text.
+const ID_BYTES: u64 = 36;
 
 /// An archive counts with a sixteenth of its size, and at least with this. So the quota also bounds their disk space and number.
 const ARCHIVE_BYTES_MIN: u64 = 16 << 10;
@@ -45,7 +49,7 @@ enum LogEntry<E> {
 }
 
 impl Workflows {
-    /// Reads the summary of an execution.
+    /// Reads the head of an execution.
     ///
     /// # Errors
     /// [`Error::NotFound`], or the store's.
@@ -139,8 +143,12 @@ impl Workflows {
         known: Option<Loaded>,
     ) -> Result<Loaded, Error> {
         let (head, revision) = self.versioned_head(space, id).await?;
+        if let Some(state) = State::of_reduced(&head) {
+            return Ok(Loaded { state, revision });
+        }
         if let Some(Loaded { mut state, .. }) = known
-            && let Some(events) = self.read_log(&head, state.head.log).await?
+            && !state.head.is_reduced()
+            && let Some(events) = self.read_log(&head, state.head.log.clone()).await?
             && state.catch_up(head.clone(), events).is_some()
         {
             return Ok(Loaded { state, revision });
@@ -149,9 +157,11 @@ impl Workflows {
         match events.and_then(|events| State::replay(head, events)) {
             Some(state) => Ok(Loaded { state, revision }),
             None => {
-                // It may have been removed meanwhile.
-                self.head(space, id).await?;
-                Err(damaged(&keys::log(space, id)).into())
+                // It may have been removed or reduced meanwhile.
+                let (head, revision) = self.versioned_head(space, id).await?;
+                let state =
+                    State::of_reduced(&head).ok_or_else(|| damaged(&keys::log(space, id)))?;
+                Ok(Loaded { state, revision })
             }
         }
     }
@@ -179,6 +189,15 @@ impl Workflows {
         Ok(((number, checksum) == (head.log.entries, head.log.checksum)).then_some(events))
     }
 
+    /// The events of one entry of the log; none if it is missing.
+    pub(super) async fn read_entry(&self, head: &Head, number: u32) -> Result<Vec<Event>, Error> {
+        let key = keys::entry(&keys::log(&head.space, head.id), number);
+        match self.args.store.get(&key).await? {
+            Some(entry) => self.decode(head, &entry).await,
+            None => Ok(Vec::new()),
+        }
+    }
+
     async fn decode(&self, head: &Head, entry: &Entry) -> Result<Vec<Event>, Error> {
         let mut decoded = rmp_serde::from_slice(&entry.value);
         if let (Ok(LogEntry::Archive(archive)), Some(packages)) = (&decoded, &self.args.packages) {
@@ -201,6 +220,9 @@ impl Workflows {
         before: Option<(&Head, Revision)>,
         stored: usize,
     ) -> Result<Revision, Error> {
+        if state.head.is_reduced() {
+            return Err(Refusal::Ended(state.head.status).into());
+        }
         let bytes_before = before.map_or(0, |(head, _)| head.stored_bytes());
         let log_writes = self
             .append(&mut state.head, &state.events[stored..])
@@ -210,7 +232,7 @@ impl Workflows {
         transaction.writes.extend(log_writes);
         let revision = self.commits.commit(transaction).await?;
         self.usage
-            .resize(&head.space, head.id, bytes_before, head.stored_bytes());
+            .resize(&head.space, bytes_before, head.stored_bytes());
         if head.durable.is_some() && before.is_none_or(|(before, _)| before.status != head.status) {
             report(head, &self.failures);
         }
@@ -241,6 +263,7 @@ impl Workflows {
             entries: number + 1,
             bytes: head.log.bytes + KEY_BYTES + value.len() as u64,
             checksum: extend_checksum(head.log.checksum, &value),
+            summary: None,
         };
         writes.push(Write::Put(
             keys::entry(&keys::log(space, head.id), number),
@@ -253,43 +276,60 @@ impl Workflows {
 impl Head {
     /// What the execution counts towards `workflows.bytes_max`: its log, and its head with its indexes.
     pub(super) fn stored_bytes(&self) -> u64 {
-        self.log.bytes + 8 * KEY_BYTES
+        if !self.is_reduced() {
+            return self.log.bytes + 8 * KEY_BYTES;
+        }
+        // The summary, its timer, and the key of its name.
+        let of_name = |name: &str| KEY_BYTES + name.len() as u64 + ID_BYTES;
+        self.log.bytes + 2 * KEY_BYTES + self.name.as_deref().map_or(0, of_name)
     }
 }
 
 /// Replaces a head, or creates it, and keeps its indexes in step.
 pub(super) fn head_transaction(head: &Head, before: Option<(&Head, Revision)>) -> Transaction {
+    record_transaction(to_json(head), head, before)
+}
+
+/// The same for a head whose stored form is `value`.
+pub(super) fn record_transaction(
+    value: Bytes,
+    head: &Head,
+    before: Option<(&Head, Revision)>,
+) -> Transaction {
     let key = keys::head(&head.space, head.id);
     let precondition = before.map_or(Precondition::Absent, |(_, revision)| {
         Precondition::At(revision)
     });
     let mut preconditions = vec![(key.clone(), precondition)];
-    let mut writes = vec![Write::Put(key, to_json(head))];
-    let before = before.map(|(head, _)| head);
-    if before.is_none_or(|before| before.timer.indexed_ms != head.timer.indexed_ms) {
-        writes.extend(before.map(|before| Write::Delete(keys::timer_of(before))));
-        writes.push(Write::Put(keys::timer_of(head), Bytes::new()));
-    }
-    match before {
-        None => writes.extend(keys::running(head).map(|key| Write::Put(key, Bytes::new()))),
-        Some(before) if before.status != head.status => {
-            writes.extend(keys::running(head).map(Write::Delete));
-        }
-        Some(_) => {}
-    }
     if let (None, Some(name)) = (before, &head.name) {
         let key = keys::name(&head.space, &head.function_id, name);
-        preconditions.push((key.clone(), Precondition::Absent));
-        writes.push(Write::Put(key, head.id.to_string().into()));
+        preconditions.push((key, Precondition::Absent));
     }
+    let mut writes = vec![Write::Put(key, value)];
+    let mut outdated = before
+        .map(|(head, _)| keys::derived(head))
+        .unwrap_or_default();
+    for (key, value) in keys::derived(head) {
+        if outdated.remove(&key).as_ref() != Some(&value) {
+            writes.push(Write::Put(key, value));
+        }
+    }
+    writes.extend(outdated.into_keys().map(Write::Delete));
     Transaction {
         preconditions,
         writes,
     }
 }
 
+/// Reads a head, which is JSON, or the summary that has replaced it.
 pub(super) fn parse_head(entry: &Entry) -> Result<Head, StoreError> {
-    serde_json::from_slice(&entry.value).map_err(|_| damaged(&entry.key))
+    if entry.value.starts_with(b"{") {
+        return serde_json::from_slice(&entry.value).map_err(|_| damaged(&entry.key));
+    }
+    let summary = rmp_serde::from_slice::<Summary>(&entry.value).ok();
+    let parsed = summary.zip(keys::parse_head(&entry.key));
+    let (summary, (space, id)) = parsed.ok_or_else(|| damaged(&entry.key))?;
+    Ok(summary.into_head(space, id, entry.value.len()))
 }
 
 pub(super) fn damaged(key: &str) -> StoreError {
@@ -300,7 +340,7 @@ pub(super) fn damaged(key: &str) -> StoreError {
 /// Counts a workflow that has entered a status.
 fn report(head: &Head, failures: &Failures) {
     let status = head.status.to_string().to_lowercase();
-    if matches!(head.status, Status::Failed | Status::TimedOut) {
+    if head.status.is_failure() {
         // Without the error, which is the function's own text.
         tracing::info!(execution = %head.id, space = %head.space, function = %head.function_id, status, "workflow failed");
         failures.add((head.space.clone(), head.function_id.clone()), now_ms());

@@ -13,6 +13,8 @@ use tokio::sync::watch;
 use super::*;
 use crate::Status;
 
+mod retention;
+
 const DAY_MS: u64 = 86_400_000;
 
 /// A node with the durable function `f` and the plain function `plain`.
@@ -56,6 +58,7 @@ impl Node {
             store,
             queue: Arc::clone(&queue) as _,
             registry: catalog.registry.clone(),
+            catalog: catalog.catalog.clone(),
             packages: None,
             is_fenced: true,
         });
@@ -258,24 +261,21 @@ async fn full_space_starts_nothing_while_its_workflows_go_on_and_old_ones_make_r
             Status::Succeeded
         );
     }
-    node.workflows.count(now_ms() + DAY_MS).await.unwrap();
+    node.workflows.make_room(now_ms() + DAY_MS).await.unwrap();
     node.workflows
         .usage
         .exchange(&**node.store())
         .await
         .unwrap();
     assert!(node.begin(None, &callback()).await.is_ok());
-    assert!(node.workflows.head(&node.space, ids[0]).await.is_err());
-    assert!(
-        node.workflows
-            .head(&node.space, *ids.last().unwrap())
-            .await
-            .is_ok()
-    );
+    for (id, is_reduced) in [(ids[0], true), (ids[ids.len() - 1], false)] {
+        let head = node.workflows.head(&node.space, id).await.unwrap();
+        assert_eq!(head.is_reduced(), is_reduced);
+    }
 }
 
 #[tokio::test(start_paused = true)]
-async fn changes_during_a_count_are_counted_once() {
+async fn count_corrects_the_usage_and_keeps_changes_during_it() {
     let store = Arc::new(FaultyStore {
         answer_delay: Duration::from_millis(10),
         ..FaultyStore::default()
@@ -286,26 +286,19 @@ async fn changes_during_a_count_are_counted_once() {
         .create(function("f", "one"))
         .await
         .unwrap();
-    let after = |ms| tokio::time::sleep(Duration::from_millis(ms));
-    let start = async |ms| {
-        after(ms).await;
-        node.begin(None, &callback()).await.unwrap().stored_bytes()
+    let head = node.begin(None, &callback()).await.unwrap();
+    let usage = &node.workflows.usage;
+    usage.resize(&node.space, 0, 5000);
+    let change = async {
+        // By then, the count reads heads.
+        tokio::time::sleep(Duration::from_millis(45)).await;
+        usage.resize(&node.space, 0, 100);
     };
-    let exchange = async |ms| {
-        after(ms).await;
-        node.workflows.usage.exchange(&*store).await.unwrap();
-    };
-    let mut expected = 0;
-    for ms in (0..50).step_by(3) {
-        expected += start(0).await;
-        let (counted, added, ()) =
-            tokio::join!(node.workflows.count(now_ms()), start(ms), exchange(ms));
-        counted.unwrap();
-        expected += added;
-        exchange(0).await;
-        let stored = store.list(keys::USAGE).await.unwrap().entries;
-        assert_eq!(stored[0].value, expected.to_string(), "after {ms} ms");
-    }
+    let (counted, ()) = tokio::join!(node.workflows.count(), change);
+    counted.unwrap();
+    usage.exchange(&*store).await.unwrap();
+    let stored = store.list(keys::USAGE).await.unwrap().entries;
+    assert_eq!(stored[0].value, (head.stored_bytes() + 100).to_string());
 }
 
 #[tokio::test]

@@ -1,26 +1,23 @@
 //! The bytes that the workflows of each space have in the store, and the quota on them.
 //!
-//! Each node adds its changes to a record of the space every few seconds, so a checkpoint shares no key with another. A periodic
-//! count corrects what a killed node did not add.
+//! Each node adds its changes to a record of the space every few seconds, so a checkpoint shares no key with another. A count
+//! after the start of a node corrects what a killed node did not add.
 
 use std::collections::HashMap;
 
 use config::Store;
 use config::store::{Entry, Error as StoreError, Precondition};
 use parking_lot::Mutex;
-use protocol::{ExecutionId, Space};
+use protocol::Space;
 
 use super::keys;
 use crate::Error;
 
-/// The part of `workflows.bytes_max`, in percent, from which ended executions are removed early, and down to which.
-pub(super) const EVICTION_PERCENT: (u64, u64) = (80, 70);
+/// The part of `workflows.bytes_max`, in percent, from which ended executions are reduced to summaries, and down to which.
+pub(super) const REDUCTION_PERCENT: (u64, u64) = (80, 75);
 
 /// The part of `workflows.bytes_max`, in percent, up to which running executions go on.
 const PROGRESS_PERCENT: u64 = 150;
-
-/// The stored bytes of executions.
-pub(super) type Sizes = HashMap<Space, HashMap<ExecutionId, u64>>;
 
 #[derive(Debug, Default)]
 pub(super) struct Usage {
@@ -37,8 +34,6 @@ struct Known {
     total: u64,
     /// This node's changes that the store does not have.
     unsent: HashMap<Space, i64>,
-    /// During a count: what this node has changed since its start, which the listing may have missed.
-    resized: Option<Sizes>,
 }
 
 impl Usage {
@@ -50,15 +45,12 @@ impl Usage {
     }
 
     /// Records that an execution had `before` bytes in the store, and now has `after`.
-    pub(super) fn resize(&self, space: &Space, id: ExecutionId, before: u64, after: u64) {
+    pub(super) fn resize(&self, space: &Space, before: u64, after: u64) {
         let change = after.cast_signed() - before.cast_signed();
         if change != 0 {
             let mut known = self.known.lock();
             known.add(space, change);
             *known.unsent.entry(space.clone()).or_default() += change;
-            if let Some(resized) = &mut known.resized {
-                resized.entry(space.clone()).or_default().insert(id, after);
-            }
         }
     }
 
@@ -70,11 +62,20 @@ impl Usage {
         self.admit(space, PROGRESS_PERCENT, "running workflows pause")
     }
 
-    /// Whether some space should lose ended executions.
-    pub(super) fn is_tight(&self) -> bool {
+    /// The spaces that have workflows.
+    pub(super) fn spaces(&self) -> Vec<Space> {
+        self.known.lock().bytes.keys().cloned().collect()
+    }
+
+    pub(super) fn bytes_of(&self, space: &Space) -> u64 {
+        self.known.lock().bytes.get(space).copied().unwrap_or(0)
+    }
+
+    /// The bytes that a space has beyond this part of its share.
+    pub(super) fn excess_of(&self, space: &Space, percent: u64) -> u64 {
         let known = self.known.lock();
-        let largest = known.bytes.values().copied().max().unwrap_or(0);
-        self.excess(largest, known.total, EVICTION_PERCENT.0) > 0
+        let own = known.bytes.get(space).copied().unwrap_or(0);
+        self.excess(own, known.total, percent)
     }
 
     pub(super) fn spaces_above(&self, percent: u64) -> Vec<Space> {
@@ -91,7 +92,7 @@ impl Usage {
     }
 
     /// The bytes that a space has too many. It may have two thirds of what the others leave, so that they always find room.
-    pub(super) fn excess(&self, own: u64, total: u64, percent: u64) -> u64 {
+    fn excess(&self, own: u64, total: u64, percent: u64) -> u64 {
         let left = (self.bytes_max / 100 * percent).saturating_sub(total.saturating_sub(own));
         own.saturating_sub(left / 3 * 2)
     }
@@ -130,38 +131,6 @@ impl Usage {
         Ok(())
     }
 
-    /// Corrects the usage by the sizes that `listing` finds, and returns the bytes of each space.
-    pub(super) async fn recount(
-        &self,
-        store: &dyn Store,
-        listing: impl Future<Output = Result<Sizes, StoreError>>,
-    ) -> Result<HashMap<Space, u64>, StoreError> {
-        self.known.lock().resized = Some(Sizes::new());
-        let sizes = listing.await;
-        let _exchange = self.exchange.lock().await;
-        let stored = read(store).await;
-        let mut known = self.known.lock();
-        let resized = known.resized.take().unwrap_or_default();
-        let (mut sizes, stored) = (sizes?, stored?);
-        for (space, resized) in resized {
-            sizes.entry(space).or_default().extend(resized);
-        }
-        let sums = sizes
-            .into_iter()
-            .map(|(space, sizes)| (space, sizes.values().sum()));
-        let counted: HashMap<Space, u64> = sums.collect();
-        // The next exchange sends the difference.
-        let negated = stored
-            .into_iter()
-            .map(|(space, (bytes, _))| (space, -bytes.cast_signed()));
-        known.unsent = negated.collect();
-        for (space, bytes) in &counted {
-            *known.unsent.entry(space.clone()).or_default() += bytes.cast_signed();
-        }
-        known.unsent.retain(|_, change| *change != 0);
-        Ok(counted)
-    }
-
     fn admit(&self, space: &Space, percent: u64, consequence: &str) -> Result<(), Error> {
         let known = self.known.lock();
         let (own, max) = (known.bytes.get(space).copied().unwrap_or(0), self.bytes_max);
@@ -169,7 +138,7 @@ impl Usage {
             return Ok(());
         }
         Err(Error::Full(format!(
-            "{consequence} in space {space}: its workflows have {own} bytes in the store, and it gets two thirds of what other spaces leave of {max} (workflows.bytes_max); an execution frees its room about 10 minutes after its end"
+            "{consequence} in space {space}: its workflows have {own} bytes in the store, and it gets two thirds of what other spaces leave of {max} (workflows.bytes_max); succeeded and stopped workflows free most of their room a minute after their end, but names and failed workflows stay for their retention (durable.retentionDays)"
         )))
     }
 }

@@ -13,14 +13,14 @@ pub(super) fn quota(facts: &Facts<'_>) -> Outcome {
     let spaces = full.iter().chain(nearly_full.difference(full));
     let problems = spaces.take(LISTED_MAX).map(|space| {
         let remedy = format!(
-            "raise workflows.bytes_max, or stop executions of `hearth execution list --space {space} --status running`; each frees its room about 10 minutes after its end"
+            "raise workflows.bytes_max, or stop executions of `hearth execution list --space {space} --status running`. Names and failed workflows stay for their whole retention; a lower durable.retentionDays applies to new workflows"
         );
         if full.contains(space) {
             let text = format!("no workflow can start in space {space}, which has used its share of the store");
             return Problem::new(Error, text, remedy);
         }
         let percent = WorkflowQuota::WARNING_PERCENT;
-        let text = format!("the workflows of space {space} use over {percent}% of its share of the store");
+        let text = format!("the workflows of space {space} use over {percent}% of its share of the store, and new ones are refused at 100%");
         Problem::new(Warning, text, remedy)
     });
     Some(problems.collect())

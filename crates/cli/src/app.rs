@@ -10,11 +10,13 @@ use serde_json::json;
 
 use crate::alias::{self, AliasArgs};
 use crate::api::{Api, Call};
+use crate::command::Command;
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::function::function_id;
 use crate::manifest::Project;
 use crate::options::Options;
+use crate::secret::SecretCommand;
 use crate::table::table;
 
 pub(crate) mod release;
@@ -215,21 +217,32 @@ pub(crate) fn select_environment(
     }
 }
 
-/// The options with the space of the application in a directory, unless a space is selected.
+/// The options with the space of the application in a directory, for the commands that use it unless a space is selected.
+///
+/// # Errors
+/// When the file is not valid, and the command changes or runs something.
 pub(crate) fn default_to_project_space(
     options: Options,
+    command: &Command,
     dir: &Path,
     console: &mut Console<'_>,
-) -> Options {
+) -> Result<Options, Failure> {
+    let needs_valid_file = match command {
+        // These must work while the file is being edited.
+        Command::Logs(_) | Command::Calls(_) | Command::Secret(SecretCommand::List) => false,
+        Command::Secret(_) => true,
+        // With an environment, it reads the file itself.
+        Command::Run(args) => args.environment.is_none(),
+        _ => return Ok(options),
+    };
     if options.selected_space.is_some() || !dir.join(crate::manifest::FILE).is_file() {
-        return options;
+        return Ok(options);
     }
-    // These commands must work while the file is being edited.
     match Project::read(dir, None, console) {
-        Ok(Project::Application(application)) => {
-            application.select_space(&options).unwrap_or(options)
-        }
-        _ => options,
+        Ok(Project::Application(application)) => application.select_space(&options),
+        Err(failure) if needs_valid_file => Err(failure
+            .hint("hearth.toml selects the space: correct it, or name the space with --space")),
+        _ => Ok(options),
     }
 }
 
@@ -308,6 +321,7 @@ fn release_row(release: ReleaseView) -> [String; 6] {
 
 #[cfg(test)]
 mod tests {
+    use super::{Console, default_to_project_space};
     use crate::testing::{Server, check_ok, parse};
 
     const SHOP: &str = "/v1/spaces/default/applications/shop";
@@ -351,6 +365,38 @@ mod tests {
         let err = server.run("rollback 3").err;
         assert!(err.contains("`hearth rollback --to 3`"), "{err}");
         assert!(server.requests().is_empty());
+    }
+
+    #[test]
+    fn broken_manifest_refuses_commands_that_change_or_run_something() {
+        let dir = tempfile::tempdir().unwrap();
+        let text = "app = \"shop\"\nspace = \"team\"\n[functions.web\n";
+        std::fs::write(dir.path().join("hearth.toml"), text).unwrap();
+        for (line, is_refused) in [
+            ("run web -- ls", true),
+            ("secret set db", true),
+            ("secret import .env", true),
+            ("secret delete db", true),
+            ("secret delete db --space team", false),
+            ("secret list", false),
+            ("logs web", false),
+        ] {
+            let parsed = parse(line).unwrap();
+            let mut console = Console {
+                out: &mut std::io::sink(),
+                err: &mut std::io::sink(),
+                input: &mut std::io::empty(),
+                is_terminal: false,
+                is_watched: false,
+            };
+            let selected =
+                default_to_project_space(parsed.options, &parsed.command, dir.path(), &mut console);
+            assert_eq!(selected.is_err(), is_refused, "{line}");
+            if let Err(failure) = selected {
+                assert!(failure.message.contains("hearth.toml"), "{failure}");
+                assert!(failure.to_string().contains("--space"), "{failure}");
+            }
+        }
     }
 
     #[test]

@@ -361,12 +361,7 @@ async fn perform_as_user(
         }
         outcome => outcome?,
     };
-    if matches!(
-        command,
-        Command::Run(_) | Command::Secret(_) | Command::Logs(_) | Command::Calls(_)
-    ) {
-        options = app::default_to_project_space(options, std::path::Path::new("."), console);
-    }
+    options = app::default_to_project_space(options, command, std::path::Path::new("."), console)?;
     let outcome = Box::pin(perform(&options, command, console)).await;
     if outcome
         .as_ref()

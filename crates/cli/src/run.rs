@@ -54,7 +54,7 @@ pub struct RunArgs {
 
     /// Environment of ./hearth.toml, whose space is used
     #[arg(long, value_name = "NAME")]
-    environment: Option<String>,
+    pub(crate) environment: Option<String>,
 }
 
 /// Runs the command until it ends.

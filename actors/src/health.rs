@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use catalog::Registry;
-use protocol::invocation::{Call, TraceContext};
-use protocol::{Deadline, Domain, Function, Hop, Invocation, InvocationId};
+use protocol::invocation::{Body, Call, TraceContext};
+use protocol::{Deadline, Domain, Function, Hop, Invocation, InvocationId, Reply};
 use providers::{Error, Invoke, Launch, LaunchSpec, Launched};
 use support::Backoff;
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -70,7 +70,7 @@ impl HealthRequest {
             match timeout_at(until, instance.invoke(&self.function, &invocation)).await {
                 Ok(Ok(reply)) if (200..300).contains(&reply.status) => return Ok(()),
                 Ok(Ok(reply)) => (
-                    format!("GET {path} answered {}, expected 2xx", reply.status),
+                    self.describe_wrong_status(&reply),
                     !(502..=504).contains(&reply.status),
                 ),
                 Ok(Err(error)) => (format!("GET {path} failed: {error}"), false),
@@ -80,6 +80,19 @@ impl HealthRequest {
             why,
             is_wrong_status,
         })
+    }
+
+    fn describe_wrong_status(&self, reply: &Reply) -> String {
+        let path = &self.call.target;
+        let mut why = format!("GET {path} answered {}, expected 2xx", reply.status);
+        if let Body::Whole(body) = &reply.body {
+            protocol::hint::add_host_ports(
+                &mut why,
+                &self.function,
+                &String::from_utf8_lossy(body),
+            );
+        }
+        why
     }
 
     /// Repeats the request until a new instance passes.
@@ -134,4 +147,27 @@ pub(crate) async fn start_healthy(
     *launched.phases.ready.get_or_insert(0) +=
         u64::try_from(began.elapsed().as_micros()).unwrap_or(0);
     Ok(launched)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::fixtures::function;
+
+    #[test]
+    fn refused_connection_in_the_response_names_host_ports() {
+        let fields = json!({"type": "container", "provider": {"image": "i"}, "health": "/up"});
+        let function = Arc::new(function("web", &fields));
+        let request = HealthRequest::of(&function, &Registry::default()).unwrap();
+        for (body, has_hint) in [("database: Connection refused", true), ("starting", false)] {
+            let why = request.describe_wrong_status(&Reply {
+                status: 503,
+                body: Body::Whole(body.into()),
+                ..Reply::default()
+            });
+            assert_eq!(why.contains("docker.host_ports"), has_hint, "{why}");
+        }
+    }
 }

@@ -16,6 +16,7 @@ pub mod execution;
 pub mod feature;
 pub mod function;
 pub mod function_url;
+pub mod hint;
 pub mod id;
 pub mod image;
 pub mod invocation;

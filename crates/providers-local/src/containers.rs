@@ -226,20 +226,11 @@ pub(crate) fn start_failed(function: &Function, why: &str, tail: &str) -> Error 
         hints.push_str(hint);
     }
     // Not `why`, which may tell of the node's own refused connection to the container.
-    if sandbox.network && shows_refused_connection(tail) {
-        hints.push_str(
-            "; if it connects to a service on the node's machine, the firewall refuses that unless the node's setting docker.host_ports lists the port",
-        );
-    }
+    protocol::hint::add_host_ports(&mut hints, function, tail);
     Error::NotReady {
         why: format!("{why}{hints}{output}"),
         cause: format!("{why}{hints}"),
     }
-}
-
-fn shows_refused_connection(output: &str) -> bool {
-    let output = output.to_lowercase();
-    output.contains("connection refused") || output.contains("econnrefused")
 }
 
 #[cfg(test)]

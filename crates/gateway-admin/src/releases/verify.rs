@@ -60,10 +60,11 @@ impl Verifier for NodeVerifier {
             Some(ended) if ended.outcome != Outcome::Ok => ended.why.as_deref(),
             _ => return Ok(body_text(&reply)),
         };
-        Err(Rejection {
+        let rejection = Rejection {
             why: format!("the command failed: {}", why.unwrap_or("no reason")),
             output: body_text(&reply),
-        })
+        };
+        Err(with_hint(rejection, function))
     }
 
     async fn check(&self, candidate: &Candidate) -> Result<(), Rejection> {
@@ -75,7 +76,7 @@ impl Verifier for NodeVerifier {
         let lines = tokio::time::timeout(OUTPUT_TIMEOUT, self.lines(function)).await;
         let logged = output_of(&lines.unwrap_or_default(), request.id.as_str(), since_ms);
         rejection.output = logged.or(rejection.output);
-        Err(rejection)
+        Err(with_hint(rejection, function))
     }
 }
 
@@ -168,6 +169,13 @@ impl NodeVerifier {
         }
         lines
     }
+}
+
+/// Adds the cause that the output suggests.
+fn with_hint(mut rejection: Rejection, function: &Function) -> Rejection {
+    let output = rejection.output.as_deref().unwrap_or_default();
+    protocol::hint::add_host_ports(&mut rejection.why, function, output);
+    rejection
 }
 
 /// Whether nothing ran, and may soon: a node has no room, or does not know the version yet.
@@ -288,6 +296,30 @@ fn tail(output: &[u8]) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn refused_connection_of_a_container_names_host_ports_once() {
+        for (kind, provider, output, expected) in [
+            ("container", json!({"image": "i"}), "Connection refused", 1),
+            ("container", json!({"image": "i"}), "KeyError", 0),
+            (
+                "process",
+                json!({"command": ["c"]}),
+                "Connection refused",
+                0,
+            ),
+        ] {
+            let record =
+                json!({"space": "default", "functionId": "f", "type": kind, "provider": provider});
+            let function: Function = serde_json::from_value(record).unwrap();
+            let rejection = Rejection {
+                why: "the command failed".to_owned(),
+                output: Some(output.to_owned()),
+            };
+            let why = with_hint(with_hint(rejection, &function), &function).why;
+            assert_eq!(why.matches("docker.host_ports").count(), expected, "{why}");
+        }
+    }
 
     #[test]
     fn output_leaves_out_the_instances_in_service() {

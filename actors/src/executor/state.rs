@@ -33,12 +33,14 @@ mod scale;
 mod secrets;
 mod share;
 mod spread;
+mod stops;
 mod workers;
 
 use demand::{MemoryUse, PoolDemand};
 pub(super) use freeze::FreezerTask;
 use known::KnownFunctions;
 pub(super) use peers::InstancePlacement;
+use stops::PendingStop;
 
 /// An action for the actor to execute.
 #[derive(Debug)]
@@ -57,6 +59,8 @@ pub(super) enum Action {
         id: InstanceId,
         reservation: Option<Reservation>,
     },
+    /// End the stop of an instance by force, since its room is needed.
+    Kill(Kind, InstanceId),
     /// Adopt an instance of an earlier generation.
     Adopt {
         kind: Kind,
@@ -102,8 +106,8 @@ pub(super) struct State {
     histories: HashMap<(Space, FunctionId), (History, usize)>,
     /// Pools that wait for room, a start permit or the first listing.
     blocked: BTreeSet<InstanceKey>,
-    /// Instances that are being removed, and since when: neither adopted nor removed twice.
-    stopping: HashMap<InstanceId, Instant>,
+    /// Instances that are being removed: neither adopted nor removed twice.
+    stopping: HashMap<InstanceId, PendingStop>,
     adopting: HashMap<InstanceId, InstanceKey>,
     /// Kinds whose first listing is under way. None of their instances start before it ends, as some may be adopted.
     first_listing: HashSet<Kind>,
@@ -302,7 +306,7 @@ impl State {
                     }
                     (Ok(launched), _) => {
                         let kind = Kind::of(&entry.registered.function);
-                        actions.push(self.stop(kind, launched.id, Some(reservation), now));
+                        actions.push(self.stop(kind, key, launched.id, Some(reservation), now));
                     }
                     (Err(failure), _) => {
                         drop(reservation);
@@ -399,6 +403,7 @@ impl State {
             }
         }
         actions.extend(self.make_room_for_one_off(now));
+        actions.extend(self.kill_overdue(now));
         actions.extend(self.give_way_to_peers(now, placement));
         actions.extend(self.help_peers(now, placement));
         let budget = &self.dependencies.budget;
@@ -431,7 +436,7 @@ impl State {
             return Vec::new();
         };
         // It may only have stopped, so what is left of it is removed as usual.
-        let mut actions = vec![self.stop(kind, id.clone(), Some(reservation), now)];
+        let mut actions = vec![self.stop(kind, key, id.clone(), Some(reservation), now)];
         actions.extend(self.scale(key, now, placement));
         actions
     }
@@ -455,21 +460,6 @@ impl State {
             .count();
         let starting = self.entries.get(key).map_or(0, |entry| entry.starting);
         starting.saturating_add(u32::try_from(adopting).unwrap_or(u32::MAX))
-    }
-
-    fn stop(
-        &mut self,
-        kind: Kind,
-        id: InstanceId,
-        reservation: Option<Reservation>,
-        now: Instant,
-    ) -> Action {
-        self.stopping.insert(id.clone(), now);
-        Action::Stop {
-            kind,
-            id,
-            reservation,
-        }
     }
 
     /// Closes all pools: the node shuts down with its instances.

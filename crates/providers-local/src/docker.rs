@@ -227,6 +227,10 @@ impl Launch for Docker {
         Ok(())
     }
 
+    async fn kill_stopping(&self, id: &InstanceId) -> Result<(), Error> {
+        self.remove_by_force(id.as_str()).await
+    }
+
     async fn freeze(&self, id: &InstanceId) -> Result<(), Error> {
         let freezer = self.shared.instances.freezer(id)?;
         freezer.freeze(&self.shared.engine, id).await

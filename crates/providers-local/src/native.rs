@@ -174,6 +174,13 @@ impl Launch for Native {
         }
     }
 
+    async fn kill_stopping(&self, id: &InstanceId) -> Result<(), Error> {
+        if let Ok(instance) = self.instance(id) {
+            instance.kill.cancel();
+        }
+        Ok(())
+    }
+
     async fn freeze(&self, id: &InstanceId) -> Result<(), Error> {
         let instance = self.instance(id)?;
         let frozen = blocking(&self.0.setup.tasks, move || instance.cgroup.freeze());

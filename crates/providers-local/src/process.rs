@@ -8,8 +8,8 @@ mod run;
 
 use std::collections::HashMap;
 use std::ffi::OsString;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
@@ -68,6 +68,8 @@ pub struct Process {
 struct Shared {
     setup: Setup,
     instances: Mutex<HashMap<InstanceId, RunningProcess>>,
+    /// Weak, so that a stop that is dropped still kills its instance.
+    stopping: Mutex<HashMap<InstanceId, Weak<Handle>>>,
     watchers: Watchers,
     started: AtomicU64,
 }
@@ -93,6 +95,7 @@ impl Process {
         let shared = Shared {
             setup,
             instances: Mutex::default(),
+            stopping: Mutex::default(),
             watchers: Watchers::default(),
             started: AtomicU64::new(0),
         };
@@ -146,7 +149,18 @@ impl Launch for Process {
     async fn stop(&self, id: &InstanceId) -> Result<(), Error> {
         let instance = self.shared.instances.lock().remove(id);
         if let Some(instance) = instance {
+            let handle = Arc::downgrade(&instance.handle);
+            self.shared.stopping.lock().insert(id.clone(), handle);
             instance.handle.stop(instance.stop_timeout).await;
+            self.shared.stopping.lock().remove(id);
+        }
+        Ok(())
+    }
+
+    async fn kill_stopping(&self, id: &InstanceId) -> Result<(), Error> {
+        let handle = self.shared.stopping.lock().get(id).and_then(Weak::upgrade);
+        if let Some(handle) = handle {
+            handle.kill().await;
         }
         Ok(())
     }

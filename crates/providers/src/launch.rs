@@ -127,6 +127,14 @@ pub trait Launch: Send + Sync + fmt::Debug + 'static {
     /// When the provider does not answer; the caller tries again.
     async fn stop(&self, id: &InstanceId) -> Result<(), Error>;
 
+    /// Kills an instance whose [`Launch::stop`] is under way, so that the stop ends early. The default does nothing.
+    ///
+    /// # Errors
+    /// When the provider does not answer; the stop goes on.
+    async fn kill_stopping(&self, _id: &InstanceId) -> Result<(), Error> {
+        Ok(())
+    }
+
     /// Freezes an idle instance: its processes get no processor time until [`Launch::thaw`]. [`Launch::stop`] and
     /// [`Launch::adopt`] thaw an instance themselves.
     ///

@@ -85,7 +85,7 @@ impl State {
                 }
                 // A start or a run of this generation is under way: this is most likely its instance.
                 Some(entry) if !is_older && entry.has_unregistered_instances() => {}
-                _ => actions.push(self.stop(kind, found.id, None, now)),
+                _ => actions.push(self.stop(kind, found.key, found.id, None, now)),
             }
         }
         actions
@@ -132,7 +132,7 @@ impl State {
             pool.note_need(pool.status().up);
             return Vec::new();
         }
-        let mut actions = vec![self.stop(kind, found.id.clone(), None, now)];
+        let mut actions = vec![self.stop(kind, found.key, found.id.clone(), None, now)];
         // Waiting invocations may have counted on its slots.
         actions.extend(self.scale(found.key, now, placement));
         actions

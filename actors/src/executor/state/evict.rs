@@ -2,7 +2,6 @@
 //! spaces that have more than their share.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use protocol::InstanceKey;
 use tokio::time::Instant;
@@ -11,9 +10,6 @@ use super::share::Room;
 use super::{Action, FreezerTask, State};
 use crate::instances::Kind;
 use crate::instances::pool::{FreezeState, InstanceStatus, Pool};
-
-/// How long to wait for the room of an instance that is being removed before another one is removed too.
-pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A function that has the memory or the instances of this node divided by this number takes no room from others.
 const OWN_SHARE: u64 = 2;
@@ -90,15 +86,12 @@ impl State {
         self.evict(victims(candidates, shortage), now)
     }
 
-    fn is_room_coming(&self, now: Instant) -> bool {
-        (self.stopping.values()).any(|since| now.duration_since(*since) < STOP_TIMEOUT)
-    }
-
     fn evict(&mut self, victims: Vec<Candidate>, now: Instant) -> Vec<Action> {
         let mut actions = Vec::new();
         for victim in victims {
             victim.pool.drain_if_idle(&victim.instance.id, EVICTED);
             actions.extend(self.stop_drained(victim.key, now));
+            self.shorten_stop(&victim.instance.id, now);
         }
         actions
     }

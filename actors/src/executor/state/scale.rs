@@ -51,7 +51,7 @@ impl State {
                 let reason = instance.stop_reason.unwrap_or(usual_reason);
                 pool.history()
                     .record(Step::Stop, Some(&instance.id), reason);
-                actions.push(self.stop(kind, instance.id, Some(reservation), now));
+                actions.push(self.stop(kind, key, instance.id, Some(reservation), now));
             }
         }
         actions

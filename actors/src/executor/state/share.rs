@@ -17,18 +17,25 @@ pub(super) struct Room {
     pub(super) instances: u64,
 }
 
-/// The room of one instance, start or run.
+/// The room of one instance, stop, start or run.
 struct Holder {
-    key: InstanceKey,
-    /// `None` for a start or a run, which is left to end.
-    instance: Option<InstanceId>,
+    removal: Removal,
     room: Room,
     disruption: Disruption,
+}
+
+/// How a holder gives its room up.
+enum Removal {
+    Drain(InstanceKey, InstanceId),
+    ShortenStop(InstanceId),
+    /// A start or a run is left to end.
+    Wait,
 }
 
 /// What giving way means for a holder, the least first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Disruption {
+    Stopping,
     Idle,
     EndsAnyway,
     Busy,
@@ -89,11 +96,16 @@ impl State {
         budget.claim(key, function.limits().memory_mb);
         let mut actions = Vec::new();
         for holder in displaced {
-            if let (Some(pool), Some(id)) =
-                (self.entries[&holder.key].pool.pool(), &holder.instance)
-            {
-                pool.drain(id, DISPLACED);
-                actions.extend(self.stop_drained(holder.key, now));
+            match holder.removal {
+                Removal::Drain(key, id) => {
+                    if let Some(pool) = self.entries[&key].pool.pool() {
+                        pool.drain(&id, DISPLACED);
+                    }
+                    actions.extend(self.stop_drained(key, now));
+                    self.shorten_stop(&id, now);
+                }
+                Removal::ShortenStop(id) => self.shorten_stop(&id, now),
+                Removal::Wait => {}
             }
         }
         actions
@@ -151,24 +163,31 @@ impl State {
             };
             let instances = instances.into_iter().filter(|it| !idle.contains(&it.id));
             let instances = instances.map(|instance| Holder {
-                key,
                 room: Room::of_instance(instance.memory_mb),
                 disruption: match (instance.is_open, instance.busy) {
                     (false, _) => Disruption::EndsAnyway,
                     (true, 0) => Disruption::Idle,
                     (true, _) => Disruption::Busy,
                 },
-                instance: Some(instance.id),
+                removal: Removal::Drain(key, instance.id),
             });
             let passing = (0..passing).map(|_| Holder {
-                key,
-                instance: None,
+                removal: Removal::Wait,
                 room: entry.instance_room(),
                 disruption: Disruption::EndsAnyway,
             });
             for holder in instances.chain(passing) {
                 let space = &entry.registered.function.space;
                 spaces.entry(space).or_default().push(holder);
+            }
+        }
+        for (id, stop) in &self.stopping {
+            if let Some((space, room)) = &stop.held {
+                spaces.entry(space).or_default().push(Holder {
+                    removal: Removal::ShortenStop(id.clone()),
+                    room: *room,
+                    disruption: Disruption::Stopping,
+                });
             }
         }
         for holders in spaces.values_mut() {

@@ -134,6 +134,24 @@ async fn an_instance_starts_answers_and_stops() {
         .expect("stopping it again succeeds");
 }
 
+#[tokio::test]
+async fn kill_ends_a_slow_stop() {
+    let process_provider = provider(&outputs());
+    let (script, program) = ("trap '' TERM; exec \"$0\" http", program::build());
+    let function = function(json!({
+        "functionId": "f",
+        "type": "process",
+        "limits": {"stopTimeoutSeconds": 300},
+        "provider": {"command": ["sh", "-c", script, program]},
+    }));
+    let id = process_provider.start(spec(&function)).await.unwrap().id;
+    let both = async {
+        tokio::join!(biased; process_provider.stop(&id), process_provider.kill_stopping(&id))
+    };
+    let ended = tokio::time::timeout(Duration::from_secs(20), both).await;
+    assert!(matches!(ended, Ok((Ok(()), Ok(())))), "{ended:?}");
+}
+
 /// The value of a variable in the answer to `env`.
 fn variable<'a>(env: &'a str, name: &str) -> Option<&'a str> {
     let mut lines = env.lines();

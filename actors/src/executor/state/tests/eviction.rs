@@ -1,6 +1,6 @@
 //! Which idle instances stop to make room for others.
 
-use super::super::evict::STOP_TIMEOUT;
+use super::super::stops::STOP_TIMEOUT;
 use super::*;
 use crate::instances::WaitError;
 use crate::instances::budget::one_off::OneOffRequest;
@@ -60,6 +60,29 @@ async fn instance_that_does_not_stop_does_not_block_eviction() {
         ["started-2"]
     );
     drop(stopping);
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_stop_of_an_evicted_instance_is_awaited_and_ended_by_force() {
+    let slow = json!({"limits": {"stopTimeoutSeconds": 300}, "scaling": {"idleSeconds": 3600}});
+    let [one, two, wanted] = ["one", "two", "wanted"].map(|id| registered(id, &slow));
+    let mut fixture = StateFixture::with_budget(&[&one, &two, &wanted], 256);
+    fixture.start_instance(&one).await.finish(true);
+    fixture.start_instance(&two).await.finish(true);
+    fixture.wait(&wanted, 1).await;
+    let stop = fixture.check_pool(&wanted, &NOT_HOME);
+    assert_eq!(stopped(&stop).len(), 1);
+    for second in 1..15 {
+        let now = fixture.now + Duration::from_secs(second);
+        let actions = fixture.state.on_sweep(now, &NOT_HOME);
+        assert!(stopped(&actions).is_empty(), "after {second} s");
+        let expected = if second == 10 {
+            stopped(&stop)
+        } else {
+            Vec::new()
+        };
+        assert_eq!(killed(&actions), expected, "after {second} s");
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -119,3 +119,28 @@ async fn starts_that_hang_delay_only_their_own_space() {
         assert_eq!(starts(&fixture.check_pool(record, &HOME)), expected);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn slow_stop_is_ended_by_force_only_in_a_larger_space() {
+    for (instances, expected) in [(3, 1), (1, 0)] {
+        let limits = json!({"stopTimeoutSeconds": 300});
+        let hog = registered("f", &json!({"space": "hog", "limits": limits}));
+        let other = in_space("other", 0);
+        let mut fixture = StateFixture::with_budget(&[&hog, &other], instances * 128);
+        let mut calls = Vec::new();
+        for _ in 0..instances {
+            calls.push(fixture.start_instance(&hog).await);
+        }
+        for call in calls {
+            call.finish(true);
+        }
+        let stops = fixture.set_registry(&[&other]);
+        assert_eq!(stopped(&stops).len() as u64, instances);
+        fixture.wait(&other, 1).await;
+        assert!(fixture.check_pool(&other, &HOME).is_empty());
+        let actions = fixture
+            .state
+            .on_sweep(fixture.now + Duration::from_secs(10), &HOME);
+        assert_eq!(killed(&actions).len(), expected);
+    }
+}

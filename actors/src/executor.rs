@@ -357,7 +357,8 @@ impl Incarnation {
                 registered,
                 reservation,
                 is_for_min,
-            } => self.start(key, registered, reservation, is_for_min),
+                cancel,
+            } => self.start(key, registered, reservation, is_for_min, cancel),
             Action::Stop {
                 kind,
                 id,
@@ -426,7 +427,7 @@ impl Incarnation {
             match launch.kill_stopping(&id).await {
                 Ok(()) => tracing::info!(instance = %id, "stopping instance killed for its room"),
                 Err(error) => {
-                    tracing::warn!(instance = %id, %error, "stopping instance could not be killed")
+                    tracing::warn!(instance = %id, %error, "stopping instance could not be killed");
                 }
             }
         });

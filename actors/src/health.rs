@@ -9,6 +9,7 @@ use protocol::{Deadline, Domain, Function, Hop, Invocation, InvocationId, Reply}
 use providers::{Error, Invoke, Launch, LaunchSpec, Launched};
 use support::Backoff;
 use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio_util::sync::CancellationToken;
 
 /// How long an instance that has passed may take to answer.
 pub(crate) const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -17,6 +18,8 @@ pub(crate) const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 const WRONG_STATUS_PATIENCE: Duration = Duration::from_secs(2);
 
 const PAUSES: Backoff = Backoff::capped(Duration::from_millis(20), Duration::from_millis(500));
+
+const GAVE_WAY: &str = "it was not ready when another space needed its room on the node";
 
 /// The health check of a function.
 #[derive(Debug, Clone)]
@@ -118,7 +121,7 @@ impl HealthRequest {
     }
 }
 
-/// Starts an instance. With a health check, it is ready only once it has passed that, by `until`.
+/// Starts an instance. With a health check, it is ready only once it has passed that, by `until`. `cancel` makes it give way.
 ///
 /// # Errors
 /// Why it did not start, and the instance if it runs all the same: the caller stops it.
@@ -127,15 +130,23 @@ pub(crate) async fn start_healthy(
     spec: LaunchSpec,
     health: Option<HealthRequest>,
     until: Instant,
+    cancel: &CancellationToken,
     on_listening: impl FnOnce(),
 ) -> Result<Launched, (Error, Option<Box<Launched>>)> {
-    let mut launched = launch.start(spec).await.map_err(|error| (error, None))?;
+    let Some(started) = cancel.run_until_cancelled(launch.start(spec)).await else {
+        let why = GAVE_WAY.to_owned();
+        return Err((Error::StartFailed { why }, None));
+    };
+    let mut launched = started.map_err(|error| (error, None))?;
     let Some(health) = health else {
         return Ok(launched);
     };
     on_listening();
     let began = Instant::now();
-    if let Err(why) = health.wait_until_passed(&*launched.invoke, until).await {
+    let passed = cancel
+        .run_until_cancelled(health.wait_until_passed(&*launched.invoke, until))
+        .await;
+    if let Err(why) = passed.unwrap_or_else(|| Err(GAVE_WAY.to_owned())) {
         return Err((
             Error::NotReady {
                 cause: why.clone(),

@@ -6,9 +6,10 @@ use std::time::Duration;
 use catalog::registry::Registered;
 use cluster::PeerClient;
 use futures_util::future::join_all;
-use protocol::{Deadline, Failure, Function, InstanceKey};
-use providers::{Error as ProviderError, LaunchSpec};
-use tokio::time::Instant;
+use protocol::{Deadline, Failure, Function, InstanceId, InstanceKey};
+use providers::{Error as ProviderError, Launch, LaunchSpec};
+use tokio::time::{Instant, timeout};
+use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
 use super::{Incarnation, Kind, Message, budget, state};
@@ -26,6 +27,7 @@ impl Incarnation {
         registered: Arc<Registered>,
         reservation: budget::Reservation,
         is_for_min: bool,
+        cancel: CancellationToken,
     ) {
         let (record, start_timeout) = (state::function_of(&registered), self.args.start_timeout);
         let (client, routes) = (Arc::clone(&self.args.client), self.args.routes.get());
@@ -36,8 +38,10 @@ impl Incarnation {
         let condition = self.args.site_reader.condition.clone();
         let (outputs, registry) = (self.args.outputs.clone(), self.args.registry.clone());
         let tracker = self.args.tracker.clone();
+        let grace = state::short_grace(&self.args.settings);
         let task = async move {
             if record.is_single_worker() && has_copy_on_peer(&*client, &routes, &record).await {
+                cancel.cancel();
                 actor.cast(Message::StartWithdrawn(key, reservation));
                 return;
             }
@@ -61,11 +65,13 @@ impl Incarnation {
                 let on_listening = || {
                     actor.cast(Message::InstanceListens(key));
                 };
-                let started = start_healthy(&*launch, spec, health, ready_by, on_listening).await;
+                let started =
+                    start_healthy(&*launch, spec, health, ready_by, &cancel, on_listening).await;
                 started.map_err(|(error, unhealthy)| {
                     // Those who wait learn the cause at once. If the stop fails, the next listing finds the instance.
                     if let Some(launched) = unhealthy {
-                        tracker.spawn(async move { launch.stop(&launched.id).await });
+                        tracker
+                            .spawn(async move { stop_within(&*launch, &launched.id, grace).await });
                     }
                     error
                 })
@@ -88,10 +94,25 @@ impl Incarnation {
             }
             condition.note_start(&record, result.as_ref().err());
             let result = result.map_err(|error| Failure::from(&error));
+            cancel.cancel();
             actor.cast(Message::InstanceStarted(key, Box::new(result), reservation));
         };
         self.spawn(task.instrument(span));
     }
+}
+
+/// Stops an instance that has never served. Its room is already free for others, so it does not get a long stop time.
+async fn stop_within(
+    launch: &dyn Launch,
+    id: &InstanceId,
+    grace: Duration,
+) -> Result<(), ProviderError> {
+    let mut stop = launch.stop(id);
+    if let Ok(stopped) = timeout(grace, &mut stop).await {
+        return stopped;
+    }
+    let (stopped, killed) = tokio::join!(stop, launch.kill_stopping(id));
+    stopped.and(killed)
 }
 
 /// Asks the peers for copies of a worker, since the gossip of a live but overloaded node can be many seconds old. This node's copy

@@ -9,6 +9,7 @@ use config::settings::ExecutorSettings;
 use protocol::{Failure, Function, FunctionId, Generation, InstanceId, InstanceKey, Space};
 use providers::{FoundInstance, Launched};
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 use crate::calls::FunctionKey;
 use crate::instances::budget::{Budget, Reservation};
@@ -41,6 +42,7 @@ pub(super) use freeze::FreezerTask;
 use known::KnownFunctions;
 pub(super) use peers::InstancePlacement;
 use stops::PendingStop;
+pub(super) use stops::short_grace;
 
 /// An action for the actor to execute.
 #[derive(Debug)]
@@ -52,6 +54,8 @@ pub(super) enum Action {
         reservation: Reservation,
         /// Whether the cluster has fewer instances than `scaling.min` without it.
         is_for_min: bool,
+        /// Cancelled when the start must give way, and by its task when it ends.
+        cancel: CancellationToken,
     },
     /// Remove an instance; its share of the budget, if it had one, is returned when it is gone.
     Stop {
@@ -128,6 +132,8 @@ struct PoolEntry {
     registered: Arc<Registered>,
     is_current: bool,
     starting: u32,
+    /// When each of those starts began, and what cancels it.
+    starts: Vec<(Instant, CancellationToken)>,
     failures: u32,
     not_before: Option<Instant>,
     last_failure: Option<Failure>,

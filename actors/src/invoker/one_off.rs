@@ -14,6 +14,7 @@ use protocol::{
 };
 use providers::{Launch, LaunchSpec};
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 use super::choose::{Detail, shed};
 use super::{Attempt, AttemptOutcome, Invoker, Mode, Request, refusal, session};
@@ -159,7 +160,9 @@ impl Invoker {
         } = self.prepare(&candidate, Arc::clone(function), true).await?;
         let health = HealthRequest::of(function, &self.parts.registry.load());
         let until = Instant::from_std(spec.deadline.instant());
-        let (launched, outcome) = match start_healthy(&*launch, spec, health, until, || ()).await {
+        let never = CancellationToken::new();
+        let started = start_healthy(&*launch, spec, health, until, &never, || ()).await;
+        let (launched, outcome) = match started {
             Ok(launched) => (Some(launched.id), Ok(())),
             Err((error, launched)) => (launched.map(|it| it.id), Err(Failure::from(&error))),
         };

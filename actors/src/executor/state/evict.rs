@@ -38,7 +38,7 @@ impl State {
             return Vec::new();
         };
         let mut candidates = self.candidates(for_key);
-        if let Some(space) = self.space_over_share_without_calls(for_key) {
+        if let Some(space) = self.space_over_share_without_calls(for_key, now) {
             candidates.retain(|it| self.entries[&it.key].registered.function.space == *space);
         }
         let in_state =

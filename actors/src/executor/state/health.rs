@@ -23,6 +23,12 @@ impl State {
     }
 
     pub(super) fn on_start_ended(&mut self, key: protocol::InstanceKey) {
+        if let Some(entry) = self.entries.get_mut(&key)
+            && !entry.starts.is_empty()
+        {
+            let ended = entry.starts.iter().position(|(_, it)| it.is_cancelled());
+            entry.starts.remove(ended.unwrap_or(0));
+        }
         if let Some(index) = self.warming.iter().position(|it| *it == key) {
             self.warming.swap_remove(index);
         } else if let Some(index) = self.starting.iter().position(|(it, _)| *it == key) {

@@ -10,6 +10,7 @@ use protocol::time::duration_ms;
 use protocol::{Component, Effect, ErrorCode, Failure, InstanceKey};
 use support::Backoff;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 use super::demand::PoolDemand;
 use super::releases::{Retirement, SUPERSEDED, SUPERSEDED_IDLE};
@@ -252,6 +253,8 @@ impl State {
                 pool.count_copy(&mut reservation);
             }
             pool.history().record(Step::Start, None, reason.clone());
+            let cancel = CancellationToken::new();
+            entry.starts.push((now, cancel.clone()));
             entry.starting += 1;
             entry.report_starting();
             if for_peer.is_some() {
@@ -268,6 +271,7 @@ impl State {
                 registered,
                 reservation,
                 is_for_min,
+                cancel,
             });
         }
         actions
@@ -281,6 +285,7 @@ impl PoolEntry {
             pool,
             registered,
             starting: 0,
+            starts: Vec::new(),
             failures: 0,
             not_before: None,
             last_failure: None,

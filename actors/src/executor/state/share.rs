@@ -1,14 +1,19 @@
 //! Shares a full node between spaces: a space takes room from those that have more than it would have with one more instance.
 
 use std::collections::{BTreeMap, HashSet};
+use std::time::Duration;
 
 use protocol::{InstanceId, InstanceKey, Space};
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 use super::{Action, PoolEntry, State};
 use crate::instances::PoolKind;
 
 const DISPLACED: &str = "the node is short of room, and this space has more than its share";
+
+/// How long a start is left to end before it gives way.
+const START_PATIENCE: Duration = Duration::from_secs(10);
 
 /// Memory and a number of instances.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -28,7 +33,8 @@ struct Holder {
 enum Removal {
     Drain(InstanceKey, InstanceId),
     ShortenStop(InstanceId),
-    /// A start or a run is left to end.
+    CancelStart(CancellationToken),
+    /// A recent start or a run is left to end.
     Wait,
 }
 
@@ -36,6 +42,7 @@ enum Removal {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Disruption {
     Stopping,
+    SlowStart,
     Idle,
     EndsAnyway,
     Busy,
@@ -87,7 +94,7 @@ impl State {
         let entry = &self.entries[&key];
         let function = &entry.registered.function;
         let is_needed = entry.has_waiters() || entry.pool.instances() < function.scaling().min;
-        let displaced = is_needed.then(|| self.displaced(entry, lacking, idle));
+        let displaced = is_needed.then(|| self.displaced(entry, lacking, idle, now));
         let budget = &self.dependencies.budget;
         let Some(displaced) = displaced.flatten() else {
             budget.retain_claims(|other| *other != key);
@@ -105,6 +112,7 @@ impl State {
                     self.shorten_stop(&id, now);
                 }
                 Removal::ShortenStop(id) => self.shorten_stop(&id, now),
+                Removal::CancelStart(start) => start.cancel(),
                 Removal::Wait => {}
             }
         }
@@ -113,10 +121,14 @@ impl State {
 
     /// The space of a pool for which no call waits, if one more instance would put it over an equal share. Such a pool takes no idle
     /// instance from other spaces, or its `min` would take back the room that it has just given up.
-    pub(super) fn space_over_share_without_calls(&self, key: InstanceKey) -> Option<&Space> {
+    pub(super) fn space_over_share_without_calls(
+        &self,
+        key: InstanceKey,
+        now: Instant,
+    ) -> Option<&Space> {
         let entry = self.entries.get(&key).filter(|it| !it.has_waiters())?;
         let space = &entry.registered.function.space;
-        let mut spaces = self.holders(&HashSet::new());
+        let mut spaces = self.holders(&HashSet::new(), now);
         let wanted = total(&spaces.remove(space).unwrap_or_default()).plus(entry.instance_room());
         let whole = Room {
             memory_mb: self.dependencies.budget.memory_max_mb(),
@@ -132,8 +144,9 @@ impl State {
         entry: &PoolEntry,
         mut lacking: Room,
         idle: &HashSet<&InstanceId>,
+        now: Instant,
     ) -> Option<Vec<Holder>> {
-        let mut spaces = self.holders(idle);
+        let mut spaces = self.holders(idle, now);
         let own = spaces.remove(&entry.registered.function.space);
         let wanted = self.weight(total(&own.unwrap_or_default()).plus(entry.instance_room()));
         let mut displaced = Vec::new();
@@ -154,7 +167,7 @@ impl State {
     }
 
     /// What each space holds besides the `idle` instances. The last of each gives way first.
-    fn holders(&self, idle: &HashSet<&InstanceId>) -> BTreeMap<&Space, Vec<Holder>> {
+    fn holders(&self, idle: &HashSet<&InstanceId>, now: Instant) -> BTreeMap<&Space, Vec<Holder>> {
         let mut spaces: BTreeMap<&Space, Vec<Holder>> = BTreeMap::new();
         for (key, entry) in self.active_entries() {
             let (instances, passing) = match &entry.pool {
@@ -171,10 +184,20 @@ impl State {
                 },
                 removal: Removal::Drain(key, instance.id),
             });
-            let passing = (0..passing).map(|_| Holder {
-                removal: Removal::Wait,
-                room: entry.instance_room(),
-                disruption: Disruption::EndsAnyway,
+            let mut slow =
+                (entry.starts.iter()).filter(|(since, _)| now >= *since + START_PATIENCE);
+            let passing = (0..passing).map(|_| {
+                let (removal, disruption) = match slow.next() {
+                    Some((_, start)) => {
+                        (Removal::CancelStart(start.clone()), Disruption::SlowStart)
+                    }
+                    None => (Removal::Wait, Disruption::EndsAnyway),
+                };
+                Holder {
+                    removal,
+                    room: entry.instance_room(),
+                    disruption,
+                }
             });
             for holder in instances.chain(passing) {
                 let space = &entry.registered.function.space;

@@ -144,3 +144,28 @@ async fn slow_stop_is_ended_by_force_only_in_a_larger_space() {
         assert_eq!(killed(&actions).len(), expected);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn start_that_does_not_become_ready_gives_way_to_a_smaller_space() {
+    let (hog, other) = (in_space("hog", 3), in_space("other", 0));
+    let mut fixture = StateFixture::with_budget(&[&hog, &other], 3 * 128);
+    let mut warming = fixture.check_pool(&hog, &HOME);
+    assert_eq!(starts(&warming), 3);
+    for _ in 0..3 {
+        fixture.state.on_listening(hog.key);
+    }
+    let is_cancelled =
+        |action: &Action| matches!(action, Action::Start { cancel, .. } if cancel.is_cancelled());
+    fixture.wait(&other, 1).await;
+    for expected in [0, 1, 1] {
+        assert!(fixture.check_pool(&other, &HOME).is_empty());
+        assert_eq!(
+            warming.iter().filter(|it| is_cancelled(it)).count(),
+            expected
+        );
+        fixture.now += Duration::from_secs(10);
+    }
+    warming.sort_by_key(is_cancelled);
+    let next = only(fixture.started(warming.pop().unwrap(), Err(failure())));
+    assert!(matches!(next, Action::Start { key, .. } if key == other.key));
+}

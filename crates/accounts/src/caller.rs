@@ -59,8 +59,8 @@ impl Scope {
     }
 }
 
-/// The caller of a request; cheap to clone. Its permissions are those at the time when its credential was checked, so it must not
-/// be kept longer than the request.
+/// The caller of a request; cheap to clone. Its permissions are those at the time when its credential was checked, so a long
+/// request renews them with [`crate::Accounts::recheck`].
 #[derive(Debug, Clone)]
 pub struct Caller(CallerKind);
 
@@ -249,7 +249,7 @@ impl Caller {
         }
     }
 
-    fn map_account<'a, T>(&'a self, part: impl FnOnce(&'a Account) -> T) -> Option<T> {
+    pub(crate) fn map_account<'a, T>(&'a self, part: impl FnOnce(&'a Account) -> T) -> Option<T> {
         match &self.0 {
             CallerKind::Operator | CallerKind::Instance(_) => None,
             CallerKind::Account(account) => Some(part(account)),

@@ -139,6 +139,33 @@ impl Accounts {
             .map_err(Denied::record_denial)
     }
 
+    /// The caller of a request that is under way, with the permissions that it has now. The expiry of its token does not count, as
+    /// long as its session lasts.
+    ///
+    /// # Errors
+    /// When its session, key or user has ended, or only the store could show that it has not, and does not answer.
+    pub async fn recheck(&self, caller: &Caller) -> Result<Caller, Denied> {
+        let Some(account) = caller.map_account(|account| account) else {
+            return Ok(caller.clone());
+        };
+        let mut result = check_account(account, &self.replica(), now_ms());
+        if matches!(result, Err(CheckFailure::Missing)) {
+            // The credential may be too new for the replica.
+            let record_key = match &account.credential {
+                Credential::Session(id) => session::record_key(&account.user, id),
+                Credential::Key { id, .. } => key::record_key(&account.user, id),
+            };
+            let mut fetched = Replica::default();
+            self.fetch(&mut fetched, record_key).await?;
+            self.fetch(&mut fetched, account.user.record_key()).await?;
+            result = check_account(account, &fetched, now_ms());
+        }
+        result.map_err(|failure| match failure {
+            CheckFailure::Missing => Denied::Ended,
+            CheckFailure::Denied(denied) => denied,
+        })
+    }
+
     async fn query_store(&self, credential: &[u8]) -> Result<Caller, Denied> {
         let _permit = self
             .inner
@@ -289,6 +316,34 @@ fn check_access_key(
         caller: caller(&key.user, member, credential(&key.id, record)),
         sealed_secret: record.sealed_secret.clone(),
     })
+}
+
+fn check_account(
+    account: &Account,
+    replica: &Replica,
+    now: Millis,
+) -> Result<Caller, CheckFailure> {
+    let user = &account.user;
+    let current = match &account.credential {
+        Credential::Session(id) => {
+            let session = replica.sessions.get(user).and_then(|all| all.get(id));
+            session.map(|it| (it.record.0, Credential::Session(id.clone())))
+        }
+        Credential::Key { id, .. } => {
+            let key = replica.keys.get(user).and_then(|all| all.get(id));
+            key.map(|it| {
+                (
+                    it.record.expires_at_ms.unwrap_or(Millis::MAX),
+                    credential(id, &it.record),
+                )
+            })
+        }
+    };
+    let (expires_at_ms, credential) = current.ok_or(CheckFailure::Missing)?;
+    if now >= expires_at_ms {
+        return Err(CheckFailure::Denied(Denied::Expired));
+    }
+    Ok(caller(user, member(replica, user)?, credential))
 }
 
 fn credential(id: &str, record: &key::Record) -> Credential {

@@ -17,6 +17,7 @@ mod machines;
 pub mod meters;
 mod node;
 pub mod qualified;
+pub mod revocation;
 mod shared;
 pub mod shares;
 pub mod spans;

@@ -7,7 +7,7 @@ use cluster_tests::node::hearth;
 use cluster_tests::process::with_environment;
 use cluster_tests::{NodeOptions, Record, Sandbox, until};
 use reqwest::Method;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{Site, WAIT_MAX};
 
@@ -70,6 +70,41 @@ async fn command_runs_here_or_on_a_peer_and_ends_with_its_client() {
             "{answer:?}"
         );
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn command_ends_when_its_user_loses_access() {
+    let builder = Sandbox::builder().nodes(1).embedded().auth_required();
+    let sandbox = Box::pin(builder.start()).await;
+    let (node, client) = (sandbox.node(0), sandbox.client());
+    let record = sandbox.record(&Record::command("web", ["false"]));
+    let functions = "/v1/spaces/default/functions";
+    let made = node.config(Method::POST, functions, Some(&record)).await;
+    assert_eq!(made.status, 201, "{made:?}");
+    let login = json!({"email": "ada@example.com", "password": "password123"});
+    let mut admin = login.clone();
+    admin["role"] = json!("admin");
+    let user = node.config(Method::POST, "/v1/users", Some(&admin)).await;
+    let user: Value = serde_json::from_str(&user.body).unwrap();
+    let tokens = client.post(node.functions_url("/api/v1/users/login"));
+    let tokens = tokens.json(&login).send().await.unwrap();
+    let tokens: Value = tokens.json().await.unwrap();
+
+    let run = client.post(node.config_url(&format!("{functions}/web/run")));
+    let run = run.bearer_auth(tokens["token"].as_str().unwrap());
+    let running = run
+        .json(&json!({"command": ["sleep", "600"]}))
+        .send()
+        .await
+        .unwrap();
+    assert_eq!(running.status(), 200);
+    let path = format!("/v1/users/{}", user["id"].as_str().unwrap());
+    let demotion = json!({"role": "member"});
+    let demoted = node.config(Method::PATCH, &path, Some(&demotion)).await;
+    assert_eq!(demoted.status, 200, "{demoted:?}");
+    let ended = tokio::time::timeout(WAIT_MAX, running.text()).await;
+    let output = ended.unwrap().unwrap();
+    assert!(output.contains("access was revoked"), "{output}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -6,8 +6,8 @@ use std::time::Duration;
 use config::Store;
 use config::settings::{AuthMode, AuthSettings, Secret, SignUp};
 
-use super::{EMAIL, PASSWORD, check, login, node, settings, sign_up, store};
-use crate::{Caller, Error, Events, Role, Scope, SpaceSettings};
+use super::{EMAIL, PASSWORD, check, login, new_key, node, settings, sign_up, store};
+use crate::{Caller, Denied, Error, Events, Role, Scope, SpaceSettings};
 
 #[tokio::test]
 async fn role_and_space_changes_apply_immediately() {
@@ -46,6 +46,37 @@ async fn role_and_space_changes_apply_immediately() {
         .await
         .unwrap();
     assert!(check(&other.accounts, &token).await.unwrap().is_admin());
+}
+
+#[tokio::test]
+async fn recheck_follows_membership_key_and_session_but_not_the_token() {
+    let store = store();
+    let node = node(&store, settings()).await;
+    let accounts = &node.accounts;
+    let (id, team) = (sign_up(accounts, EMAIL).await.id, "team".parse().unwrap());
+    accounts.join_space(&id, &team).await.unwrap();
+    let token = login(accounts, EMAIL).await.token;
+    let with_token = check(accounts, &token).await.unwrap();
+    let created = accounts.create_key(&with_token, new_key(&[Scope::Write]));
+    let (key, secret) = created.await.unwrap();
+    let with_key = check(accounts, &secret).await.unwrap();
+    let may_write = async |caller: &Caller| {
+        let current = accounts.recheck(caller).await;
+        current.map(|it| it.can_access(&team, Scope::Write))
+    };
+    // No token is valid without a signing key, and only the store has the API key.
+    accounts.update_replica(|replica| {
+        replica.signing.clear();
+        replica.keys.clear();
+    });
+    assert_eq!(may_write(&with_token).await, Ok(true));
+    assert_eq!(may_write(&with_key).await, Ok(true));
+    accounts.leave_space(&id, &team).await.unwrap();
+    assert_eq!(may_write(&with_token).await, Ok(false));
+    accounts.revoke_key(&id, &key.id).await.unwrap();
+    assert_eq!(may_write(&with_key).await, Err(Denied::Ended));
+    accounts.logout(&with_token).await.unwrap();
+    assert_eq!(may_write(&with_token).await, Err(Denied::Ended));
 }
 
 #[tokio::test]

@@ -3,13 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use accounts::Caller;
+use accounts::{Caller, Scope};
 use actors::invoker;
 use axum::Extension;
 use axum::body::{Body, BodyDataStream, Bytes};
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use futures_util::{StreamExt, TryStreamExt, stream};
+use gateway_core::access::may;
+use gateway_core::revocation::AccessWatch;
 use gateway_core::{Error, Segments, Shared};
 use http::header;
 use http1::server::FullDuplex;
@@ -49,6 +51,7 @@ pub(super) async fn run(
     Extension(caller): Extension<Caller>,
     request: Request,
 ) -> Result<Response, Error> {
+    let access = AccessWatch::new(&shared, &caller, request.headers());
     let not_found = |_: InvalidId| Error::function_not_found(&id);
     let (space, function_id) = (
         space.parse().map_err(not_found)?,
@@ -63,10 +66,7 @@ pub(super) async fn run(
         .in_service(&space, &function_id)
         .map(|it| Arc::clone(&it.function));
     let function = function.ok_or_else(|| Error::function_not_found(&id))?;
-    shared
-        .catalog()
-        .on_behalf_of(&caller)
-        .authorize_command(&function)?;
+    authorize(&shared, &caller, &function)?;
     if function.with_user_command(&command).is_none() {
         return Err(Error::invalid(format!(
             "function {id} cannot run a command, expected a function with an image or of type process"
@@ -81,6 +81,9 @@ pub(super) async fn run(
     let invocation::Body::Stream(output) = shared.node.run_one_off(request).await?.body else {
         return Err(Error::lost());
     };
+    let output = access.guard(output.boxed(), move |shared, caller| {
+        authorize(shared, caller, &function)
+    });
     let lines = output.map(|piece| {
         // Ends a line that was cut.
         let failed = |why| {
@@ -94,6 +97,12 @@ pub(super) async fn run(
     });
     let headers = [(header::CONTENT_TYPE, "application/x-ndjson")];
     Ok((headers, Extension(FullDuplex), Body::from_stream(lines)).into_response())
+}
+
+fn authorize(shared: &Shared, caller: &Caller, function: &Function) -> Result<(), Error> {
+    may(caller, &function.space, Scope::Write)?;
+    let catalog = shared.catalog().on_behalf_of(caller);
+    Ok(catalog.authorize_command(function)?)
 }
 
 /// The request for an instance of exactly this record.

@@ -221,6 +221,7 @@ impl Lease {
         let kept = catalog.prune_releases(application).await?;
         let held = catalog.held_releases(application).await?;
         (application.releases).retain(|number, _| kept.contains(number) || held.contains(number));
+        (application.retained).retain(|id| !application.functions.contains_key(id));
         for id in &claim.leftovers | &application.retained {
             let name = id.as_str();
             if !is_held(application, &held, name) {

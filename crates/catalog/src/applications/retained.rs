@@ -45,11 +45,13 @@ impl Catalog {
             .filter(|_| application.claim.is_none())
         {
             let (staged, staging) = self.stage();
-            if is_held(application, &held, id.as_str())
-                || staged
-                    .remove::<Function>(space.as_str(), id.as_str())
-                    .await
-                    .is_err()
+            // A node that does not know `retained` leaves a function there when it puts it back into service.
+            if !application.functions.contains_key(id)
+                && (is_held(application, &held, id.as_str())
+                    || staged
+                        .remove::<Function>(space.as_str(), id.as_str())
+                        .await
+                        .is_err())
             {
                 continue;
             }

@@ -338,6 +338,35 @@ async fn pause_outlasts_releases_and_rollbacks_and_is_no_change() {
 }
 
 #[tokio::test]
+async fn function_in_service_is_kept_though_an_earlier_node_left_it_in_retained() {
+    let shop = Shop::start();
+    let release = |program: &str| {
+        deploy(json!({"web": serving(program, "/"), "job": {"function": record("job")}}))
+    };
+    shop.apply(release("one")).await;
+    let key = Application::key_of("default", "shop");
+    let stored = async || {
+        let entry = shop.store.get(&key).await.unwrap().unwrap();
+        serde_json::from_slice::<Value>(&entry.value).unwrap()
+    };
+    for is_sweep in [true, false] {
+        let mut application = stored().await;
+        application["retained"] = json!(["job"]);
+        let value = application.to_string().into();
+        shop.store.put(&key, value, None).await.unwrap();
+        if is_sweep {
+            let (space, name) = (Space::default_space(), "shop".parse().unwrap());
+            let swept = shop.node.catalog.delete_retained(&space, &name);
+            Box::pin(swept).await.unwrap();
+        } else {
+            shop.apply(release("broken")).await;
+        }
+        assert_eq!(shop.ids::<Function>().await, ["job", "web"]);
+        assert!(stored().await["retained"][0].is_null());
+    }
+}
+
+#[tokio::test]
 async fn rollback_without_a_number_only_cancels_a_deploy_under_way() {
     let shop = Shop::start();
     let version = |program: &str| deploy(json!({"web": serving(program, "/")}));

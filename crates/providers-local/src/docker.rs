@@ -120,7 +120,8 @@ impl Docker {
         let grace = stop_timeout.unwrap_or(self.shared.setup.stop_grace);
         let options = StopContainerOptionsBuilder::new().t(seconds(grace)).build();
         let stopped = engine
-            .call_within(
+            .call_with(
+                stop_timeout.is_none(),
                 engine.call_timeout() + grace,
                 "stopping a container",
                 |docker| async move { docker.stop_container(id, Some(options)).await },

@@ -189,7 +189,7 @@ impl Engine {
     where
         F: Future<Output = Result<T, bollard::errors::Error>>,
     {
-        self.call_within(self.call_timeout, what, make).await
+        self.call_with(true, self.call_timeout, what, make).await
     }
 
     /// Makes a call within `timeout`, including the wait for a permit.
@@ -202,12 +202,26 @@ impl Engine {
     where
         F: Future<Output = Result<T, bollard::errors::Error>>,
     {
+        self.call_with(true, timeout, what, make).await
+    }
+
+    /// Like [`Engine::call_within`]. A call that mostly waits for a container takes no permit, so that it delays no other.
+    pub(super) async fn call_with<'a, T, F>(
+        &'a self,
+        needs_permit: bool,
+        timeout: Duration,
+        what: &'static str,
+        make: impl FnOnce(&'a bollard::Docker) -> F,
+    ) -> Result<T, CallError>
+    where
+        F: Future<Output = Result<T, bollard::errors::Error>>,
+    {
         let outcome = tokio::time::timeout(timeout, async {
             self.check().await?;
             let client = self.client()?;
             let _permit = self
                 .calls
-                .acquire()
+                .acquire_many(u32::from(needs_permit))
                 .await
                 .expect("the semaphore is never closed");
             make(client)
@@ -356,5 +370,26 @@ impl From<CallError> for Error {
             },
             CallError::Unavailable(why) => Self::EngineUnavailable { why },
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn call_without_a_permit_delays_no_other() {
+        let engine = Engine::new(&DockerSettings {
+            // No request is sent.
+            host: Some("http://127.0.0.1:1".to_owned()),
+            calls_max: 1,
+            ..DockerSettings::default()
+        });
+        engine.state.send_replace(State::Up);
+        let hangs = |_| std::future::pending::<Result<(), bollard::errors::Error>>();
+        let stop = engine.call_with(false, Duration::from_secs(300), "stopping", hangs);
+        let start = engine.call("starting", |_| std::future::ready(Ok(())));
+        let (stopped, started) = tokio::join!(biased; stop, start);
+        assert!(stopped.is_err() && started.is_ok());
     }
 }

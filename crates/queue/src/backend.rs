@@ -83,6 +83,15 @@ impl Delivery {
     fn is_of_workflow(&self) -> bool {
         matches!(self.origin, Origin::Workflow(_))
     }
+
+    /// Its [`Leased::age`] after this many microseconds in a queue.
+    fn age_after(&self, queued_us: u64) -> Duration {
+        let due = self
+            .not_before
+            .filter(|_| matches!(self.origin, Origin::Execution(_)));
+        let overdue = due.and_then(|due| self.accepted_at.duration_since(due).ok());
+        Duration::from_micros(queued_us) + overdue.unwrap_or_default()
+    }
 }
 
 /// What a delivery belongs to.
@@ -116,7 +125,8 @@ pub struct Leased {
     pub delivery: Arc<Delivery>,
     /// The attempts that it has used since it was accepted or redriven.
     pub attempts: u32,
-    /// The time since it was accepted or redriven, by the queue's clock.
+    /// The time since it was accepted or redriven, by the queue's clock. That of an execution that was queued late counts from
+    /// [`Delivery::not_before`].
     pub age: Duration,
     /// How it is to be handled.
     pub handling: Handling,
@@ -334,6 +344,14 @@ pub trait Queue: Send + Sync + fmt::Debug + 'static {
 
     /// How many deliveries of a space wait on this node. Cheap.
     fn waiting_of(&self, space: &Space) -> usize;
+
+    /// Whether this delivery waits on this node. Cheap.
+    fn has_waiting(&self, id: DeliveryId) -> bool;
+
+    /// The size of the largest batch that it accepts, as [`Delivery::encode`] measures it. Cheap.
+    fn batch_bytes_max(&self) -> usize {
+        usize::MAX
+    }
 
     /// The deliveries on this node by function, in any order. Visits each delivery, in memory.
     fn backlogs(&self) -> Vec<Backlog>;

@@ -434,9 +434,11 @@ pub async fn retried_delivery_returns_after_its_pause(queue: &dyn Queue) {
 pub async fn waiting_delivery_can_be_cancelled(queue: &dyn Queue) {
     let sent = deliveries("f", 3);
     queue.enqueue(sent.clone()).await.unwrap();
+    assert!(queue.has_waiting(sent[1].id));
     assert_eq!(queue.cancel(sent[1].id).await, Ok(true));
     assert_eq!(queue.cancel(sent[1].id).await, Ok(false));
     let leased = queue.lease(MANY).await.unwrap();
+    assert!(!sent.iter().any(|delivery| queue.has_waiting(delivery.id)));
     assert_eq!(named(&leased), [("f".into(), 0), ("f".into(), 2)]);
     let again = Outcome::Retry {
         after: Duration::from_millis(1),

@@ -449,6 +449,14 @@ impl Queue for EmbeddedQueue {
         self.shared.index.lock().lease_table.waiting_of(space)
     }
 
+    fn has_waiting(&self, id: DeliveryId) -> bool {
+        self.shared.index.lock().lease_table.has_waiting(id)
+    }
+
+    fn batch_bytes_max(&self) -> usize {
+        BATCH_BYTES_MAX
+    }
+
     async fn audit(&self) -> Result<Audit, Error> {
         self.run_audit().await
     }

@@ -386,6 +386,14 @@ impl Queue for EtcdQueue {
         self.shared.state.lock().held.lease_table.waiting_of(space)
     }
 
+    fn has_waiting(&self, id: DeliveryId) -> bool {
+        self.shared.state.lock().held.lease_table.has_waiting(id)
+    }
+
+    fn batch_bytes_max(&self) -> usize {
+        BATCH_BYTES_MAX
+    }
+
     async fn audit(&self) -> Result<Audit, Error> {
         self.shared.run_audit().await
     }
@@ -401,9 +409,12 @@ impl Queue for EtcdQueue {
 fn leased(taken: LeasedEntry<BatchEntry>, now: u64) -> Leased {
     Leased {
         lease: taken.lease,
+        age: taken
+            .kept
+            .delivery
+            .age_after(now.saturating_sub(taken.since)),
         delivery: taken.kept.delivery,
         attempts: taken.attempts,
-        age: Duration::from_micros(now.saturating_sub(taken.since)),
         handling: taken.handling,
     }
 }

@@ -296,9 +296,12 @@ impl Queue for JetStreamQueue {
         }
         let leased = taken.into_iter().map(|taken| Leased {
             lease: taken.lease,
+            age: taken
+                .kept
+                .delivery
+                .age_after(now.saturating_sub(taken.since)),
             delivery: taken.kept.delivery,
             attempts: taken.attempts,
-            age: Duration::from_micros(now.saturating_sub(taken.since)),
             handling: taken.handling,
         });
         Ok(leased.collect())
@@ -442,6 +445,14 @@ impl Queue for JetStreamQueue {
 
     fn waiting_of(&self, space: &Space) -> usize {
         self.shared.held.lock().lease_table.waiting_of(space)
+    }
+
+    fn has_waiting(&self, id: DeliveryId) -> bool {
+        self.shared.held.lock().lease_table.has_waiting(id)
+    }
+
+    fn batch_bytes_max(&self) -> usize {
+        self.shared.record_bytes_max()
     }
 
     async fn audit(&self) -> Result<Audit, Error> {

@@ -410,6 +410,12 @@ impl<K: Clone> LeaseTable<K> {
         self.lanes.waiting_of(space)
     }
 
+    /// Whether this delivery waits.
+    pub(super) fn has_waiting(&self, id: DeliveryId) -> bool {
+        let entry = self.entries.get(&id);
+        entry.is_some_and(|entry| entry.status == Status::Waiting)
+    }
+
     /// The deliveries that wait or are leased, by function.
     pub(super) fn backlogs(&self) -> Vec<Backlog> {
         let is_open = |entry: &&Entry<K>| !matches!(entry.status, Status::Dead(_));

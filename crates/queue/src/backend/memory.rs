@@ -3,7 +3,6 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
 
 use async_trait::async_trait;
 use metrics::{Counter, Gauge};
@@ -117,9 +116,9 @@ impl Queue for MemoryQueue {
         }
         let leased = taken.into_iter().map(|entry| Leased {
             lease: entry.lease,
+            age: entry.kept.age_after(now.saturating_sub(entry.since)),
             delivery: entry.kept,
             attempts: entry.attempts,
-            age: Duration::from_micros(now.saturating_sub(entry.since)),
             handling: entry.handling,
         });
         Ok(leased.collect())
@@ -195,6 +194,10 @@ impl Queue for MemoryQueue {
 
     fn waiting_of(&self, space: &Space) -> usize {
         self.state.lock().table.waiting_of(space)
+    }
+
+    fn has_waiting(&self, id: DeliveryId) -> bool {
+        self.state.lock().table.has_waiting(id)
     }
 
     async fn audit(&self) -> Result<Audit, Error> {
@@ -278,6 +281,8 @@ impl Meters {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use std::sync::atomic::AtomicU64;
     use std::sync::atomic::Ordering::Relaxed;
 

@@ -123,6 +123,22 @@ impl<'de> Deserialize<'de> for Id {
     }
 }
 
+impl Delivery {
+    /// Encodes it as queues store it, for a caller that keeps it elsewhere before it is queued.
+    pub fn encode(&self) -> Bytes {
+        let put = Put::accepted(std::slice::from_ref(self), 0);
+        Record::Put(put).write().into()
+    }
+
+    /// Reads the result of [`Delivery::encode`]; `None` if it is damaged.
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        match Record::read(bytes) {
+            Ok(Record::Put(put)) => put.deliveries(|_| true).pop(),
+            _ => None,
+        }
+    }
+}
+
 impl Row {
     /// The earliest time of its next lease by this node's clock, which may differ from that of the node that wrote it.
     pub(super) fn due_here(&self) -> u64 {

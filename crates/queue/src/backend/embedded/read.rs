@@ -40,9 +40,9 @@ impl EmbeddedQueue {
             match delivery {
                 Ok(delivery) => Some(Leased {
                     lease: taken.lease,
+                    age: delivery.age_after(now.saturating_sub(taken.since)),
                     delivery,
                     attempts: taken.attempts,
-                    age: Duration::from_micros(now.saturating_sub(taken.since)),
                     handling: taken.handling,
                 }),
                 Err(error) => {

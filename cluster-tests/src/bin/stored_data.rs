@@ -359,7 +359,6 @@ impl Filled {
         let succeeded = self.invoke_async("words:1", json!({"name": "Ada"}), json!({}));
         let succeeded = succeeded.await;
         let failed = self.invoke_async("fails", json!(7), json!({})).await;
-        // Its delivery stays in the queue for that long, although it is cancelled.
         let late = json!({"delay_seconds": 30});
         let cancelled = self.invoke_async("words", json!(null), late).await;
         let path = format!("/v1/spaces/default/executions/{cancelled}");

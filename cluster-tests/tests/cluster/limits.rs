@@ -378,11 +378,11 @@ async fn function_quota_of_space_holds_across_nodes() {
     assert_eq!(again.await.status, 201);
 }
 
-/// Submits invocations with a delay of an hour through the nodes in turn, and returns how many were accepted.
+/// Submits asynchronous invocations through the nodes in turn, and returns how many were accepted.
 async fn submit(count: usize, nodes: &[Node]) -> usize {
     let mut accepted = 0;
     for node in nodes.iter().cycle().take(count) {
-        let body = json!({ "function_name": "later", "async": true, "delay_seconds": 3600 });
+        let body = json!({ "function_name": "later", "async": true });
         let answer = node.invoke_raw(body.to_string()).await;
         match answer.status {
             202 => accepted += 1,
@@ -394,11 +394,22 @@ async fn submit(count: usize, nodes: &[Node]) -> usize {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn queue_quota_of_space_holds_across_nodes() {
-    let sandbox = Sandbox::processes(3).await;
-    let all = sandbox.nodes();
-    sandbox
-        .register(&Record::command("later", ["cat"]).stdio())
+    let sandbox = Sandbox::builder()
+        .nodes(3)
+        .env("HEARTH_QUEUE__PERMITS", "1")
+        .start()
         .await;
+    let (all, hook) = (sandbox.nodes(), Webhook::start(Does::Hang).await);
+    let later = Record::http("later", hook.url()).timeout_ms(300_000);
+    sandbox.register(&later).await;
+    // A job hangs on the only permit of each node, so all further ones wait.
+    assert_eq!(submit(3, &all).await, 3);
+    until("a job runs on each node", WAIT_MAX, || async {
+        let path = "/v1/spaces/default/executions?status=running";
+        let running = all[0].config(Method::GET, path, None).await;
+        running.json()["executions"][2].is_object()
+    })
+    .await;
     let set = json!({ "limits": { "queued": 20 } });
     let answer = all[0]
         .config(Method::PATCH, "/v1/spaces/default", Some(&set))

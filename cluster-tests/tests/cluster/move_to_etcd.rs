@@ -121,9 +121,12 @@ impl Single {
         until("only the delayed invocation waits", WAIT_MAX, || async {
             node.config(Method::GET, &path, None).await.json()["status"] == "succeeded"
                 && self.hook.ids()[&self.event] > self.attempts
-                && node.metric("gateway_events_backlog", "").await == 1.0
+                && node.metric("gateway_events_backlog", "").await == 0.0
         })
         .await;
+        let queued = "/v1/spaces/default/executions?status=queued";
+        let queued = node.config(Method::GET, queued, None).await.json();
+        assert_eq!(queued["executions"].as_array().map(Vec::len), Some(1));
         assert_eq!(self.hook.ids()[&self.event], self.attempts + 1);
 
         for name in ["store.redb", "queue"] {

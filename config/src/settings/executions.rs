@@ -17,7 +17,7 @@ section! {
         /// Maximum size of a stored result, at most 1 MiB. Longer results are truncated.
         #[serde(with = "size")]
         pub result_max: ByteSize = ByteSize::kib(16),
-        /// Maximum number of finished executions that the cluster keeps. Beyond it, the space that has most loses its oldest.
+        /// Maximum number of finished executions that the cluster keeps. A tenth beyond it, the space that has most loses its oldest.
         pub keep_len_max: usize = 10_000,
         /// Time for which a finished execution is kept.
         #[serde(with = "humantime_serde")]
@@ -33,7 +33,7 @@ section! {
         /// Time for which an `Idempotency-Key` refers to its first execution or event.
         #[serde(with = "humantime_serde")]
         pub key_window: Duration = Duration::from_secs(24 * 3600),
-        /// Maximum number of idempotency keys that the cluster keeps for executions, and again for events. Beyond it, the space that has most loses its oldest before `key_window` ends.
+        /// Maximum number of idempotency keys that the cluster keeps for executions, and again for events. A tenth beyond it, the space that has most loses its oldest before `key_window` ends.
         pub keys_max: usize = 50_000,
         /// Time that a request with a repeated idempotency key waits for the first request to queue the execution, before it queues the execution itself.
         #[serde(with = "humantime_serde")]
@@ -41,6 +41,9 @@ section! {
         /// Maximum delay that a request may set.
         #[serde(with = "humantime_serde")]
         pub delay_max: Duration = Duration::from_secs(30 * 24 * 3600),
+        /// Maximum size of the delayed executions of all spaces in the config store. One space may use four fifths of what the others leave. An execution with a payload of 200 bytes counts for 1 to 1.5 KiB.
+        #[serde(with = "size")]
+        pub delayed_bytes_max: ByteSize = ByteSize::mib(384),
         /// Time for which a node tries to store the result of an execution while the config store is unreachable. Afterwards, the attempt counts as interrupted.
         #[serde(with = "humantime_serde")]
         pub record_timeout: Duration = Duration::from_secs(60),
@@ -50,7 +53,7 @@ section! {
 impl ExecutionsSettings {
     pub(super) fn check(&self) -> Result<(), Error> {
         above_zero!("executions", self: result_max, keep_len_max, keep_age_max, sweep_interval, key_window);
-        above_zero!("executions", self: keys_max, claim_after, delay_max, record_timeout);
+        above_zero!("executions", self: keys_max, claim_after, delay_max, delayed_bytes_max, record_timeout);
         require(
             self.result_max <= RESULT_MAX,
             "executions.result_max",

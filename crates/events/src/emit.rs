@@ -99,8 +99,8 @@ impl Emitter {
         let custom =
             |name: &'static str| metrics::counter!(name, "space" => "", "type" => "custom");
         Self {
+            executions: executions.attach(Arc::clone(&node), Arc::clone(&queue)),
             node,
-            executions,
             workflows: None,
             queue,
             system,

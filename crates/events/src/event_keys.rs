@@ -27,7 +27,7 @@ mod sweep;
 #[cfg(test)]
 mod tests;
 
-const PREFIX: &str = "eventkeys/";
+pub(crate) const PREFIX: &str = "eventkeys/";
 
 /// The space in the store key of an event that is for all spaces. No space has this name.
 const ALL_SPACES: &str = "*";

@@ -4,7 +4,7 @@
 //! ends once, and an idempotency key names one execution. These records are not part of the registry. Their keys:
 //! `executions/<space>/<name>`, where a later execution has a smaller name, so that the newest are read first;
 //! `results/<space>/<id>`, the function's result; `idempotency/<space>/<function>/<hash>`, the execution of an idempotency key;
-//! `cancelled/<id>`, which every node watches to cancel its runs; and those of `payloads.rs`. See docs/adr/0023.
+//! and those of `cancel.rs`, `delayed.rs`, `index.rs` and `payloads.rs`. See docs/adr/0023 and 0079.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -18,20 +18,28 @@ use config::store::{Entry, Error as StoreError, GroupCommit, Precondition, Trans
 use config::{Revision, Store, retry_on_conflict};
 use parking_lot::Mutex;
 use protocol::execution::Status;
-use protocol::{
-    Component, Effect, ErrorCode, Execution, ExecutionId, Failure, FunctionId, Space, api,
-};
+use protocol::{Component, Effect, ErrorCode, Execution, ExecutionId, Failure, Space, api};
+use queue::{DeliveryId, Queue};
 use serde::{Deserialize, Serialize};
 use support::clock::now_ms;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::node::Node;
+use crate::parked::ParkedUsage;
+
 mod accept;
+mod cancel;
+mod delayed;
 pub(crate) mod deliver;
+mod index;
+mod list;
 mod maintenance;
 mod notification;
 mod payloads;
 mod recent;
+mod release;
 mod retry;
 mod run;
 mod submit;
@@ -41,6 +49,8 @@ mod synchronous;
 mod tests;
 
 pub use accept::{Accepted, Claim, IdempotencyKey, NewExecution};
+pub use list::Filter;
+pub use maintenance::Capacity;
 pub use notification::{CompletionNotifier, PendingNotification};
 pub use retry::retry;
 pub use run::{BeginOutcome, EndOutcome, Run};
@@ -49,14 +59,11 @@ pub use synchronous::SynchronousRunEnd;
 
 const EXECUTIONS: &str = "executions/";
 const RESULTS: &str = "results/";
-const KEYS: &str = "idempotency/";
+pub(crate) const KEYS: &str = "idempotency/";
 const CANCELLED: &str = "cancelled/";
 
 /// Records per page read from the store.
 const PAGE: usize = 200;
-
-/// Records that one list request reads at most, whether they match the filter or not.
-const SCANNED_RECORDS_MAX: usize = 5_000;
 
 /// Asynchronous invocations; cheap to clone.
 #[derive(Debug, Clone)]
@@ -70,6 +77,12 @@ pub struct Executions {
     running: Arc<Mutex<LocalRuns>>,
     /// The bytes of payloads that this node has stored since it last removed those beyond the limits.
     untrimmed_bytes: Arc<AtomicU64>,
+    delayed_usage: Arc<ParkedUsage>,
+    /// Notified when this node has stored a timer that is due soon.
+    timer_stored: Arc<Notify>,
+    /// The node and its queue, once they belong to an emitter.
+    node: Option<Arc<dyn Node>>,
+    queue: Option<Arc<dyn Queue>>,
 }
 
 /// The executions that run on this node, so that they can be cancelled.
@@ -102,6 +115,12 @@ struct Record {
     /// Whether it has ended, and its notifications are pending.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_untold: bool,
+    /// The size of its delivery, while that is parked in the store.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    parked_bytes: Option<usize>,
+    /// Whether it was read from the delayed executions. Its first change moves it to the others.
+    #[serde(skip)]
+    is_delayed: bool,
     /// The record as it was read; empty for a new one.
     #[serde(skip)]
     stored: Bytes,
@@ -112,17 +131,6 @@ struct Record {
 struct VersionedRecord {
     record: Record,
     revision: Revision,
-}
-
-/// Selects the executions of a list.
-#[derive(Debug, Clone, Default)]
-pub struct Filter {
-    /// Of this function only.
-    pub function_id: Option<FunctionId>,
-    /// With this status only.
-    pub status: Option<Status>,
-    /// Accepted at this moment or later, in milliseconds since 1970.
-    pub since_ms: Option<u64>,
 }
 
 /// Why an execution was not accepted, read or changed.
@@ -217,10 +225,23 @@ impl Executions {
             commits: GroupCommit::new(Arc::clone(&store)),
             recent: Arc::default(),
             untrimmed_bytes: Arc::default(),
+            delayed_usage: Arc::new(ParkedUsage::new(Arc::clone(&store), delayed::AREA)),
+            timer_stored: Arc::default(),
+            node: None,
+            queue: None,
             store,
             settings,
             node_name,
             running: Arc::default(),
+        }
+    }
+
+    /// Adds the node, which knows the paused functions, and its queue, from which cancelled executions are removed.
+    pub(crate) fn attach(self, node: Arc<dyn Node>, queue: Arc<dyn Queue>) -> Self {
+        Self {
+            node: Some(node),
+            queue: Some(queue),
+            ..self
         }
     }
 
@@ -253,100 +274,20 @@ impl Executions {
         Ok((execution, result))
     }
 
-    /// Reads a page of up to `max` executions of a space, newest first, starting after `after`; also returns `after` for the next
-    /// page. A page with fewer executions need not be the last one if few match the filter.
-    ///
-    /// # Errors
-    /// The store's.
-    pub async fn list(
-        &self,
-        space: &Space,
-        filter: &Filter,
-        after: Option<ExecutionId>,
-        max: usize,
-    ) -> Result<api::Executions, Error> {
-        let prefix = format!("{EXECUTIONS}{space}/");
-        let mut after = after.map(|id| execution_key(space, id));
-        let (mut executions, mut scanned) = (Vec::new(), 0);
-        loop {
-            let entries = self
-                .store
-                .list_page(&prefix, after.as_deref(), PAGE)
-                .await?;
-            let is_last = entries.len() < PAGE;
-            scanned += entries.len();
-            after = entries.last().map(|entry| entry.key.clone());
-            for entry in &entries {
-                let Some(Record { execution, .. }) = parse(entry) else {
-                    continue;
-                };
-                if filter
-                    .since_ms
-                    .is_some_and(|since| execution.accepted_at_ms < since)
-                {
-                    return Ok(page(executions, None));
-                }
-                let id = execution.id;
-                if filter.accepts(&execution) {
-                    executions.push(execution);
-                }
-                if executions.len() == max {
-                    return Ok(page(executions, Some(id)));
-                }
-            }
-            if is_last {
-                return Ok(page(executions, None));
-            }
-            if scanned >= SCANNED_RECORDS_MAX {
-                // By its key, since the last record may be one that cannot be read.
-                let last = entries.last().and_then(|entry| execution_id(&entry.key));
-                return Ok(page(executions, last));
-            }
-        }
-    }
-
-    /// Cancels an execution on any node. Returns its record, also if it was already cancelled, and the pending notification, if
-    /// any.
-    ///
-    /// # Errors
-    /// [`Error::NotFound`], [`Error::Ended`] if it ended otherwise, or the store's.
-    pub async fn cancel(
-        &self,
-        space: &Space,
-        id: ExecutionId,
-    ) -> Result<(Execution, Option<PendingNotification>), Error> {
-        let now = now_ms();
-        let changed = self.change(space, id, Duration::ZERO, |record| {
-            let execution = &mut record.execution;
-            if execution.status.is_end() {
-                return None;
-            }
-            end(execution, Status::Cancelled, now);
-            record.is_untold = execution.callback.is_some();
-            let mark = Write::Put(cancelled_key(id), Bytes::from(now.to_string()));
-            Some(vec![mark])
-        });
-        let (record, is_written) = changed.await?.ok_or_else(|| not_found(space, id))?;
-        let notification = record.pending_notification();
-        let execution = record.execution;
-        if execution.status != Status::Cancelled {
-            let status = execution.status;
-            return Err(Error::Ended { id, status });
-        }
-        if is_written {
-            count(Status::Cancelled);
-            // Cancels a run on this node without waiting for the watch.
-            self.running.lock().cancel(id);
-        }
-        Ok((execution, notification))
-    }
-
     async fn read(
         &self,
         space: &Space,
         id: ExecutionId,
     ) -> Result<Option<VersionedRecord>, StoreError> {
-        let entry = self.store.get(&execution_key(space, id)).await?;
+        let key = execution_key(space, id);
+        let mut entry = self.store.get(&key).await?;
+        if entry.is_none() {
+            entry = self.store.get(&delayed::record_key(space, id)).await?;
+        }
+        if entry.is_none() {
+            // A delayed record may have moved between the two reads.
+            entry = self.store.get(&key).await?;
+        }
         let stored = entry.and_then(|entry| {
             let record = parse(&entry)?;
             let revision = entry.revision;
@@ -422,19 +363,36 @@ impl Executions {
         Ok(Some((self.recent.keep(&mut recent, current), is_changed)))
     }
 
-    /// Writes a changed record if the store still has it at its revision. Adds it to `unconfirmed` if the store gives no answer.
+    /// Writes a changed record if the store still has it at its revision, with what follows for its index and its parked delivery.
+    /// Adds it to `unconfirmed` if the store gives no answer.
     async fn write(
         &self,
         changed: VersionedRecord,
         mut writes: Vec<Write>,
         unconfirmed: &mut Vec<Bytes>,
     ) -> Result<VersionedRecord, StoreError> {
-        let VersionedRecord { record, revision } = changed;
-        let key = execution_key(&record.execution.space, record.execution.id);
+        let VersionedRecord {
+            mut record,
+            revision,
+        } = changed;
+        let (space, id) = (&record.execution.space, record.execution.id);
+        let key = execution_key(space, id);
+        let read_key = if record.is_delayed {
+            delayed::record_key(space, id)
+        } else {
+            key.clone()
+        };
+        writes.extend(index::writes(&record));
+        if std::mem::take(&mut record.is_delayed) {
+            writes.push(Write::Delete(read_key.clone()));
+        }
+        if !record.is_unstarted() {
+            writes.extend(record.unpark());
+        }
         let value = record.write();
-        writes.push(Write::Put(key.clone(), value.clone()));
+        writes.push(Write::Put(key, value.clone()));
         let transaction = Transaction {
-            preconditions: vec![(key, Precondition::At(revision))],
+            preconditions: vec![(read_key, Precondition::At(revision))],
             writes,
         };
         let committed = self.commits.commit(transaction).await;
@@ -443,20 +401,6 @@ impl Executions {
         }
         let revision = committed?;
         Ok(VersionedRecord { record, revision })
-    }
-}
-
-impl Filter {
-    fn accepts(&self, execution: &Execution) -> bool {
-        let Self {
-            function_id,
-            status,
-            ..
-        } = self;
-        function_id
-            .as_ref()
-            .is_none_or(|id| *id == execution.function_id)
-            && status.is_none_or(|status| status == execution.status)
     }
 }
 
@@ -479,6 +423,7 @@ impl LocalRuns {
 fn parse(entry: &Entry) -> Option<Record> {
     match serde_json::from_slice(&entry.value) {
         Ok(record) => Some(Record {
+            is_delayed: entry.key.starts_with(delayed::RECORDS),
             stored: entry.value.clone(),
             ..record
         }),
@@ -497,10 +442,6 @@ fn end(execution: &mut Execution, status: Status, now: u64) {
     }
 }
 
-fn page(executions: Vec<Execution>, next: Option<ExecutionId>) -> api::Executions {
-    api::Executions { executions, next }
-}
-
 fn not_found(space: &Space, id: ExecutionId) -> Error {
     let space = space.clone();
     Error::NotFound { space, id }
@@ -511,12 +452,16 @@ fn count(status: Status) {
     metrics::counter!("hearth_executions_total", "status" => status.as_str()).increment(1);
 }
 
-/// The smaller the key, the later the execution was accepted.
 fn execution_key(space: &Space, id: ExecutionId) -> String {
-    format!("{EXECUTIONS}{space}/{:032x}", !id.as_u128())
+    key_under(EXECUTIONS, space, id)
 }
 
-/// The id in a key that [`execution_key`] made.
+/// The smaller the key, the later the execution was accepted.
+fn key_under(prefix: &str, space: &Space, id: ExecutionId) -> String {
+    format!("{prefix}{space}/{:032x}", !id.as_u128())
+}
+
+/// The id in a key that [`key_under`] made.
 fn execution_id(key: &str) -> Option<ExecutionId> {
     let (_, number) = key.rsplit_once('/')?;
     let id = !u128::from_str_radix(number, 16).ok()?;
@@ -527,6 +472,7 @@ fn result_key(space: &Space, id: ExecutionId) -> String {
     format!("{RESULTS}{space}/{id}")
 }
 
-fn cancelled_key(id: ExecutionId) -> String {
-    format!("{CANCELLED}{id}")
+/// The id of the delivery that a claim on an execution queues. Any node can find it without a read.
+fn delivery_id(id: ExecutionId, claim: u32) -> DeliveryId {
+    DeliveryId::from_bytes((id.as_u128() ^ u128::from(claim)).to_be_bytes())
 }

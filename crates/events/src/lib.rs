@@ -10,8 +10,10 @@ pub mod event_log;
 pub mod executions;
 #[cfg(test)]
 mod fixtures;
+mod key_retention;
 mod loops;
 mod node;
+mod parked;
 mod pause;
 pub mod plugins;
 pub mod scheduler;
@@ -24,6 +26,7 @@ pub use deliver::Invocations;
 pub use destinations::{Destinations, Post, SendMessage, WebhookRequest};
 pub use emit::Emitter;
 pub use executions::Executions;
+pub use key_retention::KeyEviction;
 pub use node::Node;
 pub use pause::PausedFunction;
 pub use scheduler::Scheduler;

@@ -11,7 +11,7 @@ use async_trait::async_trait;
 use catalog::quotas::Admitted;
 use catalog::{Quotas, Registry};
 use protocol::invocation::{Body, Outcome};
-use protocol::{Component, Effect, ErrorCode, Failure, Function, Phases, Reply};
+use protocol::{Component, Effect, ErrorCode, Failure, Feature, Function, Phases, Reply};
 use queue::Leased;
 use serde::Deserialize;
 use tokio::time::Instant;
@@ -76,6 +76,11 @@ pub trait Node: Send + Sync + fmt::Debug + 'static {
 
     /// The quotas; without them there are no limits.
     fn quotas(&self) -> Option<&Quotas>;
+
+    /// Whether all nodes of the cluster are known to have a feature.
+    fn cluster_supports(&self, _feature: Feature) -> bool {
+        false
+    }
 }
 
 #[async_trait]
@@ -131,6 +136,10 @@ impl Node for Control {
 
     fn quotas(&self) -> Option<&Quotas> {
         self.quotas.as_ref()
+    }
+
+    fn cluster_supports(&self, feature: Feature) -> bool {
+        self.catalog.require_features([feature]).is_ok()
     }
 }
 

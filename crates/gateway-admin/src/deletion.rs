@@ -23,6 +23,8 @@ enum Unfinished {
     Accounts(#[from] accounts::Error),
     #[error(transparent)]
     Workflows(#[from] workflows::Error),
+    #[error(transparent)]
+    Executions(#[from] events::executions::Error),
 }
 
 /// Removes records of deleted users until dropped. Sends no request to the store while there are none.
@@ -99,6 +101,7 @@ async fn empty(shared: &Shared, space: &Space) -> Result<(), Unfinished> {
     if let Ok(workflows) = shared.emitter.workflows() {
         Box::pin(workflows.delete_space(space)).await?;
     }
+    Box::pin(shared.emitter.executions().delete_delayed(space)).await?;
     let (catalog, space) = (shared.catalog(), space.as_str());
     catalog.forget_applications(space).await?;
     delete_all::<Subscription>(catalog, space).await?;

@@ -156,7 +156,13 @@ impl Startup<'_> {
         self.spawn(report_processors(control.view.clone()));
         let paused = watch::Sender::new(self.is_drill || drainer::was_drained(self.settings));
         let workflows = self.start_workflows(control, &queues, paused.subscribe());
-        let events = self.start_events(queues, (control, workflows), &plugins, destinations);
+        let events = self.start_events(
+            queues,
+            (control, workflows),
+            &plugins,
+            destinations,
+            paused.subscribe(),
+        );
         let scheduler = self.start_scheduler(control, &membership, &events, paused.subscribe());
         let sqs: Arc<dyn sources::SqsApi> = Arc::new(wire::Sqs(self.aws.clone()));
         let event_sources =
@@ -338,6 +344,7 @@ impl Startup<'_> {
         (control, workflows): (&Control, Arc<Workflows>),
         plugins: &wire::Plugins,
         destinations: Destinations,
+        paused: watch::Receiver<bool>,
     ) -> Events {
         let settings = self.settings;
         self.spawn(queues.audit(settings));
@@ -348,7 +355,7 @@ impl Startup<'_> {
         );
         let events = queues.start(
             settings,
-            (control, executions.clone(), workflows),
+            (control, executions, workflows),
             plugins,
             destinations,
         );
@@ -356,7 +363,11 @@ impl Startup<'_> {
             events.pause_all();
             return events;
         }
-        self.spawn(executions.run_maintenance(Arc::clone(&events.emitter) as _));
+        let executions = events.emitter.executions().clone();
+        self.spawn(Box::pin(
+            executions.run_maintenance(Arc::clone(&events.emitter) as _),
+        ));
+        self.spawn(Box::pin(Arc::clone(&events.emitter).run_timers(paused)));
         self.spawn(Arc::clone(&events.emitter).sweep_event_keys());
         events
     }

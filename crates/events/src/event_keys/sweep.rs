@@ -2,10 +2,9 @@
 
 use std::sync::Arc;
 
+use config::Store;
 use config::settings::ExecutionsSettings;
-use config::store::{Error as StoreError, Precondition, Transaction, Write};
-use config::{Revision, Store};
-use protocol::retention;
+use config::store::{Entry, Error as StoreError, Precondition};
 use protocol::time::duration_ms;
 use support::clock::{now_ms, retention_lag_ms};
 use support::failure_log::FailureLog;
@@ -13,15 +12,10 @@ use tokio::time::{Instant, MissedTickBehavior};
 
 use super::{KeyRecord, PREFIX};
 use crate::emit::Emitter;
+use crate::key_retention::{self, OF_EVENTS};
 
 /// The store key of the time at which a node last swept.
 const LAST_SWEEP_KEY: &str = "swept/eventkeys";
-
-/// Records per page read from the store.
-const PAGE: usize = 200;
-
-/// Records removed per transaction. etcd accepts 128 operations by default.
-const DELETIONS_PER_TRANSACTION: usize = 40;
 
 impl Emitter {
     /// Removes old idempotency keys of events, in turn with the other nodes. Never returns.
@@ -80,60 +74,11 @@ pub(super) async fn sweep(
     settings: &ExecutionsSettings,
     now: u64,
 ) -> Result<(), StoreError> {
-    let (mut current, mut expired) = (Vec::new(), Vec::new());
-    let mut after = None::<String>;
-    loop {
-        let entries = store.list_page(PREFIX, after.as_deref(), PAGE).await?;
-        let is_last = entries.len() < PAGE;
-        after = entries.last().map(|last| last.key.clone());
-        for entry in entries {
-            let read = |at_ms| KeyRecord::read_current(&entry, at_ms, settings.key_window);
-            match read(now).or_else(|| read(now.saturating_sub(retention_lag_ms()))) {
-                Some(record) => current.push((record.created_at_ms, entry.revision, entry.key)),
-                None => expired.push((entry.key, entry.revision)),
-            }
-        }
-        if is_last {
-            break;
-        }
-    }
-    expired.extend(surplus(current, settings.keys_max));
-    for batch in expired.chunks(DELETIONS_PER_TRANSACTION) {
-        match store.commit(deletion(batch)).await {
-            // If a key was used again meanwhile, its batch is left for the next sweep.
-            Ok(_) | Err(StoreError::Precondition { .. }) => {}
-            Err(error) => return Err(error),
-        }
-    }
+    let created_at_ms = |entry: &Entry| {
+        let read = |at_ms| KeyRecord::read_current(entry, at_ms, settings.key_window);
+        let record = read(now).or_else(|| read(now.saturating_sub(retention_lag_ms())));
+        record.map(|record| record.created_at_ms)
+    };
+    key_retention::sweep(store, settings, OF_EVENTS, now, &created_at_ms).await?;
     Ok(())
-}
-
-/// Selects and counts the keys beyond `keys_max`. Each comes with the time at which it was stored.
-fn surplus(mut current: Vec<(u64, Revision, String)>, keys_max: usize) -> Vec<(String, Revision)> {
-    current.sort_unstable();
-    let by_space = current.into_iter().map(|(_, revision, key)| {
-        let space = key.split('/').nth(1).map(str::to_owned);
-        (space, (key, revision), 0)
-    });
-    let dropped = retention::excess(by_space, keys_max, u64::MAX);
-    if !dropped.is_empty() {
-        let surplus = dropped.len();
-        metrics::counter!("hearth_idempotency_keys_dropped_total").increment(surplus as u64);
-        tracing::warn!(
-            surplus,
-            "idempotency keys removed within executions.key_window: events have more than executions.keys_max"
-        );
-    }
-    dropped
-}
-
-fn deletion(keys: &[(String, Revision)]) -> Transaction {
-    let unchanged = keys
-        .iter()
-        .map(|(key, revision)| (key.clone(), Precondition::At(*revision)));
-    let writes = keys.iter().map(|(key, _)| Write::Delete(key.clone()));
-    Transaction {
-        preconditions: unchanged.collect(),
-        writes: writes.collect(),
-    }
 }

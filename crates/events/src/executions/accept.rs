@@ -13,6 +13,7 @@ use config::{Revision, retry_on_conflict};
 use protocol::execution::Status;
 use protocol::time::unix_ms;
 use protocol::{Execution, ExecutionId, FunctionId, Qualifier, Space};
+use queue::Delivery;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use support::Backoff;
@@ -61,11 +62,14 @@ pub struct IdempotencyKey<'a> {
 pub enum Accepted {
     /// The caller must queue it, and then call [`Executions::mark_queued`], or [`Executions::withdraw`] if that failed.
     New(Box<Claim>),
-    /// The key already names this execution, which was queued before.
+    /// The execution is delayed and waits in the store, or the key already names it and it was queued before.
     Known(ExecutionId, Status),
     /// The key names this execution, whose record has expired.
     Expired(ExecutionId),
 }
+
+/// Makes the delivery of a delayed execution, which waits in the store.
+pub(super) type MakeDelivery<'a> = &'a (dyn Fn(ExecutionId) -> Delivery + Sync);
 
 /// The right and obligation to queue an execution.
 #[derive(Debug)]
@@ -109,6 +113,15 @@ impl Executions {
     /// # Cancel safety
     /// Dropping the future may leave a record that no client knows of; the next call with its key claims it, or it is swept.
     pub async fn accept(&self, new: &NewExecution<'_>) -> Result<Accepted, Error> {
+        self.accept_with(new, None).await
+    }
+
+    /// Like [`Executions::accept`]. With `delayed`, a new execution is stored with its delivery, and is complete after that write.
+    pub(super) async fn accept_with(
+        &self,
+        new: &NewExecution<'_>,
+        delayed: Option<MakeDelivery<'_>>,
+    ) -> Result<Accepted, Error> {
         let claim_at = Instant::now() + self.settings.claim_after;
         let key = new.key.as_ref().map(|key| key_of(new, key));
         let payload = new
@@ -131,7 +144,17 @@ impl Executions {
                 KeyLookup::Resolved(accepted) => return Ok(accepted),
                 KeyLookup::Free(precondition) => {
                     let key = key.as_ref().zip(payload.as_ref());
-                    self.record(new, key, precondition).await
+                    let (record, transaction) = self.new_record(new, key, precondition);
+                    if let Some(make_delivery) = delayed {
+                        let id = record.execution.id;
+                        let stored = self.store_delayed(record, transaction, make_delivery(id));
+                        match Box::pin(stored).await {
+                            Ok(()) => return Ok(Accepted::Known(id, Status::Queued)),
+                            Err(Error::Store(StoreError::Precondition { .. })) => continue,
+                            Err(error) => return Err(error),
+                        }
+                    }
+                    self.store_new(record, transaction).await
                 }
                 KeyLookup::Removed => continue,
                 KeyLookup::BeingQueued(stored) => self.claim(new.space, *stored).await,
@@ -247,13 +270,13 @@ impl Executions {
         age < self.settings.key_window
     }
 
-    /// Writes the record of a new execution, with its key.
-    async fn record(
+    /// Makes the record of a new execution, and a transaction that writes its key.
+    fn new_record(
         &self,
         new: &NewExecution<'_>,
         key: Option<(&String, &String)>,
         precondition: Precondition,
-    ) -> Result<Claim, StoreError> {
+    ) -> (Record, Transaction) {
         let id = ExecutionId::at(new.accepted_at);
         let record = Record {
             execution: Execution {
@@ -281,13 +304,11 @@ impl Executions {
             is_waited_for: false,
             key: key.map(|(key, _)| key.clone()),
             is_untold: false,
+            parked_bytes: None,
+            is_delayed: false,
             stored: Bytes::new(),
         };
-        let record_key = execution_key(new.space, id);
-        let mut transaction = Transaction {
-            preconditions: vec![(record_key.clone(), Precondition::Absent)],
-            writes: vec![Write::Put(record_key, record.write())],
-        };
+        let mut transaction = Transaction::default();
         if let Some((key, payload)) = key {
             let key_record = KeyRecord {
                 execution: id,
@@ -300,11 +321,25 @@ impl Executions {
             let write = Write::Put(key.clone(), Bytes::from(key_record));
             transaction.writes.push(write);
         }
+        (record, transaction)
+    }
+
+    /// Writes the record of a new execution together with the transaction.
+    async fn store_new(
+        &self,
+        record: Record,
+        mut transaction: Transaction,
+    ) -> Result<Claim, StoreError> {
+        let (space, id) = (record.execution.space.clone(), record.execution.id);
+        let key = execution_key(&space, id);
+        let absent = (key.clone(), Precondition::Absent);
+        transaction.preconditions.push(absent);
+        transaction.writes.push(Write::Put(key, record.write()));
         let revision = self.commits.commit(transaction).await?;
         Ok(Claim {
             id,
             number: record.claim,
-            space: new.space.clone(),
+            space,
             revision,
             record,
         })

@@ -1,12 +1,22 @@
-//! Background tasks of each node for executions: following cancellations, and sweeping in turn with the other nodes.
+//! Background tasks of each node for executions: following cancellations, and sweeping in turn with the other nodes. Also
+//! reports how full the store is.
 
 use std::sync::Arc;
 
-use config::store::{Change, Follower, WatchEvent};
 use support::failure_log::FailureLog;
 use tokio::time::{Instant, MissedTickBehavior};
 
-use super::{CANCELLED, CompletionNotifier, Executions};
+use super::{CompletionNotifier, Error, Executions};
+use crate::key_retention::{self, KeyEviction};
+
+/// How the limits of delayed executions and idempotency keys hold, for `hearth doctor`.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Capacity {
+    /// The part of `executions.delayed_bytes_max` that is used. Below 80, no space is refused.
+    pub delayed_percent: u64,
+    /// The removals of keys that may still be within their window.
+    pub evictions: Vec<KeyEviction>,
+}
 
 impl Executions {
     /// Cancels local runs that another node ended, removes expired records, and sends notifications that a node left pending.
@@ -19,37 +29,17 @@ impl Executions {
         tokio::join!(self.follow_cancellations(), sweeping);
     }
 
-    async fn follow_cancellations(&self) {
-        let (listing, mut follower) = Follower::start(&self.store, CANCELLED).await;
-        self.on_cancellations(WatchEvent::Reset(listing));
-        loop {
-            for event in follower.next().await {
-                self.on_cancellations(event);
-            }
-        }
-    }
-
-    fn on_cancellations(&self, event: WatchEvent) {
-        match event {
-            WatchEvent::Changes { changes, .. } => {
-                let put = changes
-                    .iter()
-                    .filter(|change| matches!(change, Change::Put(_)));
-                put.for_each(|change| self.cancel_local_run(change.key()));
-            }
-            WatchEvent::Reset(listing) => {
-                let entries = listing.entries.iter();
-                entries.for_each(|entry| self.cancel_local_run(&entry.key));
-            }
-        }
-    }
-
-    fn cancel_local_run(&self, key: &str) {
-        let id = key.strip_prefix(CANCELLED).map(str::parse);
-        if let Some(Ok(id)) = id {
-            self.recent.forget(id);
-            self.running.lock().cancel(id);
-        }
+    /// Reads how the limits hold.
+    ///
+    /// # Errors
+    /// The store's.
+    pub async fn capacity(&self) -> Result<Capacity, Error> {
+        let used = self.delayed_usage.total().await?;
+        let evictions = key_retention::evictions(self.store(), &self.settings).await?;
+        Ok(Capacity {
+            delayed_percent: used * 100 / self.settings.delayed_bytes_max.as_u64(),
+            evictions,
+        })
     }
 
     async fn sweep_periodically(&self, notifier: &dyn CompletionNotifier) {

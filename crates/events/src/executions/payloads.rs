@@ -20,7 +20,7 @@ use super::submit::Submitted;
 use super::{Error, Executions, PAGE, now_ms};
 use crate::content;
 
-const PAYLOADS: &str = "payloads/";
+pub(super) const PAYLOADS: &str = "payloads/";
 const PARTS: &str = "payload-parts/";
 
 /// The size of a part.

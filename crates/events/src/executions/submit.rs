@@ -1,4 +1,5 @@
-//! Submits asynchronous invocations: records the execution, queues it, and marks it as queued.
+//! Submits asynchronous invocations: records the execution, queues it, and marks it as queued. A delayed one waits in
+//! the store instead.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -7,11 +8,12 @@ use actors::invoker;
 use bytes::Bytes;
 use protocol::execution::Status;
 use protocol::invocation::TraceContext;
-use protocol::{Component, Effect, ErrorCode, ExecutionId, Failure, Function, Qualifier};
-use queue::{Delivery, DeliveryId, Origin};
+use protocol::{Component, Effect, ErrorCode, ExecutionId, Failure, Feature, Function, Qualifier};
+use queue::{Delivery, Origin};
 use serde::{Deserialize, Serialize};
 
-use super::{Accepted, Claim, Error, IdempotencyKey, NewExecution};
+use super::accept::MakeDelivery;
+use super::{Accepted, Error, IdempotencyKey, NewExecution, delivery_id};
 use crate::emit::Emitter;
 use crate::loops;
 use crate::node::loaded;
@@ -56,6 +58,14 @@ pub(super) struct Submitted {
     /// The version to run; an alias is resolved when the execution begins.
     #[serde(rename = "q", default, skip_serializing_if = "Option::is_none")]
     pub(super) qualifier: Option<Qualifier>,
+}
+
+impl Submitted {
+    /// Encodes it without spare capacity, since many may wait.
+    pub(super) fn encode(&self) -> Bytes {
+        let event = rmp_serde::to_vec_named(self).expect("an invocation can be serialized");
+        event.into_boxed_slice().into()
+    }
 }
 
 impl Start {
@@ -122,9 +132,14 @@ pub async fn submit(
             payload: &request.payload,
         }),
     };
-    // Whatever the store did: nothing is queued yet, so nothing runs.
-    let accepted = executions.accept(&new).await.map_err(|error| match error {
-        Error::Store(error) => {
+    let is_parked =
+        not_before.is_some() && emitter.node().cluster_supports(Feature::ExecutionTimers);
+    let unclaimed = |id| delivery(&request, &new, id, 0);
+    let delayed: Option<MakeDelivery<'_>> = if is_parked { Some(&unclaimed) } else { None };
+    let accepted = executions.accept_with(&new, delayed).await;
+    let accepted = accepted.map_err(|error| match error {
+        // Whatever the store did: nothing is queued yet, so nothing runs.
+        Error::Store(error) if !is_parked => {
             let failure = Failure::from(&error);
             let effect = Effect::Refused;
             Error::Failed(Failure { effect, ..failure })
@@ -136,9 +151,12 @@ pub async fn submit(
         Accepted::Expired(id) => Ok((id, None)),
         Accepted::New(claim) => {
             let id = claim.id;
-            let call = (request, qualifier);
-            let status = enqueue(emitter, claim, call, accepted_at, not_before).await?;
-            Ok((id, Some(status)))
+            let deliveries = vec![delivery(&request, &new, id, claim.number)];
+            if let Err(failure) = emitter.enqueue(deliveries).await {
+                executions.withdraw(claim).await;
+                return Err(failure.into());
+            }
+            Ok((id, Some(executions.mark_queued(claim).await?)))
         }
     }
 }
@@ -175,45 +193,37 @@ async fn start_workflow(
     }
 }
 
-/// Queues an execution, and marks its record as queued.
-async fn enqueue(
-    emitter: &Emitter,
-    claim: Box<Claim>,
-    (request, qualifier): (invoker::Request, Option<Qualifier>),
-    accepted_at: SystemTime,
-    not_before: Option<SystemTime>,
-) -> Result<Status, Error> {
-    let executions = emitter.executions();
-    let id = claim.id;
+/// The delivery of an execution for a claim.
+fn delivery(
+    request: &invoker::Request,
+    new: &NewExecution<'_>,
+    id: ExecutionId,
+    claim: u32,
+) -> Delivery {
+    let mut trace = request.trace.clone();
+    if new.not_before.is_some() {
+        // A delay begins a new chain: a function may schedule its own next run for ever.
+        trace.chain = None;
+    }
     let submitted = Submitted {
-        claim: claim.number,
-        payload: request.payload,
-        content_type: request.content_type,
-        trace: TraceContext {
-            // A delay begins a new chain: a function may schedule its own next run for ever.
-            chain: request.trace.chain.filter(|_| not_before.is_none()),
-            ..request.trace
-        },
-        qualifier,
+        claim,
+        payload: request.payload.clone(),
+        content_type: request.content_type.clone(),
+        trace,
+        qualifier: new.qualifier.cloned(),
     };
-    let event = rmp_serde::to_vec_named(&submitted).expect("an invocation can be serialized");
-    let delivery = Delivery {
-        id: DeliveryId::random(),
-        event: event.into_boxed_slice().into(),
-        space: request.space,
-        function_id: request.function_id,
+    Delivery {
+        id: delivery_id(id, claim),
+        event: submitted.encode(),
+        space: request.space.clone(),
+        function_id: request.function_id.clone(),
         alias: None,
         origin: Origin::Execution(id),
         ordinal: 0,
-        accepted_at,
-        not_before,
+        accepted_at: new.accepted_at,
+        not_before: new.not_before,
         may_overflow: false,
-    };
-    if let Err(failure) = emitter.enqueue(vec![delivery]).await {
-        executions.withdraw(claim).await;
-        return Err(failure.into());
     }
-    executions.mark_queued(claim).await
 }
 
 /// Finds the function of a request, and checks the size of the payload.

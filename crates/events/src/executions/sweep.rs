@@ -1,33 +1,36 @@
 //! Removes expired records: executions by age and number, those that no client knows of, and idempotency keys past their window.
-//! Beyond a limit on their number, the space that has most loses first.
+//! Beyond a limit on their number, the space that has most loses first. `index.rs` says which records a sweep reads.
 
+use std::collections::{BTreeSet, HashSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use config::Revision;
-use config::store::{Error as StoreError, Precondition, Transaction, Write};
+use config::store::{Entry, Error as StoreError, Precondition, Transaction, Write};
+use futures_util::future::try_join_all;
 use protocol::execution::{Status, Trouble};
-use protocol::time::duration_ms;
-use protocol::{Component, ErrorCode, ExecutionId, Space, retention};
+use protocol::time::{duration_ms, unix_ms};
+use protocol::{Component, ErrorCode, ExecutionId, retention};
+use serde::{Deserialize, Serialize};
 use support::clock::retention_ms;
 
 use super::accept::KeyRecord;
+use super::index::{self, CHECKS, ENDS, IndexEntry, LOST_AFTER_MS, NEW_AGE_MAX_MS, TimeScan};
+use super::payloads::PAYLOADS;
 use super::{
-    CANCELLED, CompletionNotifier, EXECUTIONS, Executions, KEYS, PAGE, PendingNotification, count,
-    end, execution_key, now_ms, parse, result_key,
+    CANCELLED, CompletionNotifier, Executions, PAGE, PendingNotification, Record, VersionedRecord,
+    count, end, execution_key, now_ms, parse, result_key,
 };
+use crate::key_retention::{self, OF_EXECUTIONS};
 
 /// The store key of the time at which a node last swept.
 const LAST_SWEEP_KEY: &str = "swept/executions";
 
-/// How long queueing an execution may take before it is considered abandoned by its node.
-const ACCEPTED_AGE_MAX: Duration = Duration::from_secs(60);
+/// The store key of the [`Progress`].
+const PROGRESS_KEY: &str = "swept/execution-progress";
 
-/// How long after its latest start an execution is considered lost: longer than any run may take.
-const LOST_AFTER: Duration = Duration::from_secs(25 * 3600);
-
-/// How long a notification may be pending before another node sends it. If its own node is still trying, it is sent twice.
-const NOTIFICATION_DELAY_MAX: Duration = Duration::from_secs(60);
+/// The age at which a record is read again, and how often that is done. Together they are at most [`LOST_AFTER_MS`].
+const REREAD_AGE_MS: u64 = 24 * 3_600_000;
+const REREAD_INTERVAL_MS: u64 = 3_600_000;
 
 /// The most notifications that one sweep sends.
 const NOTIFICATIONS_MAX: usize = 1_000;
@@ -55,22 +58,27 @@ pub(super) struct SweepReport {
     pub(super) keys_dropped: usize,
 }
 
-/// The properties of an execution that the sweep needs.
-struct SweepCandidate {
-    id: ExecutionId,
-    space: Space,
-    revision: Revision,
-    /// When it ended, was accepted, or should have begun at the latest.
-    at_ms: u64,
-    key: Option<String>,
+/// Where the next sweep continues. Without it, a sweep reads all records, and so indexes those of earlier versions.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Progress {
+    /// Executions that were accepted at this time or later are still new.
+    new_from_ms: u64,
+    /// Those that were accepted at this time or later were not read again yet.
+    reread_from_ms: u64,
+    payloads_len: usize,
 }
 
-/// The executions to handle, by case.
+/// The executions that a sweep has read, by case.
 #[derive(Default)]
 struct SweepCandidates {
-    ended: Vec<SweepCandidate>,
-    unheard: Vec<SweepCandidate>,
-    lost: Vec<SweepCandidate>,
+    read: HashSet<ExecutionId>,
+    /// Those that have ended. They may be missing from the index.
+    ended: BTreeSet<IndexEntry>,
+    /// The checks that later sweeps need.
+    checks: BTreeSet<IndexEntry>,
+    unheard: Vec<VersionedRecord>,
+    lost: Vec<VersionedRecord>,
     notifications: Vec<PendingNotification>,
 }
 
@@ -80,6 +88,9 @@ impl Executions {
         &self,
         notifier: &dyn CompletionNotifier,
     ) -> Result<Option<SweepReport>, StoreError> {
+        if !support::clock::is_known() {
+            return Ok(None);
+        }
         let now = now_ms();
         let last = self.store.get(LAST_SWEEP_KEY).await?;
         let precondition = match &last {
@@ -101,7 +112,9 @@ impl Executions {
             .put(LAST_SWEEP_KEY, mark, Some(precondition))
             .await
         {
-            Ok(_) => self.sweep(retention_ms(), notifier).await.map(Some),
+            Ok(_) => Box::pin(self.sweep(retention_ms(), notifier))
+                .await
+                .map(Some),
             Err(StoreError::Precondition { .. }) => Ok(None),
             Err(error) => Err(error),
         }
@@ -113,32 +126,17 @@ impl Executions {
         now: u64,
         notifier: &dyn CompletionNotifier,
     ) -> Result<SweepReport, StoreError> {
-        let mut candidates = self.collect_candidates(now).await?;
-        // An execution stays as long as its payload.
-        let with_payload = self.trim_payloads(now).await?;
-        candidates
-            .ended
-            .retain(|candidate| !with_payload.contains(&candidate.id));
-        let keep = self.settings.keep_len_max;
-        let oldest_ms = now.saturating_sub(duration_ms(self.settings.keep_age_max));
-        candidates.ended.sort_by_key(|candidate| candidate.at_ms);
-        let ended = &candidates.ended;
-        let (old, young) = ended.split_at(ended.partition_point(|ended| ended.at_ms < oldest_ms));
-        let young = young.iter().map(|ended| (&ended.space, ended, 0));
-        let mut expired = retention::excess(young, keep, u64::MAX);
-        expired.extend(old);
+        let mut progress = self.read_progress(now).await?;
+        let due_checks = index::read(self.store(), CHECKS, now).await?;
+        let candidates = self.collect_candidates(now, &mut progress, &due_checks);
+        let candidates = candidates.await?;
+        let checks = check_writes(&candidates.checks, &due_checks);
+        let removed = self.remove_ended(now, &mut progress, candidates.ended);
         let mut report = SweepReport {
-            removed: expired.len(),
+            removed: removed.await?,
             ..SweepReport::default()
         };
-        for batch in expired.chunks(DELETIONS_PER_TRANSACTION) {
-            let writes = batch.iter().flat_map(|candidate| {
-                let key = execution_key(&candidate.space, candidate.id);
-                [key, result_key(&candidate.space, candidate.id)].map(Write::Delete)
-            });
-            // No precondition: an ended execution stays ended.
-            self.store.commit(deletion(writes.collect())).await?;
-        }
+        self.commit_all(checks).await?;
         for notification in candidates.notifications {
             report.told += usize::from(notifier.notify(notification).await);
         }
@@ -146,9 +144,12 @@ impl Executions {
             report.unheard += usize::from(self.remove_unacknowledged(candidate).await?);
         }
         for candidate in candidates.lost {
-            report.lost += usize::from(self.end_lost(&candidate, now).await?);
+            report.lost += usize::from(self.end_lost(candidate, now).await?);
         }
-        self.sweep_keys(now, &mut report).await?;
+        // Only now, so that the next sweep repeats what a failed one left.
+        let progress = serde_json::to_vec(&progress).expect("numbers can be serialized");
+        self.store.put(PROGRESS_KEY, progress.into(), None).await?;
+        (report.keys, report.keys_dropped) = self.sweep_keys(now).await?;
         self.sweep_cancellations(now).await?;
         if report != SweepReport::default() {
             tracing::debug!(swept = ?report, "old executions removed");
@@ -156,66 +157,197 @@ impl Executions {
         Ok(report)
     }
 
-    /// Reads all executions, page by page.
-    async fn collect_candidates(&self, now: u64) -> Result<SweepCandidates, StoreError> {
-        let (mut candidates, mut after) = (SweepCandidates::default(), None::<String>);
-        loop {
-            let entries = self
-                .store
-                .list_page(EXECUTIONS, after.as_deref(), PAGE)
-                .await?;
-            for entry in &entries {
-                let Some(record) = parse(entry) else { continue };
-                let notification = record.pending_notification();
-                let execution = record.execution;
-                let candidate = |at_ms| SweepCandidate {
-                    id: execution.id,
-                    space: execution.space.clone(),
-                    revision: entry.revision,
-                    at_ms,
-                    key: record.key.clone(),
-                };
-                let is_older = |at_ms, than| now.saturating_sub(at_ms) > duration_ms(than);
-                match (execution.status, execution.ended_at_ms) {
-                    // Kept until its notifications are sent.
-                    (_, Some(ended_at_ms)) if notification.is_some() => {
-                        if is_older(ended_at_ms, NOTIFICATION_DELAY_MAX)
-                            && candidates.notifications.len() < NOTIFICATIONS_MAX
-                        {
-                            candidates.notifications.extend(notification);
-                        }
-                    }
-                    (_, Some(ended_at_ms)) => candidates.ended.push(candidate(ended_at_ms)),
-                    (Status::Accepted, None) => {
-                        if is_older(execution.accepted_at_ms, ACCEPTED_AGE_MAX) {
-                            candidates.unheard.push(candidate(execution.accepted_at_ms));
-                        }
-                    }
-                    (_, None) => {
-                        let patience = match record.is_waited_for {
-                            // Recording its end may take that long.
-                            true => self.settings.record_timeout + ACCEPTED_AGE_MAX,
-                            false => LOST_AFTER,
-                        };
-                        if is_older(record.expires_at_ms, patience) {
-                            candidates.lost.push(candidate(record.expires_at_ms));
-                        }
-                    }
+    async fn read_progress(&self, now: u64) -> Result<Progress, StoreError> {
+        let entry = self.store.get(PROGRESS_KEY).await?;
+        let progress =
+            entry.and_then(|entry| serde_json::from_slice::<Progress>(&entry.value).ok());
+        // After the clock was set back, new records are among the old ones.
+        let progress = progress.filter(|progress| progress.new_from_ms <= now);
+        Ok(progress.unwrap_or_else(|| Progress {
+            reread_from_ms: now.saturating_sub(REREAD_AGE_MS),
+            ..Progress::default()
+        }))
+    }
+
+    /// Reads the executions that are new, have become a day old, or have a check that is due.
+    async fn collect_candidates(
+        &self,
+        now: u64,
+        progress: &mut Progress,
+        due_checks: &[IndexEntry],
+    ) -> Result<SweepCandidates, StoreError> {
+        let mut scans = vec![TimeScan::new(progress.new_from_ms..u64::MAX)];
+        progress.new_from_ms = now.saturating_sub(NEW_AGE_MAX_MS);
+        let reread_until_ms = now.saturating_sub(REREAD_AGE_MS);
+        if reread_until_ms >= progress.reread_from_ms + REREAD_INTERVAL_MS {
+            scans.push(TimeScan::new(progress.reread_from_ms..reread_until_ms));
+            progress.reread_from_ms = reread_until_ms;
+        }
+        let mut candidates = SweepCandidates::default();
+        for mut scan in scans {
+            while let Some(entries) = scan.next_page(self.store()).await? {
+                for entry in &entries {
+                    self.classify(entry, now, &mut candidates);
                 }
             }
-            match entries.last() {
-                Some(last) if entries.len() == PAGE => after = Some(last.key.clone()),
-                _ => return Ok(candidates),
+        }
+        for batch in due_checks.chunks(PAGE) {
+            let mut reads = Vec::new();
+            for check in batch {
+                let key = execution_key(&check.space, check.id);
+                reads.push(async move { self.store.get(&key).await });
+            }
+            for entry in try_join_all(reads).await?.into_iter().flatten() {
+                self.classify(&entry, now, &mut candidates);
+            }
+        }
+        Ok(candidates)
+    }
+
+    fn classify(&self, entry: &Entry, now: u64, candidates: &mut SweepCandidates) {
+        let Some(record) = parse(entry).filter(|it| candidates.read.insert(it.execution.id)) else {
+            return;
+        };
+        let (execution, revision) = (&record.execution, entry.revision);
+        let age_ms = now.saturating_sub(execution.accepted_at_ms);
+        match execution.ended_at_ms {
+            // Kept until its notifications are sent.
+            Some(ended_at_ms) if record.is_untold => {
+                let check = IndexEntry::of_notification(&record, ended_at_ms);
+                if check.at_ms < now && candidates.notifications.len() < NOTIFICATIONS_MAX {
+                    candidates
+                        .notifications
+                        .extend(record.pending_notification());
+                }
+                candidates.checks.insert(check);
+            }
+            Some(ended_at_ms) => {
+                let ended = IndexEntry::of(&record, ended_at_ms);
+                candidates.ended.insert(ended);
+            }
+            None if age_ms <= NEW_AGE_MAX_MS => {}
+            None if execution.status == Status::Accepted => {
+                let unheard = VersionedRecord { record, revision };
+                candidates.unheard.push(unheard);
+            }
+            // A backlog needs no checks: it is read again before it can count as lost.
+            None if !record.is_waited_for && age_ms <= REREAD_AGE_MS => {}
+            None => {
+                let lost_at_ms = self.lost_at_ms(&record, now);
+                let check = IndexEntry::of(&record, lost_at_ms);
+                candidates.checks.insert(check);
+                if lost_at_ms < now {
+                    candidates.lost.push(VersionedRecord { record, revision });
+                }
             }
         }
     }
 
+    /// After this time, an execution that has not ended counts as lost.
+    fn lost_at_ms(&self, record: &Record, now: u64) -> u64 {
+        if record.is_waited_for {
+            // Recording its end may take that long.
+            let patience_ms = duration_ms(self.settings.record_timeout) + NEW_AGE_MAX_MS;
+            return record.expires_at_ms + patience_ms;
+        }
+        let execution = &record.execution;
+        let due_ms = execution.not_before_ms.unwrap_or(execution.accepted_at_ms);
+        // Its maximum age counts anew after a pause of its function.
+        let age_start_ms = self.node.as_ref().and_then(|node| {
+            let registry = node.registry();
+            let registered = registry.function(&execution.space, &execution.function_id)?;
+            registered.function.age_start_ms(now)
+        });
+        let paused_ms = age_start_ms.map_or(0, |start_ms| start_ms.saturating_sub(due_ms));
+        record.expires_at_ms + paused_ms + LOST_AFTER_MS
+    }
+
+    /// Removes ended executions beyond the limits, and adds those of `ended` that stay to the index. Returns how many it removed.
+    async fn remove_ended(
+        &self,
+        now: u64,
+        progress: &mut Progress,
+        mut ended: BTreeSet<IndexEntry>,
+    ) -> Result<usize, StoreError> {
+        let (len_max, age_max_ms) = (
+            self.settings.keep_len_max,
+            duration_ms(self.settings.keep_age_max),
+        );
+        let payloads_len = self.store.count(PAYLOADS).await?;
+        let len = self.store.count(ENDS).await? + ended.len();
+        let first = index::first(self.store(), ENDS).await?;
+        let first_ms = first.iter().chain(ended.first()).map(|it| it.at_ms).min();
+        // The index is read only when that is worth it: a tenth beyond the number, or a hundredth beyond the age.
+        let is_long = len.saturating_sub(payloads_len + len_max / 10) > len_max;
+        let overdue_ms = now.saturating_sub(age_max_ms.saturating_add(age_max_ms / 100));
+        let mut removed = 0;
+        if is_long || first_ms.is_some_and(|at_ms| at_ms < overdue_ms) {
+            removed = self.remove_excess(now, &mut ended).await?;
+        } else if payloads_len != progress.payloads_len {
+            self.trim_payloads(now).await?;
+        }
+        progress.payloads_len = payloads_len;
+        // The next sweep reads the new ones again.
+        ended.retain(|it| unix_ms(it.id.created_at()) < progress.new_from_ms);
+        let writes = ended.iter().map(|it| it.put(ENDS)).collect();
+        self.commit_all(writes).await?;
+        Ok(removed)
+    }
+
+    /// Applies the limits to the executions in the index and in `ended`. Leaves those in `ended` that stay and are not indexed.
+    async fn remove_excess(
+        &self,
+        now: u64,
+        ended: &mut BTreeSet<IndexEntry>,
+    ) -> Result<usize, StoreError> {
+        let indexed = index::read(self.store(), ENDS, u64::MAX).await?;
+        let indexed = BTreeSet::from_iter(indexed);
+        // An execution stays as long as its payload.
+        let with_payload = self.trim_payloads(now).await?;
+        let oldest_ms = now.saturating_sub(duration_ms(self.settings.keep_age_max));
+        let (mut expired, mut young) = (Vec::new(), Vec::new());
+        for entry in indexed.union(ended) {
+            if with_payload.contains(&entry.id) {
+                continue;
+            }
+            if entry.at_ms < oldest_ms {
+                expired.push(entry.clone());
+            } else {
+                young.push((entry.space.clone(), entry.clone(), 0));
+            }
+        }
+        let len_max = self.settings.keep_len_max;
+        expired.extend(retention::excess(young, len_max, u64::MAX));
+        for batch in expired.chunks(DELETIONS_PER_TRANSACTION) {
+            let mut writes = Vec::new();
+            for entry in batch {
+                let key = execution_key(&entry.space, entry.id);
+                writes.extend([key, result_key(&entry.space, entry.id)].map(Write::Delete));
+                writes.extend(indexed.contains(entry).then(|| entry.delete(ENDS)));
+                ended.remove(entry);
+            }
+            // No precondition: an ended execution stays ended.
+            self.store.commit(unconditional(writes)).await?;
+        }
+        ended.retain(|entry| !indexed.contains(entry));
+        Ok(expired.len())
+    }
+
+    /// Commits independent writes.
+    async fn commit_all(&self, writes: Vec<Write>) -> Result<(), StoreError> {
+        for batch in writes.chunks(3 * DELETIONS_PER_TRANSACTION) {
+            self.store.commit(unconditional(batch.to_vec())).await?;
+        }
+        Ok(())
+    }
+
     /// Removes an execution that no client knows of, with its key, so that the next call with this key starts a new one.
-    async fn remove_unacknowledged(&self, candidate: SweepCandidate) -> Result<bool, StoreError> {
-        let key = execution_key(&candidate.space, candidate.id);
-        let writes = [Some(key.clone()), candidate.key].into_iter().flatten();
+    async fn remove_unacknowledged(&self, unheard: VersionedRecord) -> Result<bool, StoreError> {
+        let VersionedRecord { record, revision } = unheard;
+        let key = execution_key(&record.execution.space, record.execution.id);
+        let writes = [Some(key.clone()), record.key].into_iter().flatten();
         let transaction = Transaction {
-            preconditions: vec![(key, Precondition::At(candidate.revision))],
+            preconditions: vec![(key, Precondition::At(revision))],
             writes: writes.map(Write::Delete).collect(),
         };
         is_done(self.store.commit(transaction).await)
@@ -223,15 +355,9 @@ impl Executions {
 
     /// Ends an execution that is in no queue any more: its queue was in the memory of a dead node, or its record was restored
     /// from an old backup.
-    async fn end_lost(&self, candidate: &SweepCandidate, now: u64) -> Result<bool, StoreError> {
-        let key = execution_key(&candidate.space, candidate.id);
-        let Some(entry) = self.store.get(&key).await? else {
-            return Ok(false);
-        };
-        let Some(mut record) = parse(&entry).filter(|_| entry.revision == candidate.revision)
-        else {
-            return Ok(false);
-        };
+    async fn end_lost(&self, mut lost: VersionedRecord, now: u64) -> Result<bool, StoreError> {
+        let record = &mut lost.record;
+        let (space, id) = (record.execution.space.clone(), record.execution.id);
         let (status, code, component, message) = match record.is_waited_for {
             true => (
                 Status::Failed,
@@ -256,67 +382,22 @@ impl Executions {
             status: None,
             answer: String::new(),
         });
-        let at = Some(Precondition::At(candidate.revision));
-        let is_ended = is_done(self.store.put(&key, record.write(), at).await)?;
+        let is_ended = is_done(self.write(lost, Vec::new(), &mut Vec::new()).await)?;
         if is_ended {
             count(status);
-            tracing::warn!(execution = %candidate.id, space = %candidate.space, %status, "lost execution ended: {message}");
+            tracing::warn!(execution = %id, %space, %status, "lost execution ended: {message}");
         }
         Ok(is_ended)
     }
 
-    async fn sweep_keys(&self, now: u64, report: &mut SweepReport) -> Result<(), StoreError> {
-        let (mut current, mut expired) = (Vec::new(), Vec::new());
-        let mut after = None::<String>;
-        loop {
-            let entries = self.store.list_page(KEYS, after.as_deref(), PAGE).await?;
-            let count = entries.len();
-            after = entries.last().map(|last| last.key.clone());
-            for entry in entries {
-                let record = serde_json::from_slice::<KeyRecord>(&entry.value).ok();
-                let record = record.filter(|record| self.is_in_window(record, now));
-                match record {
-                    Some(record) => current.push((record.created_at_ms, entry.key, entry.revision)),
-                    None => expired.push((entry.key, entry.revision)),
-                }
-            }
-            if count < PAGE {
-                break;
-            }
-        }
-        report.keys = expired.len();
-        current.sort_unstable();
-        let current = current.iter();
-        let current = current.map(|(_, key, revision)| (space_of_key(key), (key, *revision), 0));
-        let dropped = retention::excess(current, self.settings.keys_max, u64::MAX);
-        if !dropped.is_empty() {
-            let surplus = dropped.len();
-            report.keys_dropped = surplus;
-            metrics::counter!("hearth_idempotency_keys_dropped_total").increment(surplus as u64);
-            tracing::warn!(
-                surplus,
-                "idempotency keys removed within executions.key_window: there are more than executions.keys_max"
-            );
-            expired.extend(
-                dropped
-                    .into_iter()
-                    .map(|(key, revision)| (key.clone(), revision)),
-            );
-        }
-        for batch in expired.chunks(DELETIONS_PER_TRANSACTION) {
-            let preconditions = batch.iter().map(|(key, revision)| {
-                let at = Precondition::At(*revision);
-                (key.clone(), at)
-            });
-            let writes = batch.iter().map(|(key, _)| Write::Delete(key.clone()));
-            let transaction = Transaction {
-                preconditions: preconditions.collect(),
-                writes: writes.collect(),
-            };
-            // If one key was reused concurrently, its batch is left for the next sweep.
-            is_done(self.store.commit(transaction).await)?;
-        }
-        Ok(())
+    async fn sweep_keys(&self, now: u64) -> Result<(usize, usize), StoreError> {
+        let created_at_ms = |entry: &Entry| {
+            let record = serde_json::from_slice::<KeyRecord>(&entry.value).ok()?;
+            self.is_in_window(&record, now)
+                .then_some(record.created_at_ms)
+        };
+        let (store, settings) = (self.store(), &self.settings);
+        key_retention::sweep(store, settings, OF_EXECUTIONS, now, &created_at_ms).await
     }
 
     async fn sweep_cancellations(&self, now: u64) -> Result<(), StoreError> {
@@ -328,19 +409,19 @@ impl Executions {
             at_ms.unwrap_or_default() < oldest_ms
         });
         let old: Vec<_> = old.map(|entry| Write::Delete(entry.key)).collect();
-        for batch in old.chunks(DELETIONS_PER_TRANSACTION) {
-            self.store.commit(deletion(batch.to_vec())).await?;
-        }
-        Ok(())
+        self.commit_all(old).await
     }
 }
 
-/// The space in the store key of an idempotency key.
-fn space_of_key(key: &str) -> Option<&str> {
-    key.strip_prefix(KEYS)?.split('/').next()
+/// The writes that store the wanted checks, and then remove the other due ones.
+fn check_writes(wanted: &BTreeSet<IndexEntry>, due: &[IndexEntry]) -> Vec<Write> {
+    let (wanted, due): (BTreeSet<_>, BTreeSet<_>) = (wanted.iter().collect(), due.iter().collect());
+    let puts = wanted.difference(&due).map(|check| check.put(CHECKS));
+    let deletions = due.difference(&wanted).map(|check| check.delete(CHECKS));
+    puts.chain(deletions).collect()
 }
 
-fn deletion(writes: Vec<Write>) -> Transaction {
+fn unconditional(writes: Vec<Write>) -> Transaction {
     Transaction {
         preconditions: Vec::new(),
         writes,
@@ -348,7 +429,7 @@ fn deletion(writes: Vec<Write>) -> Transaction {
 }
 
 /// Whether a write succeeded; `false` after a concurrent change.
-fn is_done(written: Result<Revision, StoreError>) -> Result<bool, StoreError> {
+fn is_done<T>(written: Result<T, StoreError>) -> Result<bool, StoreError> {
     match written {
         Ok(_) => Ok(true),
         Err(StoreError::Precondition { .. }) => Ok(false),

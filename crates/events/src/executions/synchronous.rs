@@ -68,6 +68,8 @@ impl Executions {
             is_waited_for: true,
             key: None,
             is_untold: false,
+            parked_bytes: None,
+            is_delayed: false,
             stored: Bytes::new(),
         };
         record.begin(&self.node_name, unix_ms(now));

@@ -4,17 +4,20 @@ use std::collections::BTreeSet;
 use std::time::SystemTime;
 
 use config::store::MemoryStore;
-use protocol::Phases;
 use protocol::execution::Attempt;
 use protocol::invocation::StartKind;
+use protocol::{FunctionId, Phases};
 
 use protocol::time::unix_ms;
 
+use super::list::SCANNED_RECORDS_MAX;
 use super::sweep::SweepReport;
 use super::*;
 
 mod attempts;
+mod delayed;
 mod notification;
+mod retention;
 mod synchronous;
 
 /// The timeout of every wait in these tests.

@@ -334,9 +334,12 @@ async fn queued_and_running_executions_can_be_cancelled() {
     let done = sandbox.execute(simple()).await;
     sandbox.reaches(&done, "succeeded").await;
     eventually("the delivery has ended", || stats().leased == 0).await;
-    // The execution that was cancelled while it ran was not delivered; the waiting one becomes void when it is due.
+    // The execution that was cancelled while it ran was not delivered; the waiting one has left the queue.
     let books = sandbox.queues.custom.audit().await.unwrap().books;
-    assert_eq!(books.to_string(), "accepted 3, delivered 1, void 1");
+    assert_eq!(
+        books.to_string(),
+        "accepted 3, delivered 1, void 1, cancelled 1"
+    );
     let answer = cancel(&done).await;
     assert_eq!(answer.status, 409, "{answer:?}");
     let message = format!("execution {done} is succeeded already");

@@ -44,6 +44,8 @@ pub(super) struct Facts<'a> {
     /// Whether no secret of this node opens the data key in the store.
     pub(super) lacks_secret: bool,
     pub(super) backup: Backup,
+    /// `None` if the store was not asked, or did not answer.
+    pub(super) executions: Option<events::executions::Capacity>,
     pub(super) workflow_quota: WorkflowQuota,
     /// The workflows whose history this node could not read.
     pub(super) lacking_archives: Vec<(Space, ExecutionId)>,

@@ -11,6 +11,7 @@ use actors::view::Readiness;
 use cluster::{Member, Members};
 use config::etcd::MemberHealth;
 use events::Emitter;
+use events::executions::Capacity;
 use futures_util::future::join_all;
 use protocol::NodeId;
 use serde::{Deserialize, Serialize};
@@ -96,7 +97,7 @@ impl Doctor {
         }
         let listed_count = machines.as_ref().map(Vec::len);
         let unheard = self.unheard_machines(&members, machines.unwrap_or_default());
-        let (peers, mut dead, unheard, seeds, (disk, certificates), etcd, backup) = tokio::join!(
+        let (peers, mut dead, unheard, seeds, (disk, certificates), etcd, backup, executions) = tokio::join!(
             join_all(peers),
             join_all(dead),
             unheard,
@@ -104,6 +105,7 @@ impl Doctor {
             machine::read(Arc::clone(&args.settings)),
             Box::pin(self.query_etcd(checks_store)),
             self.read_backup(checks_store && !args.is_drill),
+            Box::pin(read_capacity(emitter, checks_store)),
         );
         dead.extend(unheard);
         let mut versions = BTreeSet::from([args.version.clone()]);
@@ -145,6 +147,7 @@ impl Doctor {
             etcd,
             lacks_secret: args.vault.lacks_secret(),
             backup,
+            executions,
             workflow_quota: workflow_quota(emitter),
             lacking_archives: emitter
                 .workflows()
@@ -264,6 +267,14 @@ impl Doctor {
             Ok(Err(_)) | Err(_) => Backup::Unknown,
         }
     }
+}
+
+async fn read_capacity(emitter: &Emitter, checks_store: bool) -> Option<Capacity> {
+    if !checks_store {
+        return None;
+    }
+    let read = timeout(PROBE_TIMEOUT, emitter.executions().capacity()).await;
+    read.ok()?.ok()
 }
 
 fn workflow_quota(emitter: &Emitter) -> WorkflowQuota {

@@ -8,6 +8,7 @@ use super::facts::Facts;
 use crate::api::MissingNode;
 
 mod domains;
+mod executions;
 mod functions;
 mod machine;
 mod peers;
@@ -23,6 +24,7 @@ pub const CHECKS: &[&str] = &[
     "client_tls",
     "clock",
     "cluster_secret",
+    "delayed_executions",
     "disk",
     "domain_certificates",
     "domains",
@@ -31,6 +33,7 @@ pub const CHECKS: &[&str] = &[
     "etcd_quota",
     "etcd_tls",
     "firewall",
+    "idempotency_keys",
     "nodes",
     "paused_functions",
     "ports",
@@ -53,6 +56,7 @@ const RULES: [Rule; CHECKS.len()] = [
     machine::client_tls,
     peers::clock,
     store::cluster_secret,
+    executions::delayed,
     machine::disk,
     domains::certificates,
     domains::serving,
@@ -61,6 +65,7 @@ const RULES: [Rule; CHECKS.len()] = [
     store::etcd_quota,
     store::etcd_tls,
     machine::firewall,
+    executions::idempotency_keys,
     peers::nodes,
     functions::paused,
     peers::ports,

@@ -110,6 +110,7 @@ fn healthy(settings: &Settings) -> Facts<'_> {
         lacks_secret: false,
         backup: backup_status(&NOW_MS.to_string(), "null"),
         workflow_quota: WorkflowQuota::default(),
+        executions: Some(events::executions::Capacity::default()),
         lacking_archives: Vec::new(),
         queue_overflow: None,
         paused_functions: Vec::new(),
@@ -167,6 +168,24 @@ fn spaces_without_room_for_workflows_are_reported_once() {
 }
 
 #[test]
+fn tight_room_for_delays_and_evicted_keys_are_warnings() {
+    let fill = |facts: &mut Facts<'_>| {
+        facts.executions = Some(events::executions::Capacity {
+            delayed_percent: 70,
+            evictions: vec![events::KeyEviction {
+                kind: "events",
+                at_ms: NOW_MS,
+                spaces: vec!["shop".to_owned()],
+            }],
+        });
+    };
+    let expected = "warning delayed_executions -, warning idempotency_keys -";
+    for text in ["executions.delayed_bytes_max", "keys of events", "in: shop"] {
+        check(&by_hand(), fill, expected, text);
+    }
+}
+
+#[test]
 fn checks_without_facts_do_not_count_as_passed() {
     let settings = Settings::default();
     let facts = Facts {
@@ -175,6 +194,7 @@ fn checks_without_facts_do_not_count_as_passed() {
         domain_certificates: Vec::new(),
         etcd: Etcd::Unused,
         backup: Backup::Unscheduled,
+        executions: None,
         ..healthy(&settings)
     };
     let expected = "client_tls cluster_secret disk drains firewall nodes paused_functions queue settings sign_up versions workflow_archives workflow_quota";

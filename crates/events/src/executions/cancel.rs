@@ -1,0 +1,120 @@
+//! Cancels executions. Every node watches `cancelled/<id>`, stops its run, and removes the delivery from its queue. A delivery of
+//! another claim than the first is named by `cancelled/<id>/<claim>`, which earlier versions ignore.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use config::store::{Change, Follower, WatchEvent, Write};
+use futures_util::future::join_all;
+use protocol::execution::Status;
+use protocol::{Execution, ExecutionId, Space};
+use queue::DeliveryId;
+
+use super::{
+    CANCELLED, Error, Executions, PendingNotification, Record, count, delivery_id, end, not_found,
+    now_ms,
+};
+
+impl Executions {
+    /// Cancels an execution on any node. Returns its record, also if it was already cancelled, and the pending notification, if
+    /// any.
+    ///
+    /// # Errors
+    /// [`Error::NotFound`], [`Error::Ended`] if it ended otherwise, or the store's.
+    pub async fn cancel(
+        &self,
+        space: &Space,
+        id: ExecutionId,
+    ) -> Result<(Execution, Option<PendingNotification>), Error> {
+        let now = now_ms();
+        let changed = self.change(space, id, Duration::ZERO, |record| {
+            let execution = &mut record.execution;
+            if execution.status.is_end() {
+                return None;
+            }
+            end(execution, Status::Cancelled, now);
+            record.is_untold = execution.callback.is_some();
+            Some(marks(record, now))
+        });
+        let (record, is_written) = changed.await?.ok_or_else(|| not_found(space, id))?;
+        let notification = record.pending_notification();
+        let execution = record.execution;
+        if execution.status != Status::Cancelled {
+            let status = execution.status;
+            return Err(Error::Ended { id, status });
+        }
+        if is_written {
+            count(Status::Cancelled);
+            // This node does not wait for the watch.
+            self.running.lock().cancel(id);
+            self.remove_waiting(delivery_id(id, record.claim)).await;
+        }
+        Ok((execution, notification))
+    }
+
+    /// Applies the cancellations of all nodes to this one. Never returns.
+    pub(super) async fn follow_cancellations(&self) {
+        let (listing, mut follower) = Follower::start(&self.store, CANCELLED).await;
+        let mut events = vec![WatchEvent::Reset(listing)];
+        loop {
+            let mut removals = Vec::new();
+            for (id, claim) in marked(events) {
+                self.recent.forget(id);
+                self.running.lock().cancel(id);
+                removals.push(self.remove_waiting(delivery_id(id, claim)));
+            }
+            join_all(removals).await;
+            events = follower.next().await;
+        }
+    }
+
+    /// Frees the room of a delivery that waits on this node. One that is leased, or stays after an error, ends as void.
+    async fn remove_waiting(&self, id: DeliveryId) {
+        if let Some(queue) = &self.queue
+            && queue.has_waiting(id)
+            && let Err(error) = queue.cancel(id).await
+        {
+            tracing::debug!(delivery = %id, %error, "removing the delivery of a cancelled execution failed");
+        }
+    }
+}
+
+/// The writes that announce a cancellation. No node has anything of a delayed execution.
+fn marks(record: &Record, now: u64) -> Vec<Write> {
+    if record.is_delayed {
+        return Vec::new();
+    }
+    let (id, claim) = (record.execution.id, record.claim);
+    let mut keys = vec![format!("{CANCELLED}{id}")];
+    if claim > 1 {
+        keys.push(format!("{CANCELLED}{id}/{claim}"));
+    }
+    let put = |key| Write::Put(key, Bytes::from(now.to_string()));
+    keys.into_iter().map(put).collect()
+}
+
+/// The executions and claims of the new marks.
+fn marked(events: Vec<WatchEvent>) -> Vec<(ExecutionId, u32)> {
+    let mut marked = Vec::new();
+    for event in events {
+        match event {
+            WatchEvent::Changes { changes, .. } => {
+                let puts = changes
+                    .iter()
+                    .filter(|change| matches!(change, Change::Put(_)));
+                marked.extend(puts.filter_map(|change| parse_mark(change.key())));
+            }
+            WatchEvent::Reset(listing) => {
+                let entries = listing.entries.iter();
+                marked.extend(entries.filter_map(|entry| parse_mark(&entry.key)));
+            }
+        }
+    }
+    marked
+}
+
+fn parse_mark(key: &str) -> Option<(ExecutionId, u32)> {
+    let name = key.strip_prefix(CANCELLED)?;
+    let (id, claim) = name.split_once('/').unwrap_or((name, "1"));
+    Some((id.parse().ok()?, claim.parse().ok()?))
+}

@@ -1,0 +1,217 @@
+//! Delayed executions, which wait in the store and take no room in a queue. `release.rs` queues them when they are due.
+//!
+//! One has three keys: its record `delayed/<space>/<name>`, named like those in `executions/`; its parked delivery; and a timer. The
+//! timer is `execution-timers/<time>/<id>`, or `execution-overdue/<space>/<function>/<due time>/<id>` while the queue has no room.
+
+use bytes::Bytes;
+use config::store::{Error as StoreError, Precondition, Transaction, Write};
+use futures_util::future::try_join_all;
+use protocol::execution::Status;
+use protocol::{Component, Effect, ErrorCode, ExecutionId, Failure, FunctionId, Space};
+use queue::Delivery;
+use serde::{Deserialize, Serialize};
+
+use super::release::POLL_INTERVAL_MS;
+use super::{Error, Executions, PAGE, Record, count, key_under, now_ms, parse};
+use crate::parked::{self, Parked};
+
+pub(super) const RECORDS: &str = "delayed/";
+pub(super) const TIMERS: &str = "execution-timers/";
+pub(super) const OVERDUE: &str = "execution-overdue/";
+
+/// The area of the parked deliveries.
+pub(super) const AREA: &str = "delayed";
+
+/// How long storing the parts of a large delivery may take. After that, they are removed as abandoned.
+const UPLOAD_TIMEOUT_MS: u64 = 60_000;
+
+/// What a queue adds to an encoded delivery at most.
+const QUEUE_OVERHEAD_BYTES: usize = 128;
+
+/// The value of a timer. It also leads to a parked delivery that has no record.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Timer {
+    pub(super) space: Space,
+    function_id: FunctionId,
+    pub(super) id: ExecutionId,
+    due_ms: u64,
+    bytes: usize,
+}
+
+impl Executions {
+    /// Stores a new execution with its delivery and its timer, together with the transaction.
+    pub(super) async fn store_delayed(
+        &self,
+        mut record: Record,
+        mut transaction: Transaction,
+        delivery: Delivery,
+    ) -> Result<(), Error> {
+        let encoded = delivery.encode();
+        let timer = Timer::of(&record, encoded.len());
+        self.admit_delayed(&timer).await?;
+        let mut parts = timer.parked().writes(&encoded);
+        transaction.writes.extend(parts.pop());
+        if !parts.is_empty() {
+            let guard = self.store_parts(&timer, parts).await?;
+            transaction.writes.push(Write::Delete(guard.clone()));
+            transaction
+                .preconditions
+                .push((guard, Precondition::Present));
+        }
+        record.execution.status = Status::Queued;
+        // Its release makes the first claim.
+        record.claim = 0;
+        record.parked_bytes = Some(timer.bytes);
+        transaction.writes.extend([
+            Write::Put(record_key(&timer.space, timer.id), record.write()),
+            Write::Put(timer.due_key(), timer.encode()),
+        ]);
+        self.commits.commit(transaction).await?;
+        count(Status::Accepted);
+        if timer.due_ms <= now_ms() + POLL_INTERVAL_MS {
+            self.timer_stored.notify_one();
+        }
+        Ok(())
+    }
+
+    /// Removes the delayed executions of a space.
+    ///
+    /// # Errors
+    /// The store's; a repetition removes the rest.
+    pub async fn delete_delayed(&self, space: &Space) -> Result<(), Error> {
+        let prefix = format!("{RECORDS}{space}/");
+        loop {
+            let entries = self.store.list_page(&prefix, None, PAGE).await?;
+            if entries.is_empty() {
+                return Ok(());
+            }
+            let mut commits = Vec::new();
+            for entry in entries {
+                let mut transaction = Transaction::default();
+                if let Some(timer) = parse(&entry).and_then(|record| record.timer()) {
+                    transaction.writes = timer.parked().deletions();
+                    transaction.writes.push(Write::Delete(timer.due_key()));
+                }
+                transaction.writes.push(Write::Delete(entry.key));
+                commits.push(self.commits.commit(transaction));
+            }
+            try_join_all(commits).await?;
+        }
+    }
+
+    /// Checks that the queue will take a delivery of this size, and reserves room for it in the store.
+    async fn admit_delayed(&self, timer: &Timer) -> Result<(), Error> {
+        let Timer { space, bytes, .. } = timer;
+        let refusal = |code, component, why: String| {
+            Error::Failed(Failure::new(code, component, Effect::Refused, why))
+        };
+        let queue = self.queue.as_ref();
+        let batch_max = queue.map_or(usize::MAX, |queue| queue.batch_bytes_max());
+        let size_max = parked::BYTES_MAX.min(batch_max.saturating_sub(QUEUE_OVERHEAD_BYTES));
+        if *bytes > size_max {
+            let why = format!(
+                "the delayed invocation has {bytes} bytes, expected at most {size_max}, which the store and the queue accept"
+            );
+            return Err(refusal(ErrorCode::PayloadTooLarge, Component::Queue, why));
+        }
+        let (parked, bytes_max) = (timer.parked(), self.settings.delayed_bytes_max.as_u64());
+        if self
+            .delayed_usage
+            .reserve(space, &parked, bytes_max)
+            .await?
+        {
+            return Ok(());
+        }
+        let why = format!(
+            "space {space} has used its share of the {bytes_max} bytes for delayed executions (executions.delayed_bytes_max); those without a delay are still accepted"
+        );
+        Err(refusal(ErrorCode::Overloaded, Component::Store, why))
+    }
+
+    /// Stores parts of a delivery before its record. Returns the key of a timer that removes them if this node dies.
+    async fn store_parts(&self, timer: &Timer, parts: Vec<Write>) -> Result<String, StoreError> {
+        let name = format!("{}.partial", timer.id);
+        let guard = timer_key(now_ms() + UPLOAD_TIMEOUT_MS, &name);
+        self.store.put(&guard, timer.encode(), None).await?;
+        for part in parts {
+            let transaction = Transaction {
+                preconditions: vec![(guard.clone(), Precondition::Present)],
+                writes: vec![part],
+            };
+            self.store.commit(transaction).await?;
+        }
+        Ok(guard)
+    }
+}
+
+impl Record {
+    /// Whether it waits for its first attempt.
+    pub(super) fn is_unstarted(&self) -> bool {
+        self.execution.status == Status::Queued && self.execution.attempts_made == 0
+    }
+
+    /// Gives up its parked delivery, if it has one, and returns the writes that remove that.
+    pub(super) fn unpark(&mut self) -> Vec<Write> {
+        let Some(timer) = self.timer() else {
+            return Vec::new();
+        };
+        self.parked_bytes = None;
+        let mut writes = timer.parked().deletions();
+        if self.execution.status.is_end() {
+            // A leased timer has another key, and is removed when it fires.
+            writes.extend([timer.due_key(), timer.overdue_key()].map(Write::Delete));
+        }
+        writes
+    }
+
+    fn timer(&self) -> Option<Timer> {
+        self.parked_bytes.map(|bytes| Timer::of(self, bytes))
+    }
+}
+
+impl Timer {
+    fn of(record: &Record, bytes: usize) -> Self {
+        let execution = &record.execution;
+        Self {
+            space: execution.space.clone(),
+            function_id: execution.function_id.clone(),
+            id: execution.id,
+            due_ms: execution.not_before_ms.unwrap_or_default(),
+            bytes,
+        }
+    }
+
+    pub(super) fn encode(&self) -> Bytes {
+        let json = serde_json::to_vec(self).expect("a timer can be serialized");
+        json.into_boxed_slice().into()
+    }
+
+    pub(super) fn parked(&self) -> Parked {
+        Parked::new(AREA, (&self.space, &self.function_id), self.id, self.bytes)
+    }
+
+    pub(super) fn overdue_key(&self) -> String {
+        let Self {
+            space,
+            function_id,
+            id,
+            due_ms,
+            ..
+        } = self;
+        format!("{OVERDUE}{space}/{function_id}/{due_ms:016}/{id}")
+    }
+
+    fn due_key(&self) -> String {
+        timer_key(self.due_ms, &self.id.to_string())
+    }
+}
+
+pub(super) fn record_key(space: &Space, id: ExecutionId) -> String {
+    key_under(RECORDS, space, id)
+}
+
+/// The key of a timer. With an empty name, it sorts before all timers of this time.
+pub(super) fn timer_key(at_ms: u64, name: &str) -> String {
+    format!("{TIMERS}{at_ms:016}/{name}")
+}

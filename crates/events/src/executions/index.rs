@@ -1,0 +1,190 @@
+//! How the sweep finds executions without reading all of them.
+//!
+//! Ids sort by time, so the sweep reads a record while it is new, and once more after a day. An execution that ends at once
+//! therefore writes no index. For the rest there are two, with empty values: `execution-ends/<time>/<space>/<id>` for those that are
+//! kept after their end, and `execution-checks/<time>/<space>/<id>` for those to be read again then. The sweep writes them, except
+//! for what it would miss: a late end, and a delayed execution that is released.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use config::Store;
+use config::store::{Entry, Error as StoreError, Write};
+use protocol::time::unix_ms;
+use protocol::{ExecutionId, Space};
+
+use super::{EXECUTIONS, PAGE, Record, execution_id};
+
+pub(super) const ENDS: &str = "execution-ends/";
+pub(super) const CHECKS: &str = "execution-checks/";
+
+/// The sweep reads a record until it is older than this. One that is not queued by then was abandoned by its node.
+pub(super) const NEW_AGE_MAX_MS: u64 = 60_000;
+
+/// An execution that ends at this age or later writes its own index. The rest of [`NEW_AGE_MAX_MS`] allows for the commit.
+const LATE_END_MS: u64 = NEW_AGE_MAX_MS / 2;
+
+/// How long after its latest start an execution is considered lost: longer than any run may take.
+pub(super) const LOST_AFTER_MS: u64 = 25 * 3_600_000;
+
+/// How long a notification may be pending before another node sends it. If its own node is still trying, it is sent twice.
+const NOTIFICATION_DELAY_MAX_MS: u64 = 60_000;
+
+/// The first page of a space, which is all that a sweep reads of one without new executions.
+const FIRST_PAGE: usize = 16;
+
+/// An entry of an index.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct IndexEntry {
+    pub(super) at_ms: u64,
+    pub(super) space: Space,
+    pub(super) id: ExecutionId,
+}
+
+/// Reads the records of all spaces that were accepted within a time, and skips the others.
+#[derive(Debug)]
+pub(super) struct TimeScan {
+    accepted_ms: Range<u64>,
+    after: Option<String>,
+    page_len: usize,
+    is_done: bool,
+}
+
+impl IndexEntry {
+    pub(super) fn of(record: &Record, at_ms: u64) -> Self {
+        let (space, id) = (record.execution.space.clone(), record.execution.id);
+        Self { at_ms, space, id }
+    }
+
+    /// When the sweep sends the notifications of an execution that ended at this time.
+    pub(super) fn of_notification(record: &Record, ended_at_ms: u64) -> Self {
+        Self::of(record, ended_at_ms + NOTIFICATION_DELAY_MAX_MS)
+    }
+
+    pub(super) fn put(&self, index: &str) -> Write {
+        Write::Put(self.key(index), Bytes::new())
+    }
+
+    pub(super) fn delete(&self, index: &str) -> Write {
+        Write::Delete(self.key(index))
+    }
+
+    fn key(&self, index: &str) -> String {
+        let Self { at_ms, space, id } = self;
+        format!("{index}{at_ms:016}/{space}/{id}")
+    }
+
+    fn parse(entry: &Entry) -> Option<Self> {
+        let mut segments = entry.key.split('/').skip(1);
+        Some(Self {
+            at_ms: segments.next()?.parse().ok()?,
+            space: segments.next()?.parse().ok()?,
+            id: segments.next()?.parse().ok()?,
+        })
+    }
+}
+
+impl TimeScan {
+    pub(super) fn new(accepted_ms: Range<u64>) -> Self {
+        Self {
+            is_done: accepted_ms.is_empty(),
+            accepted_ms,
+            after: None,
+            page_len: FIRST_PAGE,
+        }
+    }
+
+    /// The next records, which may be none; `None` after the last.
+    pub(super) async fn next_page(
+        &mut self,
+        store: &dyn Store,
+    ) -> Result<Option<Vec<Entry>>, StoreError> {
+        if self.is_done {
+            return Ok(None);
+        }
+        let after = self.after.as_deref();
+        let mut entries = store.list_page(EXECUTIONS, after, self.page_len).await?;
+        self.is_done = entries.len() < self.page_len;
+        if let Some(last) = entries.last() {
+            self.advance(&last.key);
+        }
+        let wanted = &self.accepted_ms;
+        entries.retain(|entry| accepted_ms(&entry.key).is_some_and(|at| wanted.contains(&at)));
+        Ok(Some(entries))
+    }
+
+    /// Continues after a key. The records of a space come newest first.
+    fn advance(&mut self, key: &str) {
+        let (space_prefix, _) = key.rsplit_once('/').unwrap_or_default();
+        let (after, page_len) = match accepted_ms(key) {
+            Some(at_ms) if at_ms < self.accepted_ms.start => {
+                (format!("{space_prefix}/~"), FIRST_PAGE)
+            }
+            Some(at_ms) if at_ms >= self.accepted_ms.end => {
+                // The smallest id of that time: the time is in its upper 48 bits.
+                let id = u128::from(self.accepted_ms.end) << 80;
+                (format!("{space_prefix}/{:032x}", !id), FIRST_PAGE)
+            }
+            _ => (key.to_owned(), PAGE.min(4 * self.page_len)),
+        };
+        (self.after, self.page_len) = (Some(after), page_len);
+    }
+}
+
+/// The changes of the indexes that go with a write of this record. An ordinary execution has none.
+pub(super) fn writes(record: &Record) -> Vec<Write> {
+    let execution = &record.execution;
+    let lost = || IndexEntry::of(record, record.expires_at_ms + LOST_AFTER_MS);
+    let mut writes = Vec::new();
+    let Some(ended_at_ms) = execution.ended_at_ms else {
+        if record.is_delayed {
+            writes.push(lost().put(CHECKS));
+        }
+        return writes;
+    };
+    if execution.not_before_ms.is_some() && !record.is_delayed {
+        writes.push(lost().delete(CHECKS));
+    }
+    if ended_at_ms >= execution.accepted_at_ms + LATE_END_MS {
+        let put = if record.is_untold {
+            IndexEntry::of_notification(record, ended_at_ms).put(CHECKS)
+        } else {
+            IndexEntry::of(record, ended_at_ms).put(ENDS)
+        };
+        writes.retain(|write| write.key() != put.key());
+        writes.push(put);
+    }
+    writes
+}
+
+/// Reads the entries of an index before a time, oldest first.
+pub(super) async fn read(
+    store: &dyn Store,
+    index: &str,
+    before_ms: u64,
+) -> Result<Vec<IndexEntry>, StoreError> {
+    let end = format!("{index}{:016}", before_ms.min(9_999_999_999_999_999));
+    let (mut all, mut after) = (Vec::new(), None::<String>);
+    loop {
+        let range = (after.as_deref(), end.as_str());
+        let entries = store.list_range(index, range, 5 * PAGE).await?;
+        all.extend(entries.iter().filter_map(IndexEntry::parse));
+        match entries.last() {
+            Some(last) if entries.len() == 5 * PAGE => after = Some(last.key.clone()),
+            _ => return Ok(all),
+        }
+    }
+}
+
+/// Reads the oldest entry of an index.
+pub(super) async fn first(
+    store: &dyn Store,
+    index: &str,
+) -> Result<Option<IndexEntry>, StoreError> {
+    let entries = store.list_page(index, None, 1).await?;
+    Ok(entries.first().and_then(IndexEntry::parse))
+}
+
+fn accepted_ms(key: &str) -> Option<u64> {
+    execution_id(key).map(|id| unix_ms(id.created_at()))
+}

@@ -1,0 +1,134 @@
+//! Lists the executions of a space, newest first. Delayed ones have their own keys, so only a list that can have them reads them.
+
+use std::cmp::Reverse;
+
+use protocol::execution::Status;
+use protocol::{Execution, ExecutionId, FunctionId, Space, api};
+
+use super::{EXECUTIONS, Error, Executions, PAGE, Record, delayed, execution_id, key_under, parse};
+
+/// Records under one prefix that a list request reads at most, whether they match the filter or not.
+pub(super) const SCANNED_RECORDS_MAX: usize = 5_000;
+
+/// Selects the executions of a list.
+#[derive(Debug, Clone, Default)]
+pub struct Filter {
+    /// Of this function only.
+    pub function_id: Option<FunctionId>,
+    /// With this status only.
+    pub status: Option<Status>,
+    /// Accepted at this moment or later, in milliseconds since 1970.
+    pub since_ms: Option<u64>,
+}
+
+impl Executions {
+    /// Reads a page of up to `max` executions of a space, newest first, starting after `after`; also returns `after` for the next
+    /// page. A page with fewer executions need not be the last one if few match the filter.
+    ///
+    /// # Errors
+    /// The store's.
+    pub async fn list(
+        &self,
+        space: &Space,
+        filter: &Filter,
+        after: Option<ExecutionId>,
+        max: usize,
+    ) -> Result<api::Executions, Error> {
+        // The delayed ones first, so that one that moves meanwhile is found twice rather than never.
+        let mut waiting = page(Vec::new(), None);
+        if self.may_match_delayed(space, filter).await? {
+            waiting = self
+                .scan(delayed::RECORDS, space, filter, after, max)
+                .await?;
+        }
+        let others = self.scan(EXECUTIONS, space, filter, after, max).await?;
+        let (mut executions, mut next) = (others.executions, others.next.max(waiting.next));
+        executions.extend(waiting.executions);
+        // Both lists are complete down to the later of their ends.
+        executions.retain(|execution| Some(execution.id) >= next);
+        executions.sort_by_key(|execution| Reverse(execution.id));
+        executions.dedup_by_key(|execution| execution.id);
+        if executions.len() > max {
+            executions.truncate(max);
+            next = executions.last().map(|execution| execution.id);
+        }
+        Ok(page(executions, next))
+    }
+
+    async fn may_match_delayed(&self, space: &Space, filter: &Filter) -> Result<bool, Error> {
+        if filter.status.is_some_and(|status| status != Status::Queued) {
+            return Ok(false);
+        }
+        match &filter.function_id {
+            Some(id) => Ok(self.delayed_usage.has_any(space, id).await?),
+            None => Ok(true),
+        }
+    }
+
+    /// Like [`Executions::list`], for the records under one prefix.
+    async fn scan(
+        &self,
+        prefix: &str,
+        space: &Space,
+        filter: &Filter,
+        after: Option<ExecutionId>,
+        max: usize,
+    ) -> Result<api::Executions, Error> {
+        let mut after = after.map(|id| key_under(prefix, space, id));
+        let prefix = format!("{prefix}{space}/");
+        let (mut executions, mut scanned) = (Vec::new(), 0);
+        loop {
+            let entries = self
+                .store
+                .list_page(&prefix, after.as_deref(), PAGE)
+                .await?;
+            let is_last = entries.len() < PAGE;
+            scanned += entries.len();
+            after = entries.last().map(|entry| entry.key.clone());
+            for entry in &entries {
+                let Some(Record { execution, .. }) = parse(entry) else {
+                    continue;
+                };
+                if filter
+                    .since_ms
+                    .is_some_and(|since| execution.accepted_at_ms < since)
+                {
+                    return Ok(page(executions, None));
+                }
+                let id = execution.id;
+                if filter.accepts(&execution) {
+                    executions.push(execution);
+                }
+                if executions.len() == max {
+                    return Ok(page(executions, Some(id)));
+                }
+            }
+            if is_last {
+                return Ok(page(executions, None));
+            }
+            if scanned >= SCANNED_RECORDS_MAX {
+                // By its key, since the last record may be one that cannot be read.
+                let last = entries.last().and_then(|entry| execution_id(&entry.key));
+                return Ok(page(executions, last));
+            }
+        }
+    }
+}
+
+impl Filter {
+    fn accepts(&self, execution: &Execution) -> bool {
+        let Self {
+            function_id,
+            status,
+            ..
+        } = self;
+        function_id
+            .as_ref()
+            .is_none_or(|id| *id == execution.function_id)
+            && status.is_none_or(|status| status == execution.status)
+    }
+}
+
+fn page(executions: Vec<Execution>, next: Option<ExecutionId>) -> api::Executions {
+    api::Executions { executions, next }
+}

@@ -1,0 +1,270 @@
+//! Queues delayed executions when they are due. All nodes do the same.
+//!
+//! A node leases a batch of due timers by moving them ahead, so they fire again if it dies. For each, it makes a new claim on the
+//! execution, which voids any earlier delivery, queues the parked delivery, and removes that and the timer. If the queue has no
+//! room, the timer joins the overdue ones of its function. Only the oldest of those are tried again.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use config::store::{Entry, Error as StoreError, Precondition, Transaction, Write};
+use futures_util::future::join_all;
+use protocol::{Component, Effect, ErrorCode, Failure};
+use queue::Delivery;
+use support::clock;
+use support::failure_log::{FailureLog, FailureSummary};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use super::delayed::{OVERDUE, TIMERS, Timer, timer_key};
+use super::submit::Submitted;
+use super::{Error, delivery_id, now_ms};
+use crate::emit::Emitter;
+
+/// The longest pause between two looks at the timers.
+pub(super) const POLL_INTERVAL_MS: u64 = 1_000;
+const POLL_INTERVAL: Duration = Duration::from_millis(POLL_INTERVAL_MS);
+
+/// The pauses between two looks at the overdue timers: usually, and after some were queued.
+const OVERDUE_PAUSES: (Duration, Duration) = (Duration::from_secs(2), Duration::from_millis(50));
+
+/// After this time, a leased timer fires again.
+pub(super) const LEASE_MS: u64 = 10_000;
+
+/// Timers that one transaction leases. etcd accepts 128 operations, and each needs two.
+const BATCH_LEN: usize = 40;
+
+/// The batches of overdue timers of one function, before the next function gets its turn.
+const OVERDUE_BATCHES_MAX: usize = 30;
+
+/// What happened to a due execution.
+enum Release {
+    /// It needs no timer any more.
+    Done,
+    /// The queue did not take it.
+    Refused,
+    /// Another node has claimed it since.
+    Superseded,
+}
+
+impl Emitter {
+    /// Queues delayed executions when they are due, except while `paused` is true. Never returns.
+    ///
+    /// # Cancel safety
+    /// Safe: another node, or the next start, completes the work.
+    pub async fn run_timers(self: Arc<Self>, paused: watch::Receiver<bool>) {
+        tokio::join!(self.follow_due(&paused), self.follow_overdue(&paused));
+    }
+
+    async fn follow_due(&self, paused: &watch::Receiver<bool>) {
+        let mut failures = FailureLog::default();
+        loop {
+            let pause = if is_active(paused) {
+                next_pause(self.release_due(now_ms()).await, &mut failures)
+            } else {
+                POLL_INTERVAL
+            };
+            tokio::select! {
+                () = sleep(pause) => {}
+                () = self.executions().timer_stored.notified() => {}
+            }
+        }
+    }
+
+    async fn follow_overdue(&self, paused: &watch::Receiver<bool>) {
+        let mut failures = FailureLog::default();
+        loop {
+            let pause = if is_active(paused) {
+                next_pause(self.release_overdue().await, &mut failures)
+            } else {
+                OVERDUE_PAUSES.0
+            };
+            sleep(pause).await;
+        }
+    }
+
+    /// Fires a batch of due timers. Returns the pause until the next look.
+    pub(super) async fn release_due(&self, now_ms: u64) -> Result<Duration, Error> {
+        let end = timer_key(now_ms + POLL_INTERVAL_MS, "");
+        let store = self.executions().store();
+        let mut timers = store
+            .list_range(TIMERS, (None, end.as_str()), BATCH_LEN)
+            .await?;
+        let first_ms = timers.first().map(time_of);
+        timers.retain(|timer| time_of(timer) <= now_ms);
+        if timers.is_empty() {
+            let pause = first_ms.map(|at_ms| Duration::from_millis(at_ms - now_ms));
+            return Ok(pause.unwrap_or(POLL_INTERVAL));
+        }
+        self.fire_batch(timers, now_ms).await?;
+        Ok(Duration::ZERO)
+    }
+
+    /// Fires the oldest overdue timers of each function, until its queue refuses one. Returns the pause until the next look.
+    pub(super) async fn release_overdue(&self) -> Result<Duration, Error> {
+        let store = self.executions().store();
+        let (mut pause, mut after) = (OVERDUE_PAUSES.0, None::<String>);
+        loop {
+            let mut timers = store.list_page(OVERDUE, after.as_deref(), 1).await?;
+            let Some(prefix) = timers.first().map(function_prefix) else {
+                return Ok(pause);
+            };
+            for _ in 0..OVERDUE_BATCHES_MAX {
+                // Batches double, so that a full queue costs few writes.
+                let len = BATCH_LEN.min(2 * timers.len());
+                if timers.is_empty() || !self.fire_batch(timers, now_ms()).await? {
+                    break;
+                }
+                pause = OVERDUE_PAUSES.1;
+                timers = store.list_page(&prefix, None, len).await?;
+            }
+            after = Some(format!("{prefix}~"));
+        }
+    }
+
+    /// Leases timers and fires them; false if another node came first, or the queue refused one.
+    async fn fire_batch(&self, timers: Vec<Entry>, now_ms: u64) -> Result<bool, Error> {
+        let (mut lease, mut firing) = (Transaction::default(), Vec::new());
+        for timer in timers {
+            let name = timer.key.rsplit('/').next().unwrap_or_default();
+            let leased = timer_key(now_ms + LEASE_MS, name);
+            let unchanged = (timer.key.clone(), Precondition::At(timer.revision));
+            lease.preconditions.push(unchanged);
+            match serde_json::from_slice::<Timer>(&timer.value) {
+                Ok(parsed) => firing.push(self.fire(leased.clone(), parsed)),
+                Err(error) => tracing::warn!(key = timer.key, %error, "malformed execution timer"),
+            }
+            let moved = [Write::Delete(timer.key), Write::Put(leased, timer.value)];
+            lease.writes.extend(moved);
+        }
+        // Not through the shared commits, which would pay for each conflict between nodes.
+        match self.executions().store().commit(lease).await {
+            Ok(_) => {}
+            Err(StoreError::Precondition { .. }) => return Ok(false),
+            Err(error) => return Err(error.into()),
+        }
+        let mut are_taken = true;
+        for is_taken in join_all(firing).await {
+            are_taken &= is_taken?;
+        }
+        Ok(are_taken)
+    }
+
+    /// Releases the execution of a leased timer, and ends the lease; false if the queue refused it.
+    async fn fire(&self, leased: String, timer: Timer) -> Result<bool, Error> {
+        let mut transaction = Transaction::default();
+        let is_taken = match self.release(&timer).await? {
+            Release::Done => true,
+            Release::Superseded => return Ok(true),
+            Release::Refused => {
+                let overdue = Write::Put(timer.overdue_key(), timer.encode());
+                transaction.writes.push(overdue);
+                // Otherwise another node has leased it since, and the execution would have two timers.
+                let is_own = (leased.clone(), Precondition::Present);
+                transaction.preconditions.push(is_own);
+                false
+            }
+        };
+        transaction.writes.push(Write::Delete(leased));
+        match self.executions().commits.commit(transaction).await {
+            Ok(_) | Err(StoreError::Precondition { .. }) => Ok(is_taken),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Moves a due execution from the store into the queue. Every delayed execution passes here, and repeating it is safe.
+    async fn release(&self, timer: &Timer) -> Result<Release, Error> {
+        let (executions, space, id) = (self.executions(), &timer.space, timer.id);
+        let parked = timer.parked();
+        let claimed = executions.change(space, id, Duration::ZERO, |record| {
+            // If an earlier version has started or ended it, the write only removes the parked delivery.
+            record.claim += u32::from(record.parked_bytes.is_some() && record.is_unstarted());
+            record.parked_bytes.map(|_| Vec::new())
+        });
+        let claim = match claimed.await? {
+            Some((record, _)) if record.parked_bytes.is_some() => record.claim,
+            Some(_) => return Ok(Release::Done),
+            None => {
+                let removal = Transaction {
+                    preconditions: Vec::new(),
+                    writes: parked.deletions(),
+                };
+                executions.commits.commit(removal).await?;
+                return Ok(Release::Done);
+            }
+        };
+        let stored = parked.load(executions.store()).await?;
+        let failure = match stored.and_then(|stored| with_claim(stored, timer, claim)) {
+            Some(delivery) => match self.enqueue(vec![delivery]).await {
+                Ok(()) => return self.finish_release(timer, claim).await,
+                // The cluster has moved to a queue with a lower limit.
+                Err(failure) if failure.code == ErrorCode::PayloadTooLarge => failure,
+                Err(_) => return Ok(Release::Refused),
+            },
+            None => {
+                let why = "its payload is missing from the store, or damaged";
+                Failure::new(ErrorCode::Internal, Component::Store, Effect::Refused, why)
+            }
+        };
+        // No change if it has ended or was claimed meanwhile. The sweep sends its notifications.
+        executions.give_up(space, id, claim, &failure, true).await?;
+        Ok(Release::Done)
+    }
+
+    /// Removes the parked delivery, now that the queue has it.
+    async fn finish_release(&self, timer: &Timer, claim: u32) -> Result<Release, Error> {
+        let executions = self.executions();
+        let changed = executions.change(&timer.space, timer.id, Duration::ZERO, |record| {
+            let is_own = record.claim == claim && record.parked_bytes.is_some();
+            is_own.then(|| record.unpark())
+        });
+        Ok(match changed.await? {
+            Some((record, _)) if record.parked_bytes.is_some() => Release::Superseded,
+            _ => Release::Done,
+        })
+    }
+}
+
+/// Prepares a parked delivery for the queue. It keeps `not_before`, from which its age counts.
+fn with_claim(parked: Delivery, timer: &Timer, claim: u32) -> Option<Delivery> {
+    let mut submitted: Submitted = rmp_serde::from_slice(&parked.event).ok()?;
+    submitted.claim = claim;
+    Some(Delivery {
+        id: delivery_id(timer.id, claim),
+        event: submitted.encode(),
+        accepted_at: clock::now(),
+        ..parked
+    })
+}
+
+fn is_active(paused: &watch::Receiver<bool>) -> bool {
+    !*paused.borrow() && clock::is_known()
+}
+
+fn time_of(timer: &Entry) -> u64 {
+    let time = timer.key.split('/').nth(1);
+    time.and_then(|time| time.parse().ok()).unwrap_or_default()
+}
+
+/// The prefix of the overdue timers of the same function.
+fn function_prefix(timer: &Entry) -> String {
+    timer.key.split_inclusive('/').take(3).collect()
+}
+
+/// The pause after a look at the timers. Logs a failure.
+fn next_pause(outcome: Result<Duration, Error>, failures: &mut FailureLog) -> Duration {
+    match outcome {
+        Ok(pause) => {
+            failures.reset(Instant::now());
+            pause
+        }
+        // The store reports its own outage.
+        Err(Error::Store(StoreError::Unavailable { .. })) => POLL_INTERVAL,
+        Err(error) => {
+            if let Some(FailureSummary { times, seconds }) = failures.record(Instant::now()) {
+                tracing::warn!(%error, times, seconds, "queueing delayed executions failed, retrying");
+            }
+            POLL_INTERVAL
+        }
+    }
+}

@@ -1,0 +1,308 @@
+//! Delayed executions: nodes with their own queues, from which nothing is delivered.
+
+use actors::invoker::{Completed, Failed, Request};
+use catalog::{Quotas, Registry};
+use config::Settings;
+use config::store::FaultyStore;
+use protocol::invocation::TraceContext;
+use protocol::{Feature, Function, InvocationId};
+use queue::backend::{conformance, memory};
+use queue::{Leased, MemoryQueue, Permits};
+
+use super::super::release::LEASE_MS;
+use super::super::submit::Submitted;
+use super::*;
+use crate::Destinations;
+use crate::emit::Emitter;
+use crate::fixtures::until;
+use crate::testing::Posts;
+
+const WEEK: Duration = Duration::from_secs(7 * 24 * 3_600);
+const PERMITS: Permits = Permits { free: 9, total: 9 };
+
+/// A node of a cluster that has all features.
+#[derive(Debug)]
+struct UpgradedNode(Arc<Registry>);
+
+#[async_trait::async_trait]
+impl Node for UpgradedNode {
+    fn registry(&self) -> Arc<Registry> {
+        Arc::clone(&self.0)
+    }
+
+    async fn invoke(&self, _: Request) -> Result<Completed, Box<Failed>> {
+        panic!("nothing is delivered");
+    }
+
+    fn quotas(&self) -> Option<&Quotas> {
+        None
+    }
+
+    fn cluster_supports(&self, _: Feature) -> bool {
+        true
+    }
+}
+
+/// A node whose queue holds two deliveries of a function. It has the functions `default/f`, `default/g` and `other/f`.
+fn node(store: Arc<dyn Store>, delayed_kib: u64) -> Arc<Emitter> {
+    let names = [("default", "f"), ("default", "g"), ("other", "f")];
+    let functions = names.map(|(space, id)| {
+        let body = br#"{"type":"http","provider":{"url":"http://a.example/"}}"#;
+        Function::parse(space, Some(id), body).unwrap()
+    });
+    let node = UpgradedNode(Arc::new(catalog::testing::registry(functions, [])));
+    let mut settings = Settings::default();
+    settings.executions.delayed_bytes_max.0 = delayed_kib << 10;
+    let new_queue = || {
+        let limits = memory::Limits {
+            len_max: 4,
+            bytes_max: 64 << 20,
+            function_share: 0.5,
+            space_share: 1.0,
+            lease_timeout: WEEK,
+        };
+        Arc::new(MemoryQueue::new(limits, memory::Meters::none()))
+    };
+    let destinations = Destinations {
+        settings: settings.destinations,
+        post: Arc::new(Posts::default()),
+        messages: Arc::new(Posts::default()),
+    };
+    let executions = Executions::new(store, settings.executions, "n1".into());
+    let custom: Arc<dyn Queue> = new_queue();
+    let emitter = Emitter::new(
+        Arc::new(node),
+        executions,
+        custom,
+        new_queue(),
+        destinations,
+    );
+    Arc::new(emitter)
+}
+
+fn two_nodes(delayed_kib: u64) -> (Arc<MemoryStore>, [Arc<Emitter>; 2]) {
+    let store = Arc::new(MemoryStore::new());
+    let nodes = [(); 2].map(|()| node(Arc::clone(&store) as Arc<dyn Store>, delayed_kib));
+    (store, nodes)
+}
+
+/// Submits a payload of this size to `SPACE/FUNCTION`.
+async fn send(
+    node: &Emitter,
+    name: &str,
+    bytes: usize,
+    options: Options,
+) -> Result<ExecutionId, Error> {
+    let (space, function_id) = name.split_once('/').unwrap();
+    let request = Request {
+        id: InvocationId::random(),
+        space: space.parse().unwrap(),
+        function_id: function_id.parse().unwrap(),
+        version: None,
+        payload: vec![b'x'; bytes].into(),
+        content_type: "text/plain".to_owned(),
+        call: None,
+        trace: TraceContext::default(),
+        begun: None,
+    };
+    let submitted = Box::pin(submit(node, (request, None), &options, WEEK));
+    Ok(submitted.await?.0)
+}
+
+async fn delay(node: &Emitter, name: &str) -> Result<ExecutionId, Error> {
+    send(node, name, 200, after(WEEK)).await
+}
+
+fn after(delay: Duration) -> Options {
+    Options {
+        start: Start::After(delay),
+        ..Options::default()
+    }
+}
+
+fn next_week_ms() -> u64 {
+    now_ms() + protocol::time::duration_ms(WEEK)
+}
+
+/// The number of keys of delayed records, parked deliveries, timers, and overdue timers.
+async fn stored(store: &dyn Store) -> [usize; 4] {
+    let mut lens = Vec::new();
+    for prefix in [
+        "delayed/",
+        "parked/",
+        "execution-timers/",
+        "execution-overdue/",
+    ] {
+        lens.push(store.count(prefix).await.unwrap());
+    }
+    lens.try_into().unwrap()
+}
+
+/// Leases a delivery after its delay.
+async fn lease(node: &Emitter) -> (Leased, Submitted) {
+    tokio::time::advance(WEEK).await;
+    let mut leased = node.queue().lease(PERMITS).await.unwrap();
+    let leased = leased.pop().unwrap();
+    let submitted = rmp_serde::from_slice(&leased.delivery.event).unwrap();
+    (leased, submitted)
+}
+
+#[tokio::test(start_paused = true)]
+async fn delayed_execution_takes_no_room_in_a_queue_until_it_is_due() {
+    for bytes in [200, 1_200_000] {
+        let (store, [first, second]) = two_nodes(10_000);
+        let id = send(&first, "default/f", bytes, after(WEEK)).await.unwrap();
+        second.release_due(now_ms()).await.unwrap();
+        let parts = bytes.div_ceil(512 << 10);
+        assert_eq!(stored(&*store).await, [1, parts, 1, 0]);
+        assert_eq!(first.queue().stats(), queue::Stats::default());
+        let space = Space::default_space();
+        let (execution, _) = second.executions().get(&space, id).await.unwrap();
+        assert_eq!(execution.status, Status::Queued);
+
+        for node in [&second, &first] {
+            node.release_due(next_week_ms()).await.unwrap();
+        }
+        assert_eq!(stored(&*store).await, [0; 4]);
+        assert_eq!(first.queue().stats().waiting, 0);
+        let (_, submitted) = lease(&second).await;
+        assert_eq!(submitted.payload.len(), bytes);
+        let begun = first.executions().begin(&space, id, submitted.claim).await;
+        assert!(matches!(begun, Ok(BeginOutcome::Run(_))), "{begun:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn age_of_a_late_delivery_counts_from_its_due_time() {
+    let (_, [node, _]) = two_nodes(100);
+    let id = ExecutionId::at(SystemTime::now());
+    let mut delivery = conformance::deliveries("f", 1).pop().unwrap();
+    delivery.origin = queue::Origin::Execution(id);
+    delivery.not_before = Some(delivery.accepted_at - WEEK);
+    node.queue().enqueue(vec![delivery]).await.unwrap();
+    let leased = node.queue().lease(PERMITS).await.unwrap();
+    assert!(leased[0].age >= WEEK, "{leased:?}");
+}
+
+/// The first node stops after each of its commits in turn.
+#[tokio::test(start_paused = true)]
+async fn interrupted_release_is_repeated_and_leaves_one_valid_delivery() {
+    for commits in 0..5 {
+        let faulty = Arc::new(FaultyStore::default());
+        let store: Arc<dyn Store> = faulty.records.clone();
+        let dying = node(Arc::clone(&faulty) as Arc<dyn Store>, 100);
+        let other = node(Arc::clone(&store), 100);
+        let id = delay(&other, "default/f").await.unwrap();
+        *faulty.commit_delay.lock() = Duration::from_secs(2);
+        let life = Duration::from_secs(2 * commits + 1);
+        let _ = tokio::time::timeout(life, dying.release_due(next_week_ms())).await;
+        other.release_due(next_week_ms() + LEASE_MS).await.unwrap();
+        assert_eq!(stored(&*store).await, [0; 4], "{commits}");
+        let mut valid = 0;
+        for node in [&dying, &other] {
+            if node.queue().stats().waiting > 0 {
+                let (space, claim) = (Space::default_space(), lease(node).await.1.claim);
+                let outcome = other.executions().prepare(&space, id, claim, 9).await;
+                valid += usize::from(matches!(outcome, Ok(BeginOutcome::Run(_))));
+            }
+        }
+        assert_eq!(valid, 1, "{commits}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn due_executions_wait_for_room_without_blocking_other_functions() {
+    let (store, [first, second]) = two_nodes(100);
+    for name in ["default/f", "default/f", "default/f", "default/g"] {
+        delay(&first, name).await.unwrap();
+    }
+    first.release_due(next_week_ms()).await.unwrap();
+    first.release_overdue().await.unwrap();
+    assert_eq!(first.queue().stats().waiting, 3);
+    assert_eq!(stored(&*store).await, [0, 1, 0, 1]);
+    second.release_overdue().await.unwrap();
+    assert_eq!(second.queue().stats().waiting, 1);
+    assert_eq!(stored(&*store).await, [0; 4]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn full_space_is_refused_only_new_delays_until_one_is_cancelled() {
+    let (store, [first, second]) = two_nodes(10);
+    let keyed = || Options {
+        key: Some("k".to_owned()),
+        ..after(WEEK)
+    };
+    let id = send(&first, "default/f", 200, keyed()).await.unwrap();
+    for _ in 1..8 {
+        delay(&first, "default/f").await.unwrap();
+    }
+    let refused = delay(&first, "default/g").await.unwrap_err().to_string();
+    assert!(
+        refused.contains("executions.delayed_bytes_max"),
+        "{refused}"
+    );
+    assert_eq!(stored(&*store).await, [8, 8, 8, 0]);
+    let capacity = second.executions().capacity().await.unwrap();
+    assert_eq!(capacity.delayed_percent, 80);
+    assert_eq!(send(&first, "default/f", 200, keyed()).await.unwrap(), id);
+    send(&first, "default/f", 200, Options::default())
+        .await
+        .unwrap();
+
+    let space = Space::default_space();
+    second.executions().cancel(&space, id).await.unwrap();
+    assert_eq!(stored(&*store).await, [7, 7, 7, 0]);
+    delay(&first, "default/f").await.unwrap();
+    delay(&second, "other/f").await.unwrap();
+    second.executions().delete_delayed(&space).await.unwrap();
+    assert_eq!(stored(&*store).await, [1, 1, 1, 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn cancelled_execution_leaves_the_queue_of_another_node() {
+    let (_, [first, second]) = two_nodes(100);
+    let tasks = tokio_util::task::TaskTracker::new();
+    let executions = first.executions().clone();
+    tasks.spawn(Box::pin(executions.run_maintenance(Arc::new(NullNotifier))));
+    let id = send(&first, "default/f", 1, Options::default())
+        .await
+        .unwrap();
+    assert_eq!(first.queue().stats().waiting, 1);
+    let space = Space::default_space();
+    second.executions().cancel(&space, id).await.unwrap();
+    until("it has left", || first.queue().stats().waiting == 0).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn list_merges_delayed_executions_with_the_others() {
+    let (_, [node, _]) = two_nodes(100);
+    let mut ids = Vec::new();
+    for options in [after(WEEK), Options::default(), after(WEEK), after(WEEK)] {
+        ids.push(send(&node, "default/f", 1, options).await.unwrap());
+    }
+    let (executions, space) = (node.executions(), Space::default_space());
+    executions.cancel(&space, ids[3]).await.unwrap();
+    for (status, function, mut expected) in [
+        (None, None, ids.clone()),
+        (Some(Status::Queued), Some("f"), ids[..3].to_vec()),
+        (Some(Status::Cancelled), None, vec![ids[3]]),
+        (None, Some("g"), Vec::new()),
+    ] {
+        let filter = Filter {
+            function_id: function.map(|id| id.parse().unwrap()),
+            status,
+            since_ms: None,
+        };
+        let (mut listed, mut next) = (Vec::new(), None);
+        loop {
+            let page = executions.list(&space, &filter, next, 1).await.unwrap();
+            listed.extend(page.executions.iter().map(|execution| execution.id));
+            next = page.next;
+            if next.is_none() {
+                break;
+            }
+        }
+        expected.sort_by_key(|id| std::cmp::Reverse(*id));
+        assert_eq!(listed, expected, "{filter:?}");
+    }
+}

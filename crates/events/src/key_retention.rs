@@ -1,0 +1,190 @@
+//! Removes the idempotency keys of executions and of events, by age and number.
+//!
+//! Keys have no index, which would cost each request a write. They are read only when a tenth of them can be removed, so each is
+//! read about ten times in its life. An expired key that is still stored has no effect.
+
+use std::collections::BTreeSet;
+
+use config::settings::ExecutionsSettings;
+use config::store::{Entry, Error as StoreError, Precondition, Transaction, Write};
+use config::{Revision, Store};
+use protocol::retention;
+use protocol::time::duration_ms;
+use serde::{Deserialize, Serialize};
+use support::clock::now_ms;
+
+use crate::{event_keys, executions};
+
+/// The keys of executions.
+pub(crate) const OF_EXECUTIONS: KeyKind = KeyKind {
+    name: "executions",
+    prefix: executions::KEYS,
+};
+
+/// The keys of events.
+pub(crate) const OF_EVENTS: KeyKind = KeyKind {
+    name: "events",
+    prefix: event_keys::PREFIX,
+};
+
+/// Keys per page read from the store.
+const PAGE: usize = 500;
+
+/// Keys removed per transaction. etcd accepts 128 operations by default.
+const DELETIONS_PER_TRANSACTION: usize = 40;
+
+/// The most spaces that an eviction names.
+const NAMED_SPACES_MAX: usize = 20;
+
+/// The keys under one prefix, each of which continues with its space.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct KeyKind {
+    name: &'static str,
+    prefix: &'static str,
+}
+
+/// The last removal of keys before the end of their window.
+#[derive(Debug, PartialEq, Eq)]
+pub struct KeyEviction {
+    /// What the keys belong to: `executions` or `events`.
+    pub kind: &'static str,
+    /// When they were removed, in milliseconds since 1970.
+    pub at_ms: u64,
+    /// Their spaces, or the first of them.
+    pub spaces: Vec<String>,
+}
+
+/// The stored result of the last sweep.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct State {
+    /// When a tenth of the keys that it left will have expired.
+    due_at_ms: u64,
+    evicted_at_ms: Option<u64>,
+    evicted_spaces: Vec<String>,
+}
+
+/// Removes keys if enough of them can go. `created_at_ms` returns `None` for a key that has expired. Returns how many had expired,
+/// and how many were removed early because they exceeded `executions.keys_max`.
+pub(crate) async fn sweep(
+    store: &dyn Store,
+    settings: &ExecutionsSettings,
+    kind: KeyKind,
+    now: u64,
+    created_at_ms: &(dyn Fn(&Entry) -> Option<u64> + Sync),
+) -> Result<(usize, usize), StoreError> {
+    let (window_ms, len_max) = (duration_ms(settings.key_window), settings.keys_max);
+    let (len, mut state) = (store.count(kind.prefix).await?, kind.state(store).await?);
+    // A later time than the end of the window comes from a clock that was set back.
+    let is_due = now >= state.due_at_ms || state.due_at_ms > now.saturating_add(window_ms);
+    if len == 0 || (!is_due && len <= len_max.saturating_add(len_max / 10)) {
+        return Ok((0, 0));
+    }
+    let (mut current, mut removed) = (Vec::new(), Vec::new());
+    let mut after = None::<String>;
+    loop {
+        let entries = store.list_page(kind.prefix, after.as_deref(), PAGE).await?;
+        let is_last = entries.len() < PAGE;
+        after = entries.last().map(|last| last.key.clone());
+        for entry in entries {
+            match created_at_ms(&entry) {
+                Some(at_ms) => current.push((at_ms, entry.revision, entry.key)),
+                None => removed.push((entry.key, entry.revision)),
+            }
+        }
+        if is_last {
+            break;
+        }
+    }
+    current.sort_unstable();
+    let tenth_ms = current.get(current.len() / 10).map_or(now, |key| key.0);
+    state.due_at_ms = tenth_ms.min(now).saturating_add(window_ms);
+    let evicted = excess(current, len_max);
+    let counts = (removed.len(), evicted.len());
+    if !evicted.is_empty() {
+        state.note_eviction(kind, &evicted, now);
+    }
+    removed.extend(evicted);
+    for batch in removed.chunks(DELETIONS_PER_TRANSACTION) {
+        match store.commit(deletion(batch)).await {
+            // If a key was used again meanwhile, its batch is left for a later sweep.
+            Ok(_) | Err(StoreError::Precondition { .. }) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    let state = serde_json::to_vec(&state).expect("numbers and names can be serialized");
+    store.put(&kind.state_key(), state.into(), None).await?;
+    Ok(counts)
+}
+
+/// Reads the evictions within the last `executions.key_window`.
+pub(crate) async fn evictions(
+    store: &dyn Store,
+    settings: &ExecutionsSettings,
+) -> Result<Vec<KeyEviction>, StoreError> {
+    let mut evictions = Vec::new();
+    for kind in [OF_EXECUTIONS, OF_EVENTS] {
+        let state = kind.state(store).await?;
+        if let Some(at_ms) = state.evicted_at_ms
+            && now_ms().abs_diff(at_ms) < duration_ms(settings.key_window)
+        {
+            evictions.push(KeyEviction {
+                kind: kind.name,
+                at_ms,
+                spaces: state.evicted_spaces,
+            });
+        }
+    }
+    Ok(evictions)
+}
+
+impl KeyKind {
+    fn state_key(self) -> String {
+        format!("swept/keys/{}", self.name)
+    }
+
+    async fn state(self, store: &dyn Store) -> Result<State, StoreError> {
+        let entry = store.get(&self.state_key()).await?;
+        let state = entry.and_then(|entry| serde_json::from_slice(&entry.value).ok());
+        Ok(state.unwrap_or_default())
+    }
+}
+
+impl State {
+    fn note_eviction(&mut self, kind: KeyKind, keys: &[(String, Revision)], now: u64) {
+        let spaces: BTreeSet<_> = keys.iter().map(|(key, _)| space_of(key)).collect();
+        let named = spaces.into_iter().take(NAMED_SPACES_MAX);
+        self.evicted_spaces = named.map(str::to_owned).collect();
+        self.evicted_at_ms = Some(now);
+        let surplus = keys.len();
+        metrics::counter!("hearth_idempotency_keys_dropped_total").increment(surplus as u64);
+        tracing::warn!(
+            surplus,
+            kind = kind.name,
+            "idempotency keys removed within executions.key_window: there are more than executions.keys_max"
+        );
+    }
+}
+
+/// Selects the keys beyond the limit. They come oldest first, and the space that has most loses first.
+fn excess(keys: Vec<(u64, Revision, String)>, len_max: usize) -> Vec<(String, Revision)> {
+    let by_space = keys
+        .into_iter()
+        .map(|(_, revision, key)| (space_of(&key).to_owned(), (key, revision), 0));
+    retention::excess(by_space, len_max, u64::MAX)
+}
+
+fn space_of(key: &str) -> &str {
+    key.split('/').nth(1).unwrap_or_default()
+}
+
+fn deletion(keys: &[(String, Revision)]) -> Transaction {
+    let unchanged = keys
+        .iter()
+        .map(|(key, revision)| (key.clone(), Precondition::At(*revision)));
+    let writes = keys.iter().map(|(key, _)| Write::Delete(key.clone()));
+    Transaction {
+        preconditions: unchanged.collect(),
+        writes: writes.collect(),
+    }
+}

@@ -1,0 +1,240 @@
+//! Deliveries that wait in the config store, outside all queues.
+//!
+//! One is stored as `parked/<area>/<class>/<space>/<function>/<name>/<number>`, in parts that fit a request to etcd. A part of class
+//! `n` has at most 2^n bytes, so counts of keys give the usage without a read, and without a counter that could drift.
+//!
+//! Its owner keeps its size, and a key that leads a node to it. To queue it safely, a node claims it in the owner's record, loads
+//! it, queues it, and only then commits its deletion. After a crash in between, another node repeats these steps.
+
+use std::collections::HashMap;
+use std::fmt::Display;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use config::Store;
+use config::store::{Error as StoreError, Write};
+use futures_util::future::try_join_all;
+use protocol::{Effect, FunctionId, Space};
+use queue::Delivery;
+use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep, timeout};
+
+const PREFIX: &str = "parked/";
+
+/// The classes of parts, from 512 bytes to [`PART_BYTES`].
+const CLASSES: RangeInclusive<u32> = 9..=19;
+const PART_BYTES: usize = 512 << 10;
+
+/// The size of the largest delivery, whose parts one transaction can still delete.
+pub(crate) const BYTES_MAX: usize = 64 * PART_BYTES;
+
+/// What each part counts for besides its class: its key, and the records of its owner.
+const OVERHEAD_BYTES: u64 = 512;
+
+/// How long counts are used. What other nodes add meanwhile can exceed the limit.
+const COUNTS_AGE_MAX: Duration = Duration::from_secs(1);
+
+/// The pause before a request without room counts again. Those that are refused meanwhile share that count.
+const RECOUNT_PAUSE: Duration = Duration::from_millis(200);
+
+/// How long a request waits for counts, its own and those of others.
+const COUNT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The place of a delivery in the store.
+#[derive(Debug)]
+pub(crate) struct Parked {
+    area: &'static str,
+    path: String,
+    bytes: usize,
+}
+
+/// The room that the deliveries of one area take.
+#[derive(Debug)]
+pub(crate) struct ParkedUsage {
+    store: Arc<dyn Store>,
+    area: &'static str,
+    /// Locked while the store counts, so that concurrent requests share the result.
+    counts: Mutex<Option<Counts>>,
+}
+
+/// The usage in bytes at one time, with what this node has reserved since.
+#[derive(Debug)]
+struct Counts {
+    read_at: Instant,
+    /// The classes that had parts.
+    classes: Vec<u32>,
+    total: u64,
+    spaces: HashMap<Space, u64>,
+}
+
+impl Parked {
+    /// The place of a delivery whose [`Delivery::encode`] has this size. `area` names what all that share a limit wait for.
+    pub(crate) fn new(
+        area: &'static str,
+        (space, function_id): (&Space, &FunctionId),
+        name: impl Display,
+        bytes: usize,
+    ) -> Self {
+        let path = format!("{space}/{function_id}/{name}");
+        Self { area, path, bytes }
+    }
+
+    /// The writes that store the encoded delivery. A transaction can take one of them.
+    pub(crate) fn writes(&self, encoded: &Bytes) -> Vec<Write> {
+        let parts = self.keys().into_iter().zip(encoded.chunks(PART_BYTES));
+        parts
+            .map(|(key, part)| Write::Put(key, Bytes::copy_from_slice(part)))
+            .collect()
+    }
+
+    /// The writes that remove it. They fit one transaction.
+    pub(crate) fn deletions(&self) -> Vec<Write> {
+        self.keys().into_iter().map(Write::Delete).collect()
+    }
+
+    /// Reads the delivery; `None` if it was removed or is damaged.
+    pub(crate) async fn load(&self, store: &dyn Store) -> Result<Option<Delivery>, StoreError> {
+        let mut encoded = Vec::new();
+        for key in self.keys() {
+            let Some(part) = store.get(&key).await? else {
+                return Ok(None);
+            };
+            encoded.extend_from_slice(&part.value);
+        }
+        Ok(Delivery::decode(&encoded))
+    }
+
+    fn keys(&self) -> Vec<String> {
+        let Self { area, path, .. } = self;
+        let classes = self.classes().enumerate();
+        classes
+            .map(|(number, class)| format!("{PREFIX}{area}/{class}/{path}/{number}"))
+            .collect()
+    }
+
+    /// The class of each part.
+    fn classes(&self) -> impl Iterator<Item = u32> + use<> {
+        let bytes = self.bytes;
+        (0..bytes).step_by(PART_BYTES).map(move |start| {
+            let size = (bytes - start).min(PART_BYTES);
+            size.next_power_of_two().ilog2().max(*CLASSES.start())
+        })
+    }
+}
+
+impl ParkedUsage {
+    pub(crate) fn new(store: Arc<dyn Store>, area: &'static str) -> Self {
+        let counts = Mutex::default();
+        Self {
+            store,
+            area,
+            counts,
+        }
+    }
+
+    /// Counts a new delivery; false if its space would use more than four fifths of what the others leave of `bytes_max`. So no
+    /// space takes the last room.
+    pub(crate) async fn reserve(
+        &self,
+        space: &Space,
+        parked: &Parked,
+        bytes_max: u64,
+    ) -> Result<bool, StoreError> {
+        let bytes: u64 = parked.classes().map(room).sum();
+        let reserving = async {
+            if self.try_reserve(space, bytes, bytes_max, None).await? {
+                return Ok(true);
+            }
+            // Room may have been freed since the last count.
+            let refused_at = Some(Instant::now());
+            sleep(RECOUNT_PAUSE).await;
+            self.try_reserve(space, bytes, bytes_max, refused_at).await
+        };
+        timeout(COUNT_TIMEOUT, reserving).await.unwrap_or_else(|_| {
+            Err(StoreError::Unavailable {
+                why: "counting the waiting work timed out".to_owned(),
+                effect: Effect::Refused,
+            })
+        })
+    }
+
+    /// The bytes that all spaces use.
+    pub(crate) async fn total(&self) -> Result<u64, StoreError> {
+        Ok(self.count(CLASSES.collect(), "").await?.0)
+    }
+
+    /// Whether a function has a delivery in the area.
+    pub(crate) async fn has_any(
+        &self,
+        space: &Space,
+        function_id: &FunctionId,
+    ) -> Result<bool, StoreError> {
+        let path = format!("{space}/{function_id}/");
+        Ok(self.count(CLASSES.collect(), &path).await?.0 > 0)
+    }
+
+    async fn try_reserve(
+        &self,
+        space: &Space,
+        bytes: u64,
+        bytes_max: u64,
+        counted_after: Option<Instant>,
+    ) -> Result<bool, StoreError> {
+        let mut known = self.counts.lock().await;
+        let current = known.take().filter(|counts| {
+            counts.read_at.elapsed() < COUNTS_AGE_MAX && Some(counts.read_at) > counted_after
+        });
+        let counts = match current {
+            Some(counts) => counts,
+            None => self.count_all().await?,
+        };
+        let counts = known.insert(counts);
+        if !counts.spaces.contains_key(space) {
+            let path = format!("{space}/");
+            let (own, _) = self.count(counts.classes.clone(), &path).await?;
+            counts.spaces.insert(space.clone(), own);
+        }
+        let own = counts.spaces.entry(space.clone()).or_default();
+        let left = bytes_max.saturating_sub(counts.total.saturating_sub(*own));
+        if *own + bytes > left - left / 5 {
+            return Ok(false);
+        }
+        *own += bytes;
+        counts.total += bytes;
+        Ok(true)
+    }
+
+    async fn count_all(&self) -> Result<Counts, StoreError> {
+        let read_at = Instant::now();
+        let (total, classes) = self.count(CLASSES.collect(), "").await?;
+        Ok(Counts {
+            read_at,
+            classes,
+            total,
+            spaces: HashMap::new(),
+        })
+    }
+
+    /// The bytes of the parts of these classes under a path, and the classes that have any.
+    async fn count(&self, classes: Vec<u32>, path: &str) -> Result<(u64, Vec<u32>), StoreError> {
+        let mut counting = Vec::new();
+        for &class in &classes {
+            let prefix = format!("{PREFIX}{}/{class}/{path}", self.area);
+            counting.push(async move { self.store.count(&prefix).await });
+        }
+        let lens = try_join_all(counting).await?;
+        let (mut bytes, mut used) = (0, Vec::new());
+        for (class, len) in classes.into_iter().zip(lens) {
+            bytes += len as u64 * room(class);
+            used.extend((len > 0).then_some(class));
+        }
+        Ok((bytes, used))
+    }
+}
+
+/// The bytes that a part of this class counts for.
+fn room(class: u32) -> u64 {
+    (1_u64 << class) + OVERHEAD_BYTES
+}

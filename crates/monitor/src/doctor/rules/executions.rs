@@ -1,0 +1,34 @@
+//! The rules about the room of delayed executions and idempotency keys in the store.
+
+use protocol::api::Severity::Warning;
+
+use super::{Outcome, Problem, format_time};
+use crate::doctor::facts::Facts;
+
+/// Below the part from which a space can be refused, which is 80.
+const WARNING_PERCENT: u64 = 70;
+
+pub(super) fn delayed(facts: &Facts<'_>) -> Outcome {
+    let is_tight = facts.executions.as_ref()?.delayed_percent >= WARNING_PERCENT;
+    let problem = is_tight.then(|| {
+        let text = format!(
+            "delayed executions use over {WARNING_PERCENT}% of their room in the store; from 80%, the largest spaces cannot add more"
+        );
+        let remedy = "raise executions.delayed_bytes_max, or cancel executions of `hearth execution list --status queued`";
+        Problem::new(Warning, text, remedy)
+    });
+    Some(problem.into_iter().collect())
+}
+
+pub(super) fn idempotency_keys(facts: &Facts<'_>) -> Outcome {
+    let problems = facts.executions.as_ref()?.evictions.iter().map(|eviction| {
+        let (kind, time) = (eviction.kind, format_time(eviction.at_ms));
+        let spaces = eviction.spaces.join(", ");
+        let text = format!(
+            "idempotency keys of {kind} were removed before the end of their window, so a repeated request may run again; last at {time}, in: {spaces}"
+        );
+        let remedy = "raise executions.keys_max, or lower executions.key_window";
+        Problem::new(Warning, text, remedy)
+    });
+    Some(problems.collect())
+}

@@ -78,6 +78,9 @@ pub(crate) const PORT_DEFAULT: u16 = 8080;
 /// Where a container finds the files of its secrets.
 pub(crate) const SECRETS_DIR: &str = "/run/secrets";
 
+/// The default of a durable function, as on AWS. Python's SDK starts a thread for each item of a map.
+const WORKFLOW_THREADS: i64 = 1024;
+
 /// The variables of the `lambda` contract that describe the image and not the instance.
 const LAMBDA_DEFAULTS: [&str; 3] = ["TZ", "LAMBDA_TASK_ROOT", "LAMBDA_RUNTIME_DIR"];
 
@@ -112,11 +115,16 @@ pub(crate) fn port(function: &Function) -> u16 {
 
 /// The most processes and threads of an instance.
 pub(crate) fn pids_max(setup: &Setup, function: &Function) -> i64 {
-    let default = setup.settings.pids_max;
-    let allowed = default.max(setup.lambda.threads_max.into());
-    function
-        .threads()
-        .map_or(default, |threads| allowed.min(threads.into()))
+    threads_of(function, setup.settings.pids_max, setup.lambda.threads_max)
+}
+
+fn threads_of(function: &Function, default: i64, threads_max: u32) -> i64 {
+    let allowed = default.max(threads_max.into());
+    match function.threads() {
+        Some(threads) => allowed.min(threads.into()),
+        None if function.is_durable() => WORKFLOW_THREADS.clamp(default, allowed),
+        None => default,
+    }
 }
 
 /// The variables that the node adds to those of the image, as `NAME=VALUE`. Of two with one name, the later counts.
@@ -238,6 +246,24 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn durable_function_gets_the_threads_of_lambda_within_the_limits_of_its_node() {
+        for (durable, own, (default, max), expected) in [
+            (false, None, (256, 1024), 256),
+            (true, None, (256, 1024), 1024),
+            (true, None, (256, 9000), 1024),
+            (true, None, (256, 300), 300),
+            (true, None, (4096, 1024), 4096),
+            (true, Some(64), (256, 1024), 64),
+        ] {
+            let provider = json!({"image": "i", "contract": "lambda"});
+            let record = json!({"type": "container", "provider": provider, "durable": durable, "limits": {"threads": own}});
+            let record = record.to_string();
+            let function = Function::parse("default", Some("f"), record.as_bytes()).unwrap();
+            assert_eq!(threads_of(&function, default, max), expected, "{record}");
+        }
+    }
 
     #[test]
     fn advice_for_a_failed_start_precedes_the_output() {

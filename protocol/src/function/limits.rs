@@ -29,8 +29,8 @@ pub struct LimitsSpec {
     /// limits them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk_mb: Option<u32>,
-    /// Processes and threads of a container; the node's `docker.pids_max` when absent. It gets at most the higher of that and
-    /// `lambda.threads_max`.
+    /// Processes and threads of a container; the node's `docker.pids_max` when absent, or 1024 if it is durable. It gets at most the
+    /// higher of `docker.pids_max` and `lambda.threads_max`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub threads: Option<u32>,
     /// Milliseconds that a run may take once it has the payload: 30000 when absent, 900000 for `awslambda`, 5000 for other remote types.

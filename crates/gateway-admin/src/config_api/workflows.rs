@@ -154,7 +154,7 @@ pub(super) async fn find<'a>(
     }
 }
 
-/// A workflow with its input, and its result or whole error.
+/// A workflow with its input, and its whole result or its error. `bytes_max` limits the error, and the input unless it has failed.
 pub(super) fn detail(state: &workflows::State, bytes_max: usize) -> api::ExecutionDetail {
     let (head, outcome) = (&state.head, state.outcome());
     let mut execution = head.to_execution();
@@ -162,7 +162,7 @@ pub(super) fn detail(state: &workflows::State, bytes_max: usize) -> api::Executi
         shown.message = error.shortened(bytes_max).to_string();
     }
     let result = (head.status == Status::Succeeded && !head.lacks_result()).then(|| {
-        let shown = content::payload(&outcome.result_json(), "application/json", bytes_max);
+        let shown = content::payload(&outcome.result_json(), "application/json", usize::MAX);
         api::ExecutionResult {
             status: 200,
             content_type: shown.content_type,

@@ -100,11 +100,14 @@ impl Queues {
         let system = Arc::new(MemoryQueue::new(limits, system_queue_meters));
         let (node, queue) = (Arc::new(control.clone()), Arc::clone(&custom));
         let emitter = Emitter::new(node, executions, queue, Arc::clone(&system), destinations);
-        let emitter = emitter.with_aws_account(lambda).with_workflows(workflows);
+        let emitter = emitter
+            .with_aws_account(lambda)
+            .with_workflows(Arc::clone(&workflows));
         let emitter = Arc::new(match plugins.hooks() {
             Some(hooks) => emitter.with_plugins(hooks),
             None => emitter,
         });
+        workflows.set_end_hook(Arc::downgrade(&emitter) as _);
         let start = |queue: Arc<dyn Queue>, permits, meters| {
             let guarantee = queue.guarantee();
             let deliver: Arc<dyn Deliver> =

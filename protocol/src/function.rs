@@ -16,6 +16,7 @@ use crate::version::Version;
 mod attached_delivery;
 mod aws;
 mod backoff;
+mod call_retries;
 mod cloud;
 mod command;
 mod delivery;
@@ -268,7 +269,7 @@ impl Record for Function {
             .flatten()
             .chain((!self.placement.is_empty()).then_some(Feature::Placement))
             .chain(alias.map(|_| Feature::AliasTargets))
-            .chain(self.durable.map(|_| Feature::Workflows))
+            .chain(self.durable_features())
             .chain(self.own_start_timeout().map(|_| Feature::StartTimeout))
             .chain(self.stop_timeout().map(|_| Feature::StopTimeout))
             .chain(self.health.as_ref().map(|_| Feature::Health))

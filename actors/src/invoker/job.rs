@@ -42,7 +42,8 @@ pub trait StartGate: Send + Sync {
         true
     }
 
-    /// Whether the job is an invocation of a workflow. Any other job of a durable function starts a workflow, and waits for its end.
+    /// Whether the job is an invocation of a workflow. Any other job of a durable function starts a workflow and waits for its end,
+    /// unless it is queued.
     fn is_of_workflow(&self) -> bool {
         false
     }
@@ -128,7 +129,15 @@ impl Invoker {
     ) -> Result<Completed, Box<Failed>> {
         let registered = self.registered(&request.space, &request.function_id, request.version);
         if !gate.is_of_workflow() && registered.as_ref().is_ok_and(|it| it.function.is_durable()) {
-            let started = gate.start().await;
+            let started = match gate.trigger() {
+                // Each attempt would start a workflow. Its next lease starts the only one.
+                Trigger::Execution | Trigger::Event | Trigger::Schedule => Err(refusal(
+                    ErrorCode::Overloaded,
+                    Component::Queue,
+                    "the function has just become durable",
+                )),
+                _ => gate.start().await,
+            };
             started.map_err(|failure| self.failed(failure, Attempt::new(Mode::Call), None))?;
             return Box::pin(self.run_workflow(request)).await;
         }

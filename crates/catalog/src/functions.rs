@@ -85,6 +85,10 @@ impl Rules for Function {
         }
     }
 
+    fn fill_unstaged_defaults(&mut self, previous: Option<&Self>) {
+        self.fill_retry_in_workflows(previous);
+    }
+
     async fn check(
         &self,
         previous: Option<&Previous<Self>>,

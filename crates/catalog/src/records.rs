@@ -19,6 +19,9 @@ impl Catalog {
         self.authorize(&record, None)?;
         self.require_new_features(&record, None)?;
         record.fill_defaults(None);
+        if !self.is_staged {
+            record.fill_unstaged_defaults(None);
+        }
         let key = record.key();
         let permit = match record.is_exclusive() {
             true => self.exclusive_changes.acquire().await.ok(),
@@ -93,6 +96,9 @@ impl Catalog {
             }
             self.require_new_features(&record, previous.record())?;
             record.fill_defaults((!self.is_staged).then_some(&previous));
+            if !self.is_staged {
+                record.fill_unstaged_defaults(previous.record());
+            }
             let mut change = Change::default();
             change.require_unchanged(key.clone(), Some(&previous.entry));
             record.check(Some(&previous), &mut change, self).await?;

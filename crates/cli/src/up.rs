@@ -293,6 +293,7 @@ impl Existing {
             .is_some_and(|(existing, mut record)| {
                 record.inherit_freeze(&existing);
                 record.fill_hops_max(Some(&existing));
+                record.fill_retry_in_workflows(Some(&existing));
                 existing == record
             })
     }

@@ -208,7 +208,10 @@ impl Invocations {
         let delivery = &leased.delivery;
         let callee = self.callee(delivery)?;
         let completed = self.call(attempt, &mut event, &callee).await?;
-        if !self.has_destination(delivery, callee.version, &event, Status::Succeeded) {
+        // A workflow has only started, and notifies of its own end.
+        if callee.function.is_durable()
+            || !self.has_destination(delivery, callee.version, &event, Status::Succeeded)
+        {
             return Ok(());
         }
         let value_max = self.value_max();

@@ -1,4 +1,4 @@
-//! Notifies destinations of the end of executions and queued deliveries: see docs/adr/0025.
+//! Notifies destinations of the end of executions, workflows and queued deliveries: see docs/adr/0025.
 //!
 //! A notification is an event in the queue like others. Its id is derived from the id of what ended, so that a repeated
 //! notification has the same id. It is queued before the ended delivery is removed.
@@ -19,7 +19,8 @@ use protocol::event::{AwsAccount, rfc3339};
 use protocol::execution::Status;
 use protocol::invocation::TraceContext;
 use protocol::{
-    Destination, Effect, ErrorCode, Event, Failure, Function, Qualifier, Space, Version, api,
+    Destination, Effect, ErrorCode, Event, Failure, Function, FunctionId, Qualifier, Space,
+    Version, api,
 };
 use queue::{Delivery, DeliveryId, Origin};
 use support::Backoff;
@@ -33,6 +34,7 @@ use crate::node::loaded;
 
 mod aws;
 mod deliver;
+pub(crate) mod workflow;
 
 pub use aws::Payloads;
 pub(crate) use aws::{Invoked, takes_record};
@@ -284,8 +286,19 @@ pub(crate) fn has_destination(
     version: Option<Version>,
     status: Status,
 ) -> bool {
+    let function = (&delivery.space, &delivery.function_id);
+    function_has_destination(emitter, function, qualifier, version, status)
+}
+
+fn function_has_destination(
+    emitter: &Emitter,
+    (space, function_id): (&Space, &FunctionId),
+    qualifier: Option<&Qualifier>,
+    version: Option<Version>,
+    status: Status,
+) -> bool {
     let registry = emitter.node().registry();
-    let function = registry.function(&delivery.space, &delivery.function_id);
+    let function = registry.function(space, function_id);
     // While the functions are not loaded, assumes so: `notify` looks again.
     !registry.is_loaded
         || function.is_some_and(|registered| {
@@ -390,7 +403,8 @@ impl CompletionEvent<'_> {
         event.id = id.to_string();
         let attributes = &mut event.attributes;
         attributes.time = Some(rfc3339(self.ended_at_ms));
-        attributes.subject = Some(self.id.to_string());
+        let execution = self.data.execution.map(|id| id.to_string());
+        attributes.subject = execution.or_else(|| Some(self.id.to_string()));
         let extensions = &mut attributes.extensions;
         extensions.insert(DEPTH_EXTENSION.to_owned(), (self.depth + 1).to_string());
         let TraceContext {

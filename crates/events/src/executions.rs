@@ -31,6 +31,7 @@ use crate::parked::ParkedUsage;
 
 mod accept;
 mod cancel;
+mod conversion;
 mod delayed;
 pub(crate) mod deliver;
 mod index;

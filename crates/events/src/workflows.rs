@@ -1,15 +1,18 @@
-//! Starts workflows for events and asynchronous invocations, and calls functions for them.
+//! Starts workflows for events and asynchronous invocations, calls functions for them, and handles their ends.
 
 use actors::invoker::{Completed, Request, StartGate};
 use async_trait::async_trait;
+use protocol::destination::QueuedNotification;
 use protocol::workflow::hashed_name;
-use protocol::{Event, Failure};
+use protocol::{Effect, Event, Failure};
 use queue::{Delivery, Leased};
-use workflows::{Error, Start};
+use workflows::{EndHook, Ended, Error, Head, Notify, Start};
 
-use crate::callee::Callee;
+use crate::callee::{Callee, alias_of};
+use crate::destinations;
 use crate::emit::Emitter;
 use crate::node::{Node, admit};
+use crate::scheduler::overlap;
 
 /// Calls functions for the delivery of a workflow.
 pub(crate) struct Functions<'a> {
@@ -24,6 +27,17 @@ impl workflows::Call for Functions<'_> {
         let _admitted = admit(self.node, &current, self.leased).await?;
         let outcome = self.node.invoke_job(request, gate).await;
         outcome.map_err(|failed| failed.failure)
+    }
+}
+
+#[async_trait]
+impl EndHook for Emitter {
+    fn is_needed(&self, head: &Head) -> bool {
+        destinations::workflow::is_wanted(self, head)
+    }
+
+    async fn run(&self, ended: Ended) -> Result<Vec<QueuedNotification>, Failure> {
+        destinations::workflow::notify_end(self, ended).await
     }
 }
 
@@ -52,6 +66,11 @@ pub(crate) async fn start(
     let start = Start {
         name: Some(hashed_name("event", &parts)),
         not_before: None,
+        notify: Notify {
+            callback: None,
+            qualifier: alias_of(delivery),
+            depth: destinations::depth_of(event),
+        },
     };
     let id = match workflows.start(request, start).await {
         Ok(head) => head.id,
@@ -59,6 +78,14 @@ pub(crate) async fn start(
         Err(Error::NameTaken { id, .. }) => id,
         Err(error) => return Err(error.into()),
     };
+    let extended = overlap::extend_run(emitter, delivery, id).await;
+    extended.map_err(|error| Failure {
+        effect: Effect::Refused,
+        ..Failure::from(&error)
+    })?;
     let body = serde_json::json!({"execution": id}).to_string();
     Ok(workflows.completed(body.into()))
 }
+
+#[cfg(test)]
+mod tests;

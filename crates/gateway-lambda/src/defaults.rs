@@ -56,7 +56,8 @@ fn write(function: &mut Function, is_supported: impl Fn(Feature) -> bool) {
     if is_supported(Feature::SandboxUser) {
         function.sandbox.get_or_insert_default().user = Some(LAMBDA_USER.to_owned());
     }
-    function.delivery.get_or_insert_default().attempts = Some(ATTEMPTS);
+    let delivery = function.delivery.get_or_insert_default();
+    (delivery.attempts, delivery.retry_in_workflows) = (Some(ATTEMPTS), Some(false));
     let metadata = function.metadata.get_or_insert_default();
     metadata.insert(MARK.to_owned(), "1".to_owned());
 }
@@ -87,6 +88,8 @@ mod tests {
             assert_eq!(function.limits().cpus, cpus);
             assert_eq!(function.threads(), Some(1024));
             assert_eq!(function.user(), Some("993:990"));
+            function.fill_retry_in_workflows(None);
+            assert_eq!(function.call_attempts(), None);
             assert_eq!(function.delivery.unwrap().attempts, Some(3));
         }
     }

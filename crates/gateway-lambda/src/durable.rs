@@ -9,14 +9,14 @@ use axum::body::{Body, Bytes};
 use axum::response::Response;
 use gateway_core::{AwsKind, Error, Query, Segments, Shared, headers};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
-use protocol::ExecutionId;
 use protocol::version::LATEST;
+use protocol::{ExecutionId, Qualifier};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
-use workflows::{CallbackAction, Checkpoint, Refusal, Start, Status, execution_id_of};
+use workflows::{CallbackAction, Checkpoint, Notify, Refusal, Start, Status, execution_id_of};
 
 use crate::answer_headers::{EXECUTED_VERSION, FUNCTION_ERROR};
 use crate::context::Context;
@@ -107,7 +107,7 @@ impl DurableOperation {
 /// Starts an execution for `Invoke`, and waits for its end unless the call is asynchronous.
 pub(crate) async fn invoke(
     context: &Context,
-    request: Request,
+    (request, qualifier): (Request, Option<Qualifier>),
     fields: &HeaderMap,
     waits: bool,
 ) -> Result<Response, Error> {
@@ -122,6 +122,10 @@ pub(crate) async fn invoke(
             Start {
                 name,
                 not_before: None,
+                notify: Notify {
+                    qualifier,
+                    ..Notify::default()
+                },
             },
         )
         .await?;

@@ -153,8 +153,13 @@ async fn set(
         } else {
             let default_attempts = crate::defaults::attempts(function);
             let delivery = function.delivery.get_or_insert_default();
+            let before = delivery.attempts;
             edit(delivery);
             delivery.attempts = delivery.attempts.or(default_attempts);
+            if delivery.attempts != before {
+                // AWS does not repeat the call of a workflow.
+                delivery.retry_in_workflows = delivery.attempts.map(|_| false);
+            }
             configuration::note_delivery(function, is_set);
         }
         Ok(())

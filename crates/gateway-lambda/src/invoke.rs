@@ -130,7 +130,8 @@ pub(crate) async fn invoke(
             if !waits {
                 check_event_size(&request.payload, shared.lambda.event_payload_max.as_u64())?;
             }
-            Box::pin(durable::invoke(&context, request, &fields, waits)).await
+            let call = (request, named.qualifier.clone());
+            Box::pin(durable::invoke(&context, call, &fields, waits)).await
         }
         Kind::Event => {
             check_event_size(&request.payload, shared.lambda.event_payload_max.as_u64())?;

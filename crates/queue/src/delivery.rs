@@ -26,7 +26,7 @@ mod retry;
 pub use attempt::Attempt;
 use log_throttle::LogThrottle;
 pub use meters::Meters;
-pub use retry::{Retry, RetryOverride, attempts_exhausted, is_capacity_refusal};
+pub use retry::{Retry, RetryOverride, attempts_exhausted, is_capacity_refusal, is_retryable};
 
 /// The least time that the queue has to close.
 const CLOSE_TIME_MIN: Duration = Duration::from_secs(1);

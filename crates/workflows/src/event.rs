@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use protocol::function::DurableSpec;
+use protocol::function::{BackoffSpec, DurableSpec};
 use protocol::invocation::TraceContext;
 use protocol::workflow::{OperationStatus, OperationType};
 use protocol::{ExecutionId, FunctionId, InvocationId, Version};
@@ -101,8 +101,18 @@ pub(crate) struct Target {
     pub(crate) id: ExecutionId,
     pub(crate) function_id: FunctionId,
     pub(crate) version: Option<Version>,
-    /// `None` for a function that is called once with the input itself.
+    /// `None` for a function that is called with the input itself.
     pub(crate) durable: Option<DurableSpec>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) retry: Option<CallRetry>,
+}
+
+/// How the call of a function that is not durable is repeated. Without this, it is repeated only if its node is lost.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct CallRetry {
+    pub(crate) attempts: u32,
+    #[serde(default)]
+    pub(crate) backoff: BackoffSpec,
 }
 
 /// The result or the error of an execution, an operation or an attempt. Results are opaque.

@@ -10,6 +10,8 @@ use protocol::{ExecutionId, FunctionId, InvocationId, Space, Version};
 use serde::{Deserialize, Serialize};
 
 use crate::ErrorObject;
+use crate::ending::Ending;
+use crate::event::CallRetry;
 use crate::summary::Summary;
 
 /// Work that is due within this time enters the queue.
@@ -43,6 +45,12 @@ pub struct Head {
     /// `None` for the call of a function that is not durable, which lists leave out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) durable: Option<DurableSpec>,
+    /// The attempts of such a call.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) retry: Option<CallRetry>,
+    /// The state of its end hook.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) ending: Option<Box<Ending>>,
     /// Its status.
     pub status: Status,
     /// The name of the node that accepted it.
@@ -158,7 +166,7 @@ impl Head {
 
     /// Whether it has ended, and nobody is left to notify.
     pub(crate) fn is_settled(&self) -> bool {
-        self.status != Status::Running && self.caller.is_none()
+        self.status != Status::Running && self.caller.is_none() && self.pending_end().is_none()
     }
 
     /// When it is removed. One that cannot be read any more never ends, and is kept from its deadline on.

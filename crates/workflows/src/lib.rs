@@ -3,6 +3,7 @@
 //! [`State`] is the state machine, without I/O or a clock. [`Workflows`] keeps it in the store, and runs it from the queue.
 
 mod aws;
+mod ending;
 mod error;
 mod event;
 mod head;
@@ -13,9 +14,10 @@ mod timeline;
 mod update;
 
 pub use aws::{Arns, HistoryQuery, execution_id_of};
+pub use ending::Notify;
 pub use error::{Error, Refusal};
 pub use event::{ErrorObject, Outcome};
 pub use head::{Head, Status};
-pub use service::{Args, Call, Filter, Page, Start, Workflows};
+pub use service::{Args, Call, EndHook, Ended, Filter, Page, Start, Workflows};
 pub use state::{CallbackAction, State};
 pub use update::Checkpoint;

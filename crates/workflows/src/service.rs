@@ -1,7 +1,7 @@
 //! The workflows of a cluster, as one node runs them. Every node can read and change each of them.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use actors::calls::FunctionKey;
@@ -27,6 +27,7 @@ use crate::{Arns, CallbackAction, Checkpoint, Error, ErrorObject, Head, Refusal,
 mod cache;
 mod checks;
 mod deliver;
+mod end;
 mod failures;
 mod index;
 mod keys;
@@ -41,6 +42,7 @@ mod unreadable;
 mod usage;
 
 pub use deliver::Call;
+pub use end::{EndHook, Ended};
 pub use list::{Filter, Page};
 pub use start::Start;
 
@@ -81,6 +83,7 @@ pub struct Workflows {
     commits: GroupCommit,
     cache: Cache,
     checks: checks::CheckQueue,
+    end_hook: OnceLock<Weak<dyn EndHook>>,
     usage: Usage,
     failures: Failures,
     unreadable: unreadable::Unreadable,
@@ -96,6 +99,7 @@ impl Workflows {
             commits: GroupCommit::new(Arc::clone(&args.store)),
             cache: Cache::new(args.settings.cache_max.as_u64()),
             checks: checks::CheckQueue::new(),
+            end_hook: OnceLock::new(),
             usage: Usage::new(args.bytes_max),
             failures: Failures::default(),
             unreadable: unreadable::Unreadable::default(),
@@ -223,7 +227,7 @@ impl Workflows {
         let (before, revision) = self.versioned_head(space, id).await?;
         let (mut state, now_ms) = (State::without_history(before.clone()), now_ms());
         state.stop(error.clone(), now_ms)?;
-        state.schedule(now_ms);
+        self.conclude(&mut state, before.status, now_ms);
         self.write(&mut state, Some((&before, revision)), 1).await?;
         Ok(state.head)
     }

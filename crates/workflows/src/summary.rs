@@ -99,6 +99,8 @@ impl Summary {
             deadline_ms: self.ended_at_ms,
             ended_at_ms: Some(self.ended_at_ms),
             error: self.error.clone(),
+            retry: None,
+            ending: None,
             caller: None,
             depth: 0,
             secret: String::new(),

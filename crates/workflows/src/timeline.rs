@@ -68,8 +68,8 @@ impl Head {
             attempts_made: self.invocations,
             attempts: Vec::new(),
             error,
-            callback: None,
-            told: Vec::new(),
+            callback: self.notify().callback,
+            told: self.ending.iter().flat_map(|it| it.told.clone()).collect(),
             retry_of: None,
             retried_as: None,
             workflow: Some(Workflow {

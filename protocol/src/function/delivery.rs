@@ -24,6 +24,10 @@ pub struct DeliverySpec {
     /// Statuses of the function's answer that are retried, besides those that always are: at most 32, each from 300 to 599.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry_on: Option<Vec<u16>>,
+    /// Whether `attempts` also applies when a workflow calls the function. It becomes true when `attempts` is first set, except
+    /// through the Lambda API. An update without the field keeps the stored value.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retry_in_workflows: Option<bool>,
     /// The pauses between attempts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backoff: Option<BackoffSpec>,

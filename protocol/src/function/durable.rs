@@ -7,7 +7,8 @@ use serde::{Deserialize, Deserializer, Serialize};
 use utoipa::ToSchema;
 
 use super::parse::check_range;
-use super::{Contract, Function, Invalid};
+use super::{Contract, DeliverySpec, Function, Invalid};
+use crate::feature::Feature;
 
 /// The longest execution, wait or retry delay, as on AWS: 366 days.
 pub const DURABLE_SECONDS_MAX: u32 = 31_622_400;
@@ -80,12 +81,17 @@ impl Function {
                 "delivery.idempotent is true, expected false: a durable function continues at its last checkpoint",
             );
         }
-        match self.delivery.iter().flat_map(|it| it.destinations()).next() {
-            Some((field, _)) => Err(Invalid(format!(
-                "{field} is set, expected none for a durable function: notify from a step of the workflow"
-            ))),
-            None => Ok(()),
-        }
+        Ok(())
+    }
+
+    /// The features that it uses by being durable.
+    pub(super) fn durable_features(&self) -> impl Iterator<Item = Feature> {
+        let mut destinations = self.delivery.iter().flat_map(DeliverySpec::destinations);
+        let notifies = self.is_durable() && destinations.next().is_some();
+        let durable = self.durable.map(|_| Feature::Workflows);
+        durable
+            .into_iter()
+            .chain(notifies.then_some(Feature::WorkflowDestinations))
     }
 }
 
@@ -140,6 +146,16 @@ mod tests {
     }
 
     #[test]
+    fn destination_of_a_durable_function_needs_its_feature() {
+        let body = br#"{"type":"process","provider":{"command":["x"],"contract":"lambda"},"durable":true,"delivery":{"onFailure":{"event":"e"}}}"#;
+        let function = Function::parse("default", Some("f"), body).unwrap();
+        assert_eq!(
+            crate::Record::features(&function),
+            [Feature::Workflows, Feature::WorkflowDestinations]
+        );
+    }
+
+    #[test]
     fn invalid_durable_function_is_refused_by_field() {
         for (fields, expected) in [
             (
@@ -161,10 +177,6 @@ mod tests {
             (
                 json!({"delivery": {"idempotent": true}}),
                 "delivery.idempotent is true",
-            ),
-            (
-                json!({"delivery": {"onFailure": {"event": "e"}}}),
-                "delivery.onFailure is set",
             ),
         ] {
             let why = parse(&fields).unwrap_err();

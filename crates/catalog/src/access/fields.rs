@@ -53,7 +53,7 @@ const DECISIONS: &[(&str, Decision, &str)] = &[
     ("cors::CorsRecord", Harmless, "space cors_id method path allowed_origins allowed_methods allowed_headers allow_credentials"),
     ("cors::CorsRecord", Harmless, "metadata"),
     ("delivery::DeliverySpec", Harmless, "idempotent attempts max_age_seconds retry_on backoff on_success on_failure hops_max"),
-    ("delivery::DeliverySpec", Harmless, "concurrent_per_group"),
+    ("delivery::DeliverySpec", Harmless, "concurrent_per_group retry_in_workflows"),
     ("destination::Destination", URL, "Url"),
     ("destination::Destination", AWS, "Arn"),
     ("destination::Destination", Harmless, "Function Event"),

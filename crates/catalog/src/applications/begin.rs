@@ -253,7 +253,7 @@ impl Catalog {
                 "the application has {count} functions, domains, subscriptions and schedules, expected at most {RECORDS_MAX}"
             )));
         }
-        self.fill_server_defaults(request, &mut functions)
+        self.fill_release_defaults(request, &mut functions)
             .boxed()
             .await?;
         for (id, function) in &mut functions {
@@ -280,8 +280,9 @@ impl Catalog {
         })
     }
 
-    /// Gives web servers and workers their defaults. A function of the release in service, or one that is taken over, keeps its values.
-    async fn fill_server_defaults(
+    /// Gives web servers, workers and functions with attempts their defaults. A function of the release in service, or one that is
+    /// taken over, keeps its values.
+    async fn fill_release_defaults(
         &self,
         request: &ReleaseRequest,
         functions: &mut BTreeMap<FunctionId, ReleasedFunction>,
@@ -296,7 +297,8 @@ impl Catalog {
             let record = &mut function.record;
             let is_server =
                 !function.domains.is_empty() && record.contract() == Some(Contract::Http);
-            if !is_server && !record.worker {
+            let is_program = is_server || record.worker;
+            if !is_program && !record.has_attempts() {
                 continue;
             }
             let previous = match live.remove(id) {
@@ -304,6 +306,10 @@ impl Catalog {
                 None => self.read::<Function>(space, id.as_str()).await?,
             };
             let previous = previous.as_ref();
+            record.fill_retry_in_workflows(previous);
+            if !is_program {
+                continue;
+            }
             record.fill_server_defaults(previous, |name| self.access.is_member_capability(name));
             if has_stop_timeout {
                 record.fill_stop_timeout(previous);

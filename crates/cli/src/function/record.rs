@@ -83,6 +83,7 @@ fn from_options(
             attempts: args.attempts,
             max_age_seconds: args.max_age_seconds,
             retry_on: (!args.retry_on.is_empty()).then(|| args.retry_on.clone()),
+            retry_in_workflows: None,
             backoff: None,
             on_success: args.on_success.clone(),
             on_failure: args.on_failure.clone(),

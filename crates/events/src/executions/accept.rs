@@ -225,6 +225,22 @@ impl Executions {
         }
     }
 
+    /// Finds the queued or ended execution that the key of a call names, with its status unless its record is gone.
+    pub(super) async fn find_by_key(
+        &self,
+        new: &NewExecution<'_>,
+    ) -> Result<Option<(ExecutionId, Option<Status>)>, Error> {
+        let Some(key) = &new.key else {
+            return Ok(None);
+        };
+        let (key, payload) = (key_of(new, key), hex::encode(Sha256::digest(key.payload)));
+        Ok(match self.look_up_key(new, &key, &payload).await? {
+            KeyLookup::Resolved(Accepted::Known(id, status)) => Some((id, Some(status))),
+            KeyLookup::Resolved(Accepted::Expired(id)) => Some((id, None)),
+            _ => None,
+        })
+    }
+
     /// Looks up the idempotency key of a call.
     async fn look_up_key(
         &self,

@@ -13,7 +13,7 @@ use queue::delivery::{attempts_exhausted, is_capacity_refusal};
 use queue::{Attempt, Completion, Delivery, Outcome};
 
 use super::submit::Submitted;
-use super::{BeginOutcome, EndOutcome, Executions, PendingNotification, Run};
+use super::{BeginOutcome, EndOutcome, Executions, PendingNotification, Run, conversion};
 use crate::destinations::Payloads;
 use crate::emit::Emitter;
 use crate::node::{admit, check_reserved, failed_before_call, loaded};
@@ -87,6 +87,11 @@ pub(crate) async fn run(
     };
     check_reserved(function)?;
     let request = request(emitter, (delivery, id), &mut submitted, function);
+    if let Ok(request) = &request
+        && conversion::is_needed(emitter, request)
+    {
+        return Box::pin(conversion::convert(emitter, (id, submitted.claim), request)).await;
+    }
     run.set_version(request.as_ref().ok().and_then(|request| request.version));
     let gate = RunGate {
         executions,
@@ -322,7 +327,7 @@ fn read(delivery: &Delivery) -> Result<Submitted, Failure> {
 
 /// Returns a delivery to its queue, whose next lease finds out what is left to do. As a refusal it never gives up the execution,
 /// which another node may be running.
-fn changed_meanwhile() -> Failure {
+pub(super) fn changed_meanwhile() -> Failure {
     Failure::new(
         ErrorCode::Overloaded,
         Component::Store,

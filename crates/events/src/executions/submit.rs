@@ -112,9 +112,6 @@ pub async fn submit(
     let accepted_at = support::clock::now();
     let delay_max = executions.settings().delay_max;
     let not_before = options.start.not_before(accepted_at, delay_max)?;
-    if function.is_durable() {
-        return Box::pin(start_workflow(emitter, &request, options, not_before)).await;
-    }
     let own_age_max = qualified_age_max(emitter, &request, qualifier.as_ref());
     let function_age_max = own_age_max.unwrap_or_else(|| function.delivery.as_ref()?.age_max());
     let key = options.key.as_deref();
@@ -132,6 +129,9 @@ pub async fn submit(
             payload: &request.payload,
         }),
     };
+    if function.is_durable() {
+        return Box::pin(start_workflow(emitter, &request, &new)).await;
+    }
     let is_parked =
         not_before.is_some() && emitter.node().cluster_supports(Feature::ExecutionTimers);
     let unclaimed = |id| delivery(&request, &new, id, 0);
@@ -165,15 +165,14 @@ pub async fn submit(
 async fn start_workflow(
     emitter: &Emitter,
     request: &invoker::Request,
-    options: &Options,
-    not_before: Option<SystemTime>,
+    new: &NewExecution<'_>,
 ) -> Result<(ExecutionId, Option<Status>), Error> {
-    if options.callback.is_some() {
-        let why = "callback is set, expected none for a durable function: notify from a step of the workflow";
-        return Err(refused(ErrorCode::InvalidRequest, why.to_owned()));
+    // The key may be that of a job from before the function was durable.
+    if let Some(job) = emitter.executions().find_by_key(new).await? {
+        return Ok(job);
     }
     let mut request = request.clone();
-    request.trace.chain = match not_before {
+    request.trace.chain = match new.not_before {
         Some(_) => None,
         None => Some(loops::next_hop(
             request.trace.chain.as_deref(),
@@ -181,12 +180,17 @@ async fn start_workflow(
             0,
         )?),
     };
-    let name = options.key.as_deref().map(protocol::workflow::name_of_key);
-    match emitter
-        .workflows()?
-        .start(&request, workflows::Start { name, not_before })
-        .await
-    {
+    let key = new.key.as_ref().map(|key| key.text);
+    let start = workflows::Start {
+        name: key.map(protocol::workflow::name_of_key),
+        not_before: new.not_before,
+        notify: workflows::Notify {
+            callback: new.callback.map(str::to_owned),
+            qualifier: new.qualifier.cloned(),
+            depth: 0,
+        },
+    };
+    match emitter.workflows()?.start(&request, start).await {
         Ok(head) => Ok((head.id, Some(head.status.of_execution()))),
         Err(workflows::Error::NameTaken { id, .. }) => Err(Error::KeyReused(id)),
         Err(error) => Err(Failure::from(error).into()),

@@ -1,7 +1,8 @@
 //! Skips the slots of a schedule while its last run has not ended.
 //!
 //! The run is recorded in the store before it is queued, and whichever node ends its delivery removes the record. A run whose end
-//! nobody reports counts as lost after a time, so that it does not stop the schedule.
+//! nobody reports counts as lost after a time, so that it does not stop the schedule. A run that starts a workflow replaces its
+//! record with one that names the workflow, whose own status then counts.
 
 use std::time::Duration;
 
@@ -10,10 +11,11 @@ use config::Store;
 use config::store::retry::OUTAGE_BACKOFF;
 use config::store::{Entry, Error as StoreError, Precondition};
 use protocol::time::duration_ms;
-use protocol::{Failure, ScheduleRecord};
+use protocol::{ExecutionId, Failure, ScheduleRecord, Space};
 use queue::{Delivery, Origin};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
+use workflows::{Error as WorkflowError, Status};
 
 use crate::callee::{Callee, alias_of, delivery_settings};
 use crate::emit::Emitter;
@@ -30,6 +32,12 @@ struct RunRecord {
     delivery: String,
     /// When it was queued, in milliseconds since 1970.
     at_ms: u64,
+}
+
+/// The stored record of a run that has started a workflow. Earlier versions cannot read it, so they take the run for ended.
+#[derive(Debug, Serialize, Deserialize)]
+struct WorkflowRecord {
+    workflow: ExecutionId,
 }
 
 /// Records a delivery as the run of its schedule. Returns `false`, and records nothing, while an earlier run has not ended.
@@ -63,12 +71,34 @@ pub(crate) async fn begin_run(
         ),
         None => {}
     }
+    if let Some(entry) = &entry
+        && let Ok(WorkflowRecord { workflow }) = serde_json::from_slice(&entry.value)
+        && is_running(emitter, &schedule.space, workflow).await?
+    {
+        return Ok(false);
+    }
     let unchanged = entry.map_or(Precondition::Absent, |entry| {
         Precondition::At(entry.revision)
     });
     let value = serde_json::to_vec(&run).expect("a record has string keys only");
     let stored = store.put(&key, value.into(), Some(unchanged)).await;
     stored.map(|_| true).map_err(|error| Failure::from(&error))
+}
+
+/// Lets the run of a delivery last until the workflow that it has started ends.
+///
+/// # Errors
+/// When the store fails; the delivery must be repeated then.
+pub(crate) async fn extend_run(
+    emitter: &Emitter,
+    delivery: &Delivery,
+    workflow: ExecutionId,
+) -> Result<(), StoreError> {
+    let Some(key) = run_key_of(emitter, delivery) else {
+        return Ok(());
+    };
+    let record = protocol::stored::encode(&WorkflowRecord { workflow });
+    replace(emitter.executions().store(), &key, delivery, Some(record)).await
 }
 
 /// Lets the schedule of a delivery fire again. It is for every delivery that succeeded or is given up; only those of schedules
@@ -80,7 +110,7 @@ pub(crate) async fn end_run(emitter: &Emitter, delivery: &Delivery) {
     let executions = emitter.executions();
     let deadline = Instant::now() + executions.settings().record_timeout;
     let mut backoff = OUTAGE_BACKOFF;
-    while let Err(error) = remove(executions.store(), &key, delivery).await {
+    while let Err(error) = replace(executions.store(), &key, delivery, None).await {
         if Instant::now() >= deadline {
             tracing::warn!(%key, %error, "end of a schedule's run not stored: slots are skipped until it counts as lost");
             return;
@@ -102,19 +132,34 @@ fn run_key_of(emitter: &Emitter, delivery: &Delivery) -> Option<String> {
     may_skip.then(|| run_key(space, id))
 }
 
-/// Removes the record of a run, unless a later run has replaced it.
-async fn remove(store: &dyn Store, key: &str, delivery: &Delivery) -> Result<(), StoreError> {
+async fn is_running(emitter: &Emitter, space: &Space, id: ExecutionId) -> Result<bool, Failure> {
+    match emitter.workflows()?.head(space, id).await {
+        Ok(head) => Ok(head.status == Status::Running),
+        Err(WorkflowError::NotFound(_)) => Ok(false),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Replaces or removes the record of a run, unless that has been replaced.
+async fn replace(
+    store: &dyn Store,
+    key: &str,
+    delivery: &Delivery,
+    record: Option<Vec<u8>>,
+) -> Result<(), StoreError> {
     let Some(entry) = store.get(key).await? else {
         return Ok(());
     };
     if read(&entry).is_none_or(|run| run.delivery != delivery.id.to_string()) {
         return Ok(());
     }
-    match store
-        .delete(key, Some(Precondition::At(entry.revision)))
-        .await
-    {
-        Ok(_) | Err(StoreError::Precondition { .. }) => Ok(()),
+    let unchanged = Some(Precondition::At(entry.revision));
+    let written = match record {
+        Some(record) => store.put(key, record.into(), unchanged).await.map(drop),
+        None => store.delete(key, unchanged).await.map(drop),
+    };
+    match written {
+        Ok(()) | Err(StoreError::Precondition { .. }) => Ok(()),
         Err(error) => Err(error),
     }
 }

@@ -5,7 +5,7 @@ use std::collections::{HashMap, VecDeque};
 use protocol::Space;
 
 use super::Permits;
-use super::lane::{Lane, LaneKey, Usage};
+use super::lane::{Lane, LaneKey, LaneKind, Usage};
 
 /// How far from the front of its lane a returned item is put at most. Only items that were leased together overtake each other.
 const RETURN_DEPTH_MAX: usize = 1_024;
@@ -145,11 +145,13 @@ impl<T> FairQueue<T> {
     ) -> Option<(T, bool)> {
         for _ in 0..self.order.len() {
             let key = self.order.pop_front()?;
+            let yields = self.yields(&key);
             let Some(lane) = self.lanes.get_mut(&key) else {
                 continue;
             };
             let of_space = self.spaces.get(&key.space).map_or(0, |usage| usage.leased);
             if !lane.is_open(now)
+                || yields
                 || !permits.allow_another(lane.leased)
                 || !permits.allow_another_of_space(of_space)
             {
@@ -209,6 +211,15 @@ impl<T> FairQueue<T> {
         self.lanes.get_mut(key).expect("it was inserted above")
     }
 
+    /// Whether a lane lets another go first. A workflow that no node takes does not hold up the new ones.
+    fn yields(&self, key: &LaneKey) -> bool {
+        key.kind == LaneKind::NewWorkflows
+            && self
+                .lanes
+                .get(&key.with_kind(LaneKind::Workflows))
+                .is_some_and(|begun| !begun.items.is_empty() && !begun.is_first_stuck)
+    }
+
     fn forget_if_empty(&mut self, key: &LaneKey) {
         if self
             .lanes
@@ -236,7 +247,6 @@ fn change_space(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::backend::lane::LaneKind;
 
     fn key(function: &str) -> LaneKey {
         LaneKey {
@@ -272,6 +282,26 @@ mod tests {
     fn lanes_take_turns_and_keep_their_order() {
         let mut lanes = lanes(&[("a", 1), ("a", 2), ("a", 3), ("b", 4), ("c", 5), ("b", 6)]);
         assert_eq!(taken(&mut lanes, &mut all_free(100)), [1, 4, 5, 2, 6, 3]);
+    }
+
+    #[test]
+    fn begun_workflows_go_before_new_ones_of_their_function_unless_they_are_stuck() {
+        let (new, begun) = (LaneKind::NewWorkflows, LaneKind::Workflows);
+        for (is_stuck, expected) in [(false, [3, 4, 5, 1, 2]), (true, [1, 3, 4, 2, 5])] {
+            let mut lanes = FairQueue::default();
+            for (function, kind, item) in [
+                ("a", new, 1),
+                ("a", new, 2),
+                ("b", new, 3),
+                ("a", begun, 4),
+                ("a", begun, 5),
+            ] {
+                lanes.reserve(&key(function).with_kind(kind), 1);
+                lanes.push(&key(function).with_kind(kind), item);
+            }
+            lanes.lane(&key("a").with_kind(begun)).is_first_stuck = is_stuck;
+            assert_eq!(taken(&mut lanes, &mut all_free(100)), expected);
+        }
     }
 
     #[test]

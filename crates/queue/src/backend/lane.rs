@@ -39,6 +39,8 @@ pub(super) enum LaneKind {
     Notices,
     /// The work of running workflows. Events that would start more may be waiting for these to end.
     Workflows,
+    /// The first invocations of workflows, which wait while those that have begun have work that is due.
+    NewWorkflows,
     /// Deliveries that become dead letters without an attempt.
     Overflow,
 }
@@ -78,12 +80,17 @@ pub(super) struct LeaseState {
     pub(super) is_started: bool,
 }
 
+impl Delivery {
+    /// The `ordinal` of the first delivery of a workflow that is new work. All others go before these.
+    pub const NEW_WORKFLOW: u32 = 1;
+}
+
 impl LaneKey {
     pub(super) fn of(delivery: &Delivery) -> Self {
         Self {
             space: delivery.space.clone(),
             function_id: delivery.function_id.clone(),
-            kind: LaneKind::of(&delivery.origin),
+            kind: LaneKind::of(&delivery.origin, delivery.ordinal),
         }
     }
 
@@ -97,10 +104,11 @@ impl LaneKey {
 }
 
 impl LaneKind {
-    pub(super) fn of(origin: &Origin) -> Self {
+    pub(super) fn of(origin: &Origin, ordinal: u32) -> Self {
         match origin {
             Origin::Subscription(_) | Origin::Execution(_) => Self::Calls,
             Origin::End(_) => Self::Notices,
+            Origin::Workflow(_) if ordinal == Delivery::NEW_WORKFLOW => Self::NewWorkflows,
             Origin::Workflow(_) => Self::Workflows,
         }
     }

@@ -76,7 +76,9 @@ impl Limits {
             let kind = key.kind;
             let is_exempt = match kind {
                 LaneKind::Notices => true,
-                LaneKind::Workflows => lanes.usage(&key).len <= WORKFLOW_RESERVE_LEN,
+                LaneKind::Workflows | LaneKind::NewWorkflows => {
+                    lanes.usage(&key).len <= WORKFLOW_RESERVE_LEN
+                }
                 LaneKind::Calls | LaneKind::Overflow => false,
             };
             added.push((key, bytes));
@@ -138,7 +140,10 @@ impl Limits {
         let share = self.part(self.function_share);
         lanes.sum(&key.space, |other, lane| {
             let is_counted = other != key
-                && matches!(other.kind, LaneKind::Calls | LaneKind::Workflows)
+                && matches!(
+                    other.kind,
+                    LaneKind::Calls | LaneKind::Workflows | LaneKind::NewWorkflows
+                )
                 && lane.held.len > 1;
             is_counted.then(|| lane.held.beyond(share))
         })

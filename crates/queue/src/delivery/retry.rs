@@ -154,13 +154,7 @@ impl Policy {
 
     /// Whether an at-least-once queue tries again after a failure that may be temporary.
     fn allows_another(&self, leased: &Leased, failure: &Failure) -> bool {
-        let status = failure.answered.as_ref().map(|answered| answered.status);
-        let may_pass = match status {
-            Some(408 | 429 | 500..=599) => true,
-            Some(status) => self.statuses.contains(&status),
-            None => failure.code != ErrorCode::MalformedAnswer,
-        };
-        may_pass && !failure.is_last && leased.attempts + 1 < self.retry.attempts_max
+        is_retryable(failure, &self.statuses) && leased.attempts + 1 < self.retry.attempts_max
     }
 }
 
@@ -234,6 +228,16 @@ pub fn is_capacity_refusal(failure: &Failure) -> bool {
             | ErrorCode::StoreUnavailable
     );
     failure.effect == Effect::Refused && (is_cluster_fault || is_ejected)
+}
+
+/// Whether an attempt that failed so is repeated while attempts are left. `statuses` are retried besides 408, 429 and 5xx.
+pub fn is_retryable(failure: &Failure, statuses: &[u16]) -> bool {
+    let may_pass = match failure.answered.as_ref().map(|answered| answered.status) {
+        Some(408 | 429 | 500..=599) => true,
+        Some(status) => statuses.contains(&status),
+        None => failure.code != ErrorCode::MalformedAnswer,
+    };
+    may_pass && !failure.is_last && !is_permanent(failure.code)
 }
 
 /// Whether another attempt would end the same way.

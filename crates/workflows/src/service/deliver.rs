@@ -14,16 +14,16 @@ use protocol::time::duration_ms;
 use protocol::{
     Component, Effect, ErrorCode, ExecutionId, Failure, InvocationId, Space, lambda_error,
 };
-use queue::delivery::is_capacity_refusal;
+use queue::delivery::{is_capacity_refusal, is_retryable};
 use queue::{Attempt, Completion, Delivery, DeliveryId, Origin};
 use sha2::{Digest, Sha256};
 use tokio::time::Instant;
 
 use super::storage::Read;
-use super::{PAUSE_SUSPECTED, Workflows, new_secret};
+use super::{Ended, PAUSE_SUSPECTED, Workflows, new_secret};
 use crate::head::{Caller, Invocation};
 use crate::state::{Answer, NewExecution};
-use crate::{Error, ErrorObject, Head, Outcome, State, Status};
+use crate::{Error, ErrorObject, Head, Notify, Outcome, State, Status};
 
 /// How long after its function's timeout an invocation counts as lost, if the queue has not repeated its delivery before.
 const LOST_AFTER: Duration = Duration::from_secs(30);
@@ -47,6 +47,7 @@ pub trait Call: Send + Sync {
 /// What a delivery does next.
 enum Work {
     Nothing,
+    RunEndHook(Box<Ended>),
     /// Tells the workflow that waits for it of its end.
     Report(Caller),
     /// Starts the call at this position, unless it has failed already.
@@ -62,6 +63,8 @@ struct Prepared {
     /// The numbers of invocations and of events when its payload was made.
     basis: (u32, usize),
     is_durable: bool,
+    /// The statuses that its function wants retried besides the usual ones.
+    retry_on: Vec<u16>,
     /// Whether no workflow called it.
     is_root: bool,
 }
@@ -177,8 +180,16 @@ impl Run<'_> {
             let next = workflows.change(self.key, read, |state, now_ms| {
                 Ok(self.next_work(state, now_ms))
             });
-            match next.await? {
+            let next = match next.await {
+                Err(error @ (Error::Failed(_) | Error::Store(StoreError::Damaged { .. }))) => {
+                    Box::pin(workflows.run_end_hook_without_history(self.key, error)).await?;
+                    return Ok(Completion::Void);
+                }
+                next => next?,
+            };
+            match next {
                 Work::Nothing => return Ok(Completion::Void),
+                Work::RunEndHook(ended) => Box::pin(workflows.run_end_hook(*ended)).await?,
                 Work::Report(caller) => self.report(caller).await?,
                 Work::StartCall(position, new) => {
                     workflows.admit_progress(space, self.key.1).await?;
@@ -207,6 +218,9 @@ impl Run<'_> {
         if let Some(caller) = head.caller.filter(|_| head.status != Status::Running) {
             return Work::Report(caller);
         }
+        if let Some(ended) = Ended::pending(state) {
+            return Work::RunEndHook(Box::new(ended));
+        }
         if let Some((operation, call)) = state.next_call() {
             let is_open = !state.operations[operation].status.is_end();
             let new = call
@@ -226,6 +240,7 @@ impl Run<'_> {
                         operation,
                     }),
                     depth: head.depth + 1,
+                    notify: Notify::default(),
                 });
             return Work::StartCall(operation, new.map(Box::new));
         }
@@ -282,6 +297,9 @@ impl Run<'_> {
             timeout: limits.map(|it| it.timeout).unwrap_or_default(),
             basis: (head.invocations, state.events.len()),
             is_durable,
+            retry_on: function
+                .and_then(|it| it.function.delivery.as_ref()?.retry_on.clone())
+                .unwrap_or_default(),
             is_root: head.depth == 0,
         }
     }
@@ -311,7 +329,14 @@ impl Run<'_> {
                 (Read::First, answer_of(&completed, prepared.is_durable))
             }
             Ok(completed) => (Read::IfNeeded, answer_of(&completed, prepared.is_durable)),
-            Err(failure) => (Read::First, answer_of_failure(&failure, &gate.request_id)),
+            Err(failure) => {
+                let is_final = !prepared.is_durable && !is_retryable(&failure, &prepared.retry_on);
+                let answer = match answer_of_failure(&failure, &gate.request_id) {
+                    Answer::Crashed(error) if is_final => Answer::Failed(Outcome::error(error)),
+                    answer => answer,
+                };
+                (Read::First, answer)
+            }
         };
         self.finish(&gate.request_id, read, &answer).await?;
         Ok(Completion::Delivered)

@@ -7,13 +7,13 @@ use actors::invoker::{Completed, Request, WorkflowRunner};
 use async_trait::async_trait;
 use bytes::Bytes;
 use catalog::Registry;
-use config::store::Error as StoreError;
+use config::store::{Error as StoreError, Transaction};
 use protocol::application::{ReleaseId, live_alias};
 use protocol::invocation::{Chain, StartKind};
 use protocol::time::unix_ms;
 use protocol::{
-    Component, Effect, ErrorCode, ExecutionId, Failure, Function, FunctionId, Phases, Qualifier,
-    Reply, Space, Version,
+    Component, Effect, ErrorCode, ExecutionId, Failure, Feature, Function, FunctionId, Phases,
+    Qualifier, Reply, Space, Version,
 };
 use support::Backoff;
 use support::clock::now_ms;
@@ -21,10 +21,10 @@ use tokio::time::{Instant, timeout_at};
 
 use super::storage::damaged;
 use super::{Workflows, keys, new_secret};
-use crate::event::Target;
+use crate::event::{CallRetry, Target};
 use crate::state::NewExecution;
 use crate::update::EXECUTION_PAYLOAD_BYTES_MAX;
-use crate::{Error, Head, Outcome, Refusal, State, Status};
+use crate::{Error, Head, Notify, Outcome, Refusal, State, Status};
 
 /// How long a synchronous caller waits, as on AWS.
 const WAIT_MAX: Duration = Duration::from_secs(900);
@@ -39,6 +39,8 @@ pub struct Start {
     pub name: Option<String>,
     /// When the function is invoked at the earliest.
     pub not_before: Option<SystemTime>,
+    /// Who is notified of its end.
+    pub notify: Notify,
 }
 
 impl Workflows {
@@ -47,7 +49,72 @@ impl Workflows {
     /// # Errors
     /// [`Error::NameTaken`], [`Error::Full`], or when the payload or the function is not valid.
     pub async fn start(&self, request: &Request, start: Start) -> Result<Head, Error> {
+        if start.notify.callback.is_some() {
+            let supported = self
+                .args
+                .catalog
+                .require_features([Feature::WorkflowDestinations]);
+            supported.map_err(|error| {
+                Failure::new(
+                    error.code(),
+                    Component::Gateway,
+                    Effect::Refused,
+                    error.to_string(),
+                )
+            })?;
+        }
         self.start_for(None, request, start).await
+    }
+
+    /// Starts the execution that replaces a job and takes its id. `removal` removes the job, in the same commit.
+    ///
+    /// # Errors
+    /// As [`Workflows::start`]; [`StoreError::Precondition`] if the job has changed.
+    pub async fn replace_job(
+        &self,
+        id: ExecutionId,
+        request: &Request,
+        notify: Notify,
+        removal: Transaction,
+    ) -> Result<Head, Error> {
+        let start = Start {
+            notify,
+            ..Start::default()
+        };
+        let mut new = self.new_execution(None, request, start)?;
+        if new.target.durable.is_none() {
+            let (code, why) = (ErrorCode::Overloaded, "the function is no longer durable");
+            return Err(Failure::new(code, Component::Queue, Effect::Refused, why).into());
+        }
+        new.target.id = id;
+        self.usage.admit_start(&request.space)?;
+        self.create_with(self.new_state(new), removal).await
+    }
+
+    fn new_execution(
+        &self,
+        caller: Option<&Chain>,
+        request: &Request,
+        start: Start,
+    ) -> Result<NewExecution, Error> {
+        let registry = self.registry()?;
+        let qualifier = request
+            .version
+            .map_or(Qualifier::Latest, Qualifier::Version);
+        let (target, function) =
+            resolve(&registry, &request.space, &request.function_id, &qualifier)?;
+        Ok(NewExecution {
+            space: request.space.clone(),
+            target,
+            release: caller.and_then(|chain| chain.release.clone()),
+            name: start.name,
+            input: read_input(&request.payload, function)?,
+            trace: request.trace.clone(),
+            not_before_ms: start.not_before.map_or(0, unix_ms),
+            caller: None,
+            depth: 0,
+            notify: start.notify,
+        })
     }
 
     /// `caller` is the chain of a caller that waits, whose release the execution stays in.
@@ -58,29 +125,14 @@ impl Workflows {
         start: Start,
     ) -> Result<Head, Error> {
         let (space, function_id) = (&request.space, &request.function_id);
-        let registry = self.registry()?;
-        let qualifier = request
-            .version
-            .map_or(Qualifier::Latest, Qualifier::Version);
-        let (target, function) = resolve(&registry, space, function_id, &qualifier)?;
-        let input = read_input(&request.payload, function)?;
-        let new = NewExecution {
-            space: space.clone(),
-            target,
-            release: caller.and_then(|chain| chain.release.clone()),
-            name: start.name.clone(),
-            input: Arc::clone(&input),
-            trace: request.trace.clone(),
-            not_before_ms: start.not_before.map_or(0, unix_ms),
-            caller: None,
-            depth: 0,
-        };
+        let new = self.new_execution(caller, request, start)?;
+        let (name, input) = (new.name.clone(), Arc::clone(&new.input));
         let created = match self.usage.admit_start(space) {
             Err(full) if !caller.is_some_and(|chain| chain.is_of_release) => Err(full),
             _ => self.create(self.new_state(new)).await,
         };
         let (Some(name), Err(Error::Full(_) | Error::Store(StoreError::Precondition { .. }))) =
-            (start.name, &created)
+            (name, &created)
         else {
             return created;
         };
@@ -273,6 +325,14 @@ fn resolve<'a>(
         function_id: function_id.clone(),
         version: version.or_else(|| equal_version(registry, function)),
         durable: function.durable,
+        retry: function.call_attempts().map(|attempts| CallRetry {
+            attempts,
+            backoff: function
+                .delivery
+                .as_ref()
+                .and_then(|it| it.backoff)
+                .unwrap_or_default(),
+        }),
     };
     Ok((target, function))
 }

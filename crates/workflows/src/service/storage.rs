@@ -90,7 +90,7 @@ impl Workflows {
             let (before, events_len) = (state.head.clone(), state.events.len());
             state.advance(self.rules, now_ms);
             let decided = decide(state, now_ms);
-            state.schedule(now_ms);
+            self.conclude(state, before.status, now_ms);
             if decided.is_err() || (state.head == before && state.events.len() == events_len) {
                 state.roll_back(before, events_len);
                 self.cache.keep(&mut cached, loaded);
@@ -124,9 +124,18 @@ impl Workflows {
     }
 
     /// Stores a new execution, unless its id or its name is taken.
-    pub(super) async fn create(&self, mut state: State) -> Result<Head, Error> {
+    pub(super) async fn create(&self, state: State) -> Result<Head, Error> {
+        self.create_with(state, Transaction::default()).await
+    }
+
+    /// The same, in one commit with further changes.
+    pub(super) async fn create_with(
+        &self,
+        mut state: State,
+        more: Transaction,
+    ) -> Result<Head, Error> {
         state.schedule(state.head.started_at_ms);
-        let revision = self.write(&mut state, None, 0).await?;
+        let revision = self.write_with(&mut state, None, 0, more).await?;
         let head = state.head.clone();
         let slot = self.cache.slot(&head.space, head.id);
         self.cache
@@ -220,6 +229,17 @@ impl Workflows {
         before: Option<(&Head, Revision)>,
         stored: usize,
     ) -> Result<Revision, Error> {
+        self.write_with(state, before, stored, Transaction::default())
+            .await
+    }
+
+    async fn write_with(
+        &self,
+        state: &mut State,
+        before: Option<(&Head, Revision)>,
+        stored: usize,
+        more: Transaction,
+    ) -> Result<Revision, Error> {
         if state.head.is_reduced() {
             return Err(Refusal::Ended(state.head.status).into());
         }
@@ -230,6 +250,8 @@ impl Workflows {
         let head = &state.head;
         let mut transaction = head_transaction(head, before);
         transaction.writes.extend(log_writes);
+        transaction.writes.extend(more.writes);
+        transaction.preconditions.extend(more.preconditions);
         let revision = self.commits.commit(transaction).await?;
         self.usage
             .resize(&head.space, bytes_before, head.stored_bytes());
@@ -277,7 +299,8 @@ impl Head {
     /// What the execution counts towards `workflows.bytes_max`: its log, and its head with its indexes.
     pub(super) fn stored_bytes(&self) -> u64 {
         if !self.is_reduced() {
-            return self.log.bytes + 8 * KEY_BYTES;
+            let of_ending = self.ending.as_ref().map_or(0, |it| it.bytes());
+            return self.log.bytes + 8 * KEY_BYTES + of_ending;
         }
         // The summary, its timer, and the key of its name.
         let of_name = |name: &str| KEY_BYTES + name.len() as u64 + ID_BYTES;

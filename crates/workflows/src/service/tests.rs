@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use super::*;
 use crate::Status;
 
+mod end;
 mod retention;
 
 const DAY_MS: u64 = 86_400_000;
@@ -87,10 +88,11 @@ impl Node {
             trace: TraceContext::default(),
             begun: None,
         };
-        let (name, not_before) = (name.map(str::to_owned), None);
-        self.workflows
-            .start(&request, Start { name, not_before })
-            .await
+        let start = Start {
+            name: name.map(str::to_owned),
+            ..Start::default()
+        };
+        self.workflows.start(&request, start).await
     }
 
     /// Delivers until nothing is due.

@@ -15,8 +15,9 @@ use crate::head::Invocation;
 use crate::update::{EXECUTION_PAYLOAD_BYTES_MAX, check_size};
 use crate::{ErrorObject, Outcome, Status};
 
-/// The pauses between failed invocations.
-const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(300));
+/// The first and the longest pause between failed invocations.
+const RETRY_PAUSES: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(300));
+const RETRY_BACKOFF: Backoff = Backoff::new(RETRY_PAUSES.0, RETRY_PAUSES.1);
 
 /// The attempts of a function that fails before its first checkpoint, as on AWS. Its caller may be waiting, and nothing is half done.
 const FIRST_ATTEMPTS_MAX: u32 = 5;
@@ -85,6 +86,12 @@ impl State {
             Answer::Succeeded(outcome) => (Status::Succeeded, outcome),
             Answer::Failed(outcome) => (Status::Failed, outcome),
             Answer::Pending => return self.suspend(now_ms),
+            Answer::Crashed(error) | Answer::Interrupted(error) if self.head.retry.is_some() => {
+                if let Some(pause) = self.pause_of_call() {
+                    return self.retry(&error, u32::MAX, pause, now_ms);
+                }
+                (Status::Failed, Outcome::error(error))
+            }
             Answer::Crashed(error) if self.head.durable.is_none() => {
                 (Status::Failed, Outcome::error(error))
             }
@@ -141,6 +148,14 @@ impl State {
         let why = "the function returned PENDING, and has nothing to wait for";
         let error = ErrorObject::new("InvalidParameterValueException", why);
         self.retry(&error, IDLE_ANSWERS_MAX, Duration::ZERO, now_ms);
+    }
+
+    /// The pause after a failed attempt of a call; `None` after its last one.
+    fn pause_of_call(&self) -> Option<Duration> {
+        let failures = self.head.failures;
+        let retry = self.head.retry.filter(|it| failures + 1 < it.attempts)?;
+        let (first, max) = retry.backoff.pauses(RETRY_PAUSES);
+        Some(Backoff::new(first, max).exact_pause_at(failures))
     }
 
     fn retry(&mut self, error: &ErrorObject, attempts_max: u32, pause: Duration, now_ms: u64) {

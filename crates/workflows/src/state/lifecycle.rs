@@ -9,10 +9,11 @@ use protocol::invocation::TraceContext;
 use protocol::workflow::{OperationStatus, OperationType};
 
 use super::{Answer, Rules, State, after};
+use crate::ending::Ending;
 use crate::event::{CallOptions, EventKind, Options, Target};
 use crate::head::{Caller, HORIZON_MS, Log, Timer};
 use crate::update::{PAYLOAD_BYTES_MAX, check_size};
-use crate::{ErrorObject, Head, Outcome, Refusal, Status};
+use crate::{ErrorObject, Head, Notify, Outcome, Refusal, Status};
 
 /// How long a call waits for the invocation that made it to return. Most return at once, and need not be invoked twice then.
 const CALL_DELAY_MS: u64 = 500;
@@ -32,6 +33,7 @@ pub(crate) struct NewExecution {
     pub(crate) not_before_ms: u64,
     pub(crate) caller: Option<Caller>,
     pub(crate) depth: u32,
+    pub(crate) notify: Notify,
 }
 
 impl State {
@@ -47,6 +49,8 @@ impl State {
             release: new.release,
             name: new.name,
             durable: target.durable,
+            retry: target.retry,
+            ending: Ending::new(new.notify),
             status: Status::Running,
             node: node.to_owned(),
             started_at_ms: now_ms,
@@ -63,7 +67,11 @@ impl State {
             events_seen: 0,
             calls_started: 0,
             heartbeats: [].into(),
-            timer: Timer::default(),
+            // The queue takes the timer with the number 1 for new work, which a call is not.
+            timer: Timer {
+                number: u32::from(new.caller.is_some()),
+                ..Timer::default()
+            },
             log: Log::default(),
             unknown: serde_json::Map::new(),
         });

@@ -2,14 +2,14 @@ use std::time::UNIX_EPOCH;
 
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
-use protocol::function::DurableSpec;
+use protocol::function::{BackoffSpec, DurableSpec};
 use protocol::{ExecutionId, InvocationId};
 use serde_json::{Value, json};
 
 use super::*;
-use crate::event::Target;
+use crate::event::{CallRetry, Target};
 use crate::head::Invocation;
-use crate::{Checkpoint, ErrorObject, Refusal, Status};
+use crate::{Checkpoint, ErrorObject, Notify, Refusal, Status};
 
 const RULES: Rules = Rules {
     history_bytes_max: 1 << 20,
@@ -33,6 +33,7 @@ fn target() -> Target {
             execution_timeout_seconds: Some(3600),
             retention_days: None,
         }),
+        retry: None,
     }
 }
 
@@ -51,16 +52,21 @@ fn update(id: &str, kind: &str, action: &str) -> Value {
 
 impl Machine {
     fn new() -> Self {
+        Self::of(target())
+    }
+
+    fn of(target: Target) -> Self {
         let new = NewExecution {
             release: None,
             space: "shop".parse().unwrap(),
-            target: target(),
+            target,
             name: None,
             input: "1".into(),
             trace: TraceContext::default(),
             not_before_ms: 0,
             caller: None,
             depth: 0,
+            notify: Notify::default(),
         };
         let (mut state, now_ms) = (State::new(new, "n1", "secret".into(), 1000), 1000);
         state.schedule(now_ms);
@@ -430,4 +436,33 @@ proptest! {
         let events = rmp_serde::from_slice(&rmp_serde::to_vec_named(&machine.state.events).unwrap()).unwrap();
         prop_assert_eq!(State::replay(head, events), Some(machine.state));
     }
+}
+
+#[test]
+fn call_is_tried_by_the_attempts_and_pauses_of_its_function() {
+    let backoff = BackoffSpec {
+        initial_seconds: Some(10),
+        max_seconds: None,
+    };
+    let mut machine = Machine::of(Target {
+        durable: None,
+        retry: Some(CallRetry {
+            attempts: 3,
+            backoff,
+        }),
+        ..target()
+    });
+    let crash = || Answer::Crashed(ErrorObject::new("Busy", "try again"));
+    assert!(machine.begin());
+    for (answer, seconds) in [(crash(), 10), (Answer::lost(), 20)] {
+        machine.finish(answer);
+        machine.pass(seconds - 1);
+        assert!(!machine.begin());
+        machine.pass(1);
+        assert!(machine.begin());
+    }
+    machine.finish(crash());
+    let head = &machine.state.head;
+    assert_eq!((head.status, head.invocations), (Status::Failed, 3));
+    assert_eq!(head.error, Some(ErrorObject::new("Busy", "try again")));
 }

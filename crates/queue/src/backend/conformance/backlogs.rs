@@ -77,6 +77,7 @@ pub(super) async fn workflows_pass_the_events_that_fill_the_queue(queue: &dyn Qu
         let mut all = deliveries("f", count);
         for delivery in &mut all {
             delivery.origin = origin.clone();
+            delivery.ordinal += Delivery::NEW_WORKFLOW + 1;
         }
         all
     };

@@ -91,7 +91,9 @@ impl Replay {
         let key = LaneKey {
             space: row.space.clone(),
             function_id: row.function_id.clone(),
-            kind: row.origin().as_ref().map_or(LaneKind::Calls, LaneKind::of),
+            kind: row
+                .origin()
+                .map_or(LaneKind::Calls, |origin| LaneKind::of(&origin, row.ordinal)),
         };
         match self.lanes.get(&key) {
             Some(lane) => lane.clone(),

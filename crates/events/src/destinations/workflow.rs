@@ -1,0 +1,87 @@
+//! Notifies destinations of the end of a workflow.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use protocol::destination::{InvocationEnded, QueuedNotification, derive_id};
+use protocol::execution::Status;
+use protocol::{Failure, api};
+use queue::DeliveryId;
+use workflows::{Ended, Head};
+
+use super::{CompletionEvent, Invoked, Payloads, function_has_destination, notify};
+use crate::content;
+use crate::emit::Emitter;
+
+const JSON: &str = "application/json";
+
+/// Whether anybody is to be notified of this end.
+pub(crate) fn is_wanted(emitter: &Emitter, head: &Head) -> bool {
+    let (start, status) = (head.notify(), head.status.of_execution());
+    let function = (&head.space, &head.function_id);
+    start.callback.is_some()
+        || function_has_destination(emitter, function, start.qualifier.as_ref(), None, status)
+}
+
+/// Queues the notifications of an end. Each end of a workflow has its own ids.
+///
+/// # Errors
+/// When they are not queued.
+pub(crate) async fn notify_end(
+    emitter: &Emitter,
+    ended: Ended,
+) -> Result<Vec<QueuedNotification>, Failure> {
+    let (head, outcome) = (&ended.head, &ended.outcome);
+    let (start, mut execution) = (head.notify(), head.to_execution());
+    let value_max = emitter.destinations().settings.value_max.as_u64();
+    let bytes_max = usize::try_from(value_max).unwrap_or(usize::MAX);
+    if let (Some(shown), Some(error)) = (&mut execution.error, &outcome.error) {
+        shown.message = error.shortened(bytes_max).to_string();
+    }
+    let body = (execution.status == Status::Succeeded).then(|| outcome.result_json());
+    let result = body.as_ref().map(|body| {
+        let shown = content::payload(body, JSON, bytes_max);
+        api::ExecutionResult {
+            status: 200,
+            content_type: shown.content_type,
+            bytes: shown.bytes,
+            truncated: shown.truncated,
+            value: shown.value,
+            encoding: shown.encoding,
+        }
+    });
+    let workflows = emitter.workflows()?;
+    let reply = body.map(|body| workflows.completed(body).reply);
+    let input = ended.input.as_deref().map(str::as_bytes);
+    let payloads = input.map(|input| Payloads::new(Bytes::copy_from_slice(input), JSON, reply));
+    let mut id = head.id.as_u128().to_be_bytes();
+    if ended.number > 1 {
+        id = derive_id(id, &format!("end {}", ended.number));
+    }
+    let completion = CompletionEvent {
+        id: DeliveryId::from_bytes(id),
+        data: InvocationEnded {
+            space: execution.space,
+            function_id: execution.function_id,
+            execution: Some(head.id),
+            delivery: None,
+            subscription_id: None,
+            event: None,
+            status: execution.status,
+            attempts: execution.attempts_made,
+            payload: payloads.as_ref().map(|both| both.request(bytes_max)),
+            result,
+            error: execution.error,
+        },
+        invoked: Invoked {
+            qualifier: start.qualifier,
+            version: head.version,
+            payloads,
+        },
+        ended_at_ms: execution.ended_at_ms.unwrap_or_default(),
+        depth: start.depth,
+        callback: start.callback.as_deref(),
+        trace: ended.trace,
+    };
+    notify(emitter, completion, Duration::ZERO).await
+}

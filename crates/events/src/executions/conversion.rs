@@ -1,0 +1,69 @@
+//! Converts a job to a workflow, if its function became durable while it waited.
+//!
+//! One commit removes the job's record and stores the workflow under the same id, so no attempt or crash starts a second one.
+
+use actors::invoker::Request;
+use config::store::{Error as StoreError, Precondition, Transaction, Write};
+use protocol::{Effect, ExecutionId, Failure};
+use queue::Completion;
+use workflows::Notify;
+
+use super::deliver::changed_meanwhile;
+use super::index::{CHECKS, IndexEntry, LOST_AFTER_MS};
+use super::{VersionedRecord, execution_key};
+use crate::emit::Emitter;
+
+/// Whether a request would start a workflow.
+pub(super) fn is_needed(emitter: &Emitter, request: &Request) -> bool {
+    let registry = emitter.node().registry();
+    let registered = registry.at(&request.space, &request.function_id, request.version);
+    registered.is_some_and(|it| it.function.is_durable())
+}
+
+/// Replaces a job by its workflow, unless it has ended or belongs to another claim. Its idempotency key goes on naming the id.
+///
+/// # Errors
+/// When the workflow is not known to be stored. That uses no attempt, unless the payload is not valid for a workflow.
+pub(super) async fn convert(
+    emitter: &Emitter,
+    (id, claim): (ExecutionId, u32),
+    request: &Request,
+) -> Result<Completion, Failure> {
+    let refused = |failure| Failure {
+        effect: Effect::Refused,
+        ..failure
+    };
+    let executions = emitter.executions();
+    executions.recent.forget(id);
+    let stored = executions.read(&request.space, id).await;
+    let stored = stored.map_err(|error| refused(Failure::from(&error)))?;
+    let Some(VersionedRecord {
+        mut record,
+        revision,
+    }) = stored.filter(|it| it.record.is_open_for(claim))
+    else {
+        return Ok(Completion::Void);
+    };
+    let key = execution_key(&request.space, id);
+    let check = IndexEntry::of(&record, record.expires_at_ms + LOST_AFTER_MS);
+    let mut writes = record.unpark();
+    writes.extend([Write::Delete(key.clone()), check.delete(CHECKS)]);
+    let removal = Transaction {
+        preconditions: vec![(key, Precondition::At(revision))],
+        writes,
+    };
+    let notify = Notify {
+        callback: record.execution.callback,
+        qualifier: record.execution.qualifier,
+        depth: 0,
+    };
+    match emitter
+        .workflows()?
+        .replace_job(id, request, notify, removal)
+        .await
+    {
+        Ok(_) => Ok(Completion::Delivered),
+        Err(workflows::Error::Store(StoreError::Precondition { .. })) => Err(changed_meanwhile()),
+        Err(error) => Err(refused(error.into())),
+    }
+}

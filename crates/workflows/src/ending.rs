@@ -1,0 +1,81 @@
+//! What a head has for the end hook: who is to be notified, and whether the last end has been handled.
+
+use protocol::Qualifier;
+use protocol::destination::QueuedNotification;
+use serde::{Deserialize, Serialize};
+
+use crate::Head;
+
+/// What the start of a workflow says about the notifications of its end.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Notify {
+    /// The URL that its caller named.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub callback: Option<String>,
+    /// The version or alias that its caller named, which can have destinations of its own.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub qualifier: Option<Qualifier>,
+    /// How many notifications in a row led to it.
+    pub depth: u32,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct Ending {
+    pub(crate) notify: Notify,
+    /// How many of its ends have needed the hook.
+    pub(crate) count: u32,
+    /// Whether the hook has yet to succeed for the last of them.
+    pub(crate) is_pending: bool,
+    /// The notifications that it queued for that one.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) told: Vec<QueuedNotification>,
+}
+
+impl Ending {
+    /// That of a new workflow; `None` if there is nothing to store.
+    pub(crate) fn new(notify: Notify) -> Option<Box<Self>> {
+        (notify != Notify::default()).then(|| {
+            Box::new(Self {
+                notify,
+                ..Self::default()
+            })
+        })
+    }
+
+    /// The size of its URLs and names.
+    pub(crate) fn bytes(&self) -> u64 {
+        let told = self.told.iter().map(|it| it.destination.to_string().len());
+        let callback = self.notify.callback.as_ref().map_or(0, String::len);
+        (callback + told.sum::<usize>()) as u64
+    }
+}
+
+impl Head {
+    /// What its start said about notifications.
+    pub fn notify(&self) -> Notify {
+        let ending = self.ending.as_ref();
+        ending.map(|it| it.notify.clone()).unwrap_or_default()
+    }
+
+    /// The number of the end that waits for the hook, from 1.
+    pub(crate) fn pending_end(&self) -> Option<u32> {
+        let ending = self.ending.as_ref()?;
+        ending.is_pending.then_some(ending.count)
+    }
+
+    /// Records that it has just ended, and needs the hook.
+    pub(crate) fn mark_end_pending(&mut self) {
+        let ending = self.ending.get_or_insert_default();
+        (ending.count, ending.is_pending) = (ending.count + 1, true);
+        ending.told.clear();
+    }
+
+    /// Records that the hook has succeeded for the end with this number.
+    pub(crate) fn settle_end(&mut self, number: u32, told: &[QueuedNotification]) {
+        if let Some(ending) = self.ending.as_mut().filter(|it| it.count == number) {
+            (ending.is_pending, ending.told) = (false, told.to_vec());
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! Runs a hook after the end of a workflow.
+//!
+//! The commit that ends a workflow marks the hook as pending. Its timer then stays due, until a further commit records the hook's success.
+
+use std::fmt;
+use std::sync::{Arc, Weak};
+
+use async_trait::async_trait;
+use protocol::destination::QueuedNotification;
+use protocol::invocation::TraceContext;
+use protocol::{Component, Effect, ErrorCode, ExecutionId, Failure, Space};
+use support::clock::now_ms;
+
+use super::Workflows;
+use super::storage::Read;
+use crate::{Error, Head, Outcome, State, Status};
+
+/// What follows the end of a workflow, whatever its status. Calls of plain functions and the checks of releases have no hook.
+#[async_trait]
+pub trait EndHook: Send + Sync + fmt::Debug + 'static {
+    /// Whether an end needs the hook, which costs a delivery and a commit. Runs before the end is stored.
+    fn is_needed(&self, head: &Head) -> bool;
+
+    /// Handles a stored end, on any node and at least once. Returns the notifications that it has queued.
+    ///
+    /// # Errors
+    /// It is repeated then.
+    async fn run(&self, ended: Ended) -> Result<Vec<QueuedNotification>, Failure>;
+}
+
+/// An end of a workflow.
+#[derive(Debug)]
+pub struct Ended {
+    /// The workflow.
+    pub head: Head,
+    /// Its number among the ends of this workflow that needed the hook, from 1. A repetition of the hook has the same.
+    pub number: u32,
+    /// The payload of the start; `None` if the history is lost.
+    pub input: Option<Arc<str>>,
+    /// The result or the error.
+    pub outcome: Outcome,
+    /// The trace of the start.
+    pub trace: TraceContext,
+}
+
+impl Ended {
+    /// The end that waits for the hook.
+    pub(super) fn pending(state: &State) -> Option<Self> {
+        let number = state.head.pending_end()?;
+        let (input, trace) = state.start();
+        Some(Self {
+            head: state.head.clone(),
+            number,
+            input: Some(Arc::clone(input)),
+            outcome: state.outcome().clone(),
+            trace: trace.clone(),
+        })
+    }
+}
+
+impl Workflows {
+    /// Sets the hook, unless it is set. It is weak, since it has the workflows.
+    pub fn set_end_hook(&self, hook: Weak<dyn EndHook>) {
+        self.end_hook.get_or_init(|| hook);
+    }
+
+    /// Follows every change of a stored execution, which had this status before.
+    pub(super) fn conclude(&self, state: &mut State, before: Status, now_ms: u64) {
+        let head = &mut state.head;
+        if before == Status::Running && head.status != Status::Running && self.needs_hook(head) {
+            head.mark_end_pending();
+        }
+        state.schedule(now_ms);
+    }
+
+    pub(super) async fn run_end_hook(&self, ended: Ended) -> Result<(), Error> {
+        let (space, id, number) = (ended.head.space.clone(), ended.head.id, ended.number);
+        let told = self.call_hook(ended).await?;
+        let settled = self.change((&space, id), Read::IfNeeded, |state, _| {
+            state.head.settle_end(number, &told);
+            Ok(())
+        });
+        settled.await
+    }
+
+    /// The same for an execution that was stopped although its history cannot be read. Returns `unreadable` for any other.
+    pub(super) async fn run_end_hook_without_history(
+        &self,
+        (space, id): (&Space, ExecutionId),
+        unreadable: Error,
+    ) -> Result<(), Error> {
+        let (before, revision) = self.versioned_head(space, id).await?;
+        let mut state = State::without_history(before.clone());
+        let Some(mut ended) = Ended::pending(&state).filter(|_| before.status == Status::Stopped)
+        else {
+            return Err(unreadable);
+        };
+        ended.input = None;
+        let number = ended.number;
+        let told = self.call_hook(ended).await?;
+        state.head.settle_end(number, &told);
+        state.schedule(now_ms());
+        self.write(&mut state, Some((&before, revision)), 1).await?;
+        Ok(())
+    }
+
+    fn needs_hook(&self, head: &Head) -> bool {
+        // The hook of a node that is stopping is gone, and another node decides.
+        let is_needed =
+            |hook: &Weak<dyn EndHook>| hook.upgrade().is_none_or(|it| it.is_needed(head));
+        head.durable.is_some()
+            && !self.is_of_check(head)
+            && self.end_hook.get().is_some_and(is_needed)
+    }
+
+    async fn call_hook(&self, ended: Ended) -> Result<Vec<QueuedNotification>, Failure> {
+        let hook = self.end_hook.get().and_then(Weak::upgrade);
+        let hook = hook.ok_or_else(|| {
+            Failure::new(
+                ErrorCode::Draining,
+                Component::Gateway,
+                Effect::Refused,
+                "this node handles no ends of workflows now",
+            )
+        })?;
+        hook.run(ended).await
+    }
+}

@@ -31,6 +31,23 @@ pub struct Workflow {
     /// Whether its input, its operations and a large result were removed to make room in the store.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub details_removed: bool,
+    /// Whether it waits for the trial that moves it to the live code.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_moving: bool,
+    /// Why its last move to the live code was rejected.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub move_error: Option<String>,
+}
+
+/// The body of `POST /v1/spaces/{space}/executions/{id}/resume`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+#[schema(as = ResumeWorkflow)]
+pub struct Resume {
+    /// Discard the operations that ran after the failure, and repeat those without a known outcome.
+    pub force: bool,
+    /// Move the workflow to the live code, if its history fits that. It may also be waiting then.
+    pub latest: bool,
 }
 
 /// `GET /v1/spaces/{space}/executions/{id}/operations`.
@@ -41,6 +58,9 @@ pub struct Timeline {
     pub operations: Vec<TimelineOperation>,
     /// The last 100 invocations of the function, oldest first.
     pub invocations: Vec<TimelineInvocation>,
+    /// The last 100 times that it was resumed or moved, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub resumptions: Vec<TimelineResumption>,
     /// The `after` of the next page; absent on the last page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<usize>,
@@ -95,6 +115,23 @@ pub struct TimelineOperation {
     /// The last 100 attempts of a step, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub attempts: Vec<StepAttempt>,
+    /// Whether a resumption has taken it back. A later operation can have the same id.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub discarded: bool,
+}
+
+/// A resumption of a workflow, or its move to other code.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct TimelineResumption {
+    /// When it happened.
+    pub at_ms: u64,
+    /// The version that the workflow ran from then on; absent for `$LATEST`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<Version>,
+    /// The error that it had ended with, as `Type: message`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
 }
 
 /// One attempt of a step. Its times are those of its checkpoints, which the SDK may send together.
@@ -223,6 +260,20 @@ pub fn release_prefix(release: &ReleaseId) -> String {
         number,
     } = release;
     format!("workflows/releases/{space}/{application}/{number}/")
+}
+
+/// The prefix of the store's keys for the failed workflows of a release: `<end of retention>/<id>`.
+pub fn resumable_prefix(release: &ReleaseId) -> String {
+    let (space, application) = (&release.space, &release.application);
+    format!(
+        "workflows/resumable/{space}/{application}/{}/",
+        release.number
+    )
+}
+
+/// Those whose retention ends at this time or later have the keys after this.
+pub fn resumable_until(release: &ReleaseId, at_ms: u64) -> String {
+    format!("{}{at_ms:015}", resumable_prefix(release))
 }
 
 /// The prefix of the store's keys for the running workflows of a function.

@@ -164,6 +164,7 @@ pub(crate) fn executions() -> OpenApiRouter<Arc<Shared>> {
         .routes(routes!(executions::list))
         .routes(routes!(executions::read, executions::cancel))
         .routes(routes!(executions::retry))
+        .routes(routes!(workflows::resume))
         .routes(routes!(workflows::operations))
         .routes(routes!(workflows::succeed))
         .routes(routes!(workflows::fail))

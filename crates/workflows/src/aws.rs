@@ -144,7 +144,7 @@ impl State {
         ])
     }
 
-    /// Leaves out the descendants of ended contexts, which a replay does not visit.
+    /// Leaves out discarded operations, and the descendants of ended contexts, which a replay does not visit.
     fn page(
         &self,
         from: usize,
@@ -154,10 +154,11 @@ impl State {
         let mut hides_children = Vec::with_capacity(self.operations.len());
         let (mut page, mut bytes, mut next) = (Vec::new(), 0, None);
         for (position, operation) in self.operations.iter().enumerate() {
-            let is_hidden = operation
-                .identity
-                .parent
-                .is_some_and(|parent| hides_children[parent]);
+            let is_hidden = operation.is_discarded
+                || operation
+                    .identity
+                    .parent
+                    .is_some_and(|parent| hides_children[parent]);
             hides_children
                 .push(is_hidden || (operation.status.is_end() && !operation.replays_children));
             if is_hidden || position < from {

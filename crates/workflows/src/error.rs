@@ -24,6 +24,9 @@ pub enum Refusal {
     /// The execution has ended in another way.
     #[error("the execution has ended as {0} already")]
     Ended(Status),
+    /// The execution cannot be resumed or moved, and stays as it was.
+    #[error("the workflow stays as it was: {0}")]
+    NotResumable(String),
 }
 
 /// Why a workflow was not started, read or changed.
@@ -71,7 +74,9 @@ impl Error {
             Self::NotFound(_) | Self::Refused(Refusal::UnknownCallback) => ErrorCode::NotFound,
             Self::NameTaken { .. }
             | Self::ResultRemoved(_)
-            | Self::Refused(Refusal::CallbackEnded(_) | Refusal::Ended(_)) => ErrorCode::Conflict,
+            | Self::Refused(
+                Refusal::CallbackEnded(_) | Refusal::Ended(_) | Refusal::NotResumable(_),
+            ) => ErrorCode::Conflict,
             Self::Refused(Refusal::Invalid(_) | Refusal::StaleToken) => ErrorCode::InvalidRequest,
             Self::Full(_) => ErrorCode::RateLimited,
             Self::Contended(_) => ErrorCode::Overloaded,

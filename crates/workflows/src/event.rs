@@ -54,6 +54,16 @@ pub(crate) enum EventKind {
         outcome: Outcome,
         replays_children: bool,
     },
+    /// The execution goes on after a failure, or with other code.
+    Resumed {
+        version: Option<Version>,
+        force: bool,
+        latest: bool,
+    },
+    /// A context, callback or call goes on after a resumption.
+    Reopened,
+    /// The function does not see the operation any more, and can use its id again. AWS's history has no such event.
+    Discarded,
 }
 
 /// What never changes about an operation.
@@ -158,7 +168,11 @@ impl Event {
                     error.as_deref().map_or(0, ErrorObject::bytes)
                 }
                 EventKind::Created(identity) => identity.name.as_ref().map_or(0, String::len),
-                EventKind::Started(_) | EventKind::Ready => 0,
+                EventKind::Started(_)
+                | EventKind::Ready
+                | EventKind::Resumed { .. }
+                | EventKind::Reopened
+                | EventKind::Discarded => 0,
             }
     }
 }

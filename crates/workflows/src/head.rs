@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::ErrorObject;
 use crate::ending::Ending;
 use crate::event::CallRetry;
+use crate::resumption::Trial;
 use crate::summary::Summary;
 
 /// Work that is due within this time enters the queue.
@@ -36,7 +37,7 @@ pub struct Head {
     /// The version that it runs; `None` for `$LATEST`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<Version>,
-    /// The release that it began with, whose functions it calls.
+    /// The release that it runs, whose functions it calls.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) release: Option<ReleaseId>,
     /// The name that its caller chose.
@@ -51,6 +52,12 @@ pub struct Head {
     /// The state of its end hook.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) ending: Option<Box<Ending>>,
+    /// Its move to other code, until that is accepted or rejected.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) trial: Option<Box<Trial>>,
+    /// Why its last move was rejected.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) trial_error: Option<String>,
     /// Its status.
     pub status: Status,
     /// The name of the node that accepted it.
@@ -164,17 +171,26 @@ impl Head {
         self.name.clone().unwrap_or_else(|| self.id.to_string())
     }
 
-    /// Whether it has ended, and nobody is left to notify.
+    /// Whether it has ended, nobody is left to notify, and no trial may resume it.
     pub(crate) fn is_settled(&self) -> bool {
-        self.status != Status::Running && self.caller.is_none() && self.pending_end().is_none()
+        self.status != Status::Running
+            && self.caller.is_none()
+            && self.pending_end().is_none()
+            && self.trial.is_none()
     }
 
     /// When it is removed. One that cannot be read any more never ends, and is kept from its deadline on.
     pub(crate) fn expires_at_ms(&self) -> u64 {
+        let from_ms = match self.ended_at_ms {
+            Some(at_ms) if self.is_settled() => at_ms,
+            at_ms => at_ms.unwrap_or(0).max(self.deadline_ms),
+        };
+        from_ms + self.retention_ms()
+    }
+
+    pub(crate) fn retention_ms(&self) -> u64 {
         let days = self.durable.map_or(0, DurableSpec::retention_days);
-        let retention_ms = (u64::from(days) * 86_400_000).max(RETENTION_MIN_MS);
-        let ended_at_ms = self.ended_at_ms.filter(|_| self.is_settled());
-        ended_at_ms.unwrap_or(self.deadline_ms) + retention_ms
+        (u64::from(days) * 86_400_000).max(RETENTION_MIN_MS)
     }
 }
 

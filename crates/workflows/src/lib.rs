@@ -7,6 +7,7 @@ mod ending;
 mod error;
 mod event;
 mod head;
+mod resumption;
 mod service;
 mod state;
 mod summary;

@@ -34,6 +34,7 @@ mod keys;
 mod list;
 mod maintenance;
 mod reduce;
+mod resume;
 mod start;
 mod storage;
 #[cfg(test)]
@@ -142,7 +143,7 @@ impl Workflows {
         let (registry, began) = (self.registry()?, Instant::now());
         let changed = self.change((space, id), Read::IfNeeded, |state, now_ms| {
             check_sender(&state.head, sender)?;
-            let release = state.head.release.clone();
+            let release = state.head.release_of_invocation().cloned();
             let resolve =
                 |name: &str| start::resolve_call(&registry, space, release.as_ref(), name);
             let acknowledged = state.checkpoint(checkpoint, &resolve, self.rules, now_ms)?;
@@ -174,7 +175,12 @@ impl Workflows {
         let page = self.read(space, id, |state| {
             check_sender(&state.head, sender)?;
             state.check_token(token)?;
-            Ok(state.operations_page(from, len_max))
+            let trial = state.head.running_trial();
+            let view = trial.and_then(|_| state.trial_view(now_ms()));
+            Ok(view
+                .as_ref()
+                .unwrap_or(state)
+                .operations_page(from, len_max))
         });
         page.await.map_err(hide_absence)?
     }
@@ -227,7 +233,7 @@ impl Workflows {
         let (before, revision) = self.versioned_head(space, id).await?;
         let (mut state, now_ms) = (State::without_history(before.clone()), now_ms());
         state.stop(error.clone(), now_ms)?;
-        self.conclude(&mut state, before.status, now_ms);
+        self.conclude(&mut state, &before, now_ms);
         self.write(&mut state, Some((&before, revision)), 1).await?;
         Ok(state.head)
     }

@@ -16,6 +16,8 @@ mod callback;
 mod checkpoint;
 mod invocation;
 mod lifecycle;
+mod resume;
+mod rewind;
 #[cfg(test)]
 mod tests;
 
@@ -33,11 +35,11 @@ pub struct State {
     pub(crate) events: Vec<Event>,
     /// In the order of their starts. The first is the execution.
     pub(crate) operations: Vec<Operation>,
-    /// The positions of the others, by id.
+    /// The positions of the others, by id, unless they are discarded.
     positions: HashMap<String, usize>,
     /// The due times and positions of waits, retries and callbacks.
     timers: BTreeSet<(u64, usize)>,
-    /// The positions of its calls.
+    /// The positions of its calls. One that is reopened is added again.
     calls: Vec<usize>,
     /// The size of the events.
     pub(crate) bytes: usize,
@@ -55,6 +57,8 @@ pub(crate) struct Operation {
     pub(crate) attempts: u32,
     pub(crate) outcome: Outcome,
     pub(crate) replays_children: bool,
+    /// Whether a resumption has taken it back.
+    pub(crate) is_discarded: bool,
 }
 
 /// The settings that the state machine follows.
@@ -116,12 +120,13 @@ impl State {
         }
     }
 
-    /// The operations that events from this one on have changed, without the execution.
+    /// The operations that events from this one on have changed, without the execution and discarded ones.
     pub(crate) fn changed_since(&self, event: usize) -> impl Iterator<Item = &Operation> {
         let events = self.events.iter().skip(event);
         let positions: BTreeSet<_> = events.map(|event| event.operation).collect();
         let positions = positions.into_iter().filter(|position| *position > 0);
-        positions.map(|position| &self.operations[position])
+        let changed = positions.map(|position| &self.operations[position]);
+        changed.filter(|operation| !operation.is_discarded)
     }
 
     /// The id of an operation's context.
@@ -174,9 +179,14 @@ impl State {
                 let operation = self.operations.get_mut(position)?;
                 let due_ms = operation.apply(kind, at_ms);
                 self.set_timer(position, due_ms);
-                match kind {
-                    EventKind::Started(Options::Callback { .. }) => self.time_callback(position)?,
-                    EventKind::Started(Options::Call(_)) => self.calls.push(position),
+                let operation = &self.operations[position];
+                let opens = matches!(kind, EventKind::Started(_) | EventKind::Reopened);
+                match operation.options {
+                    Options::Callback { .. } if opens => self.time_callback(position)?,
+                    Options::Call(_) if opens => self.calls.push(position),
+                    _ if operation.is_discarded => {
+                        self.positions.remove(&operation.identity.id);
+                    }
                     _ => {}
                 }
             }
@@ -207,6 +217,7 @@ impl Operation {
             attempts: 0,
             outcome: Outcome::default(),
             replays_children: false,
+            is_discarded: false,
         }
     }
 
@@ -244,6 +255,20 @@ impl Operation {
                 self.attempts += 1;
             }
             EventKind::ExecutionEnded(_, outcome) => self.outcome = outcome.clone(),
+            EventKind::Resumed { .. } => self.outcome = Outcome::default(),
+            EventKind::Reopened => {
+                (self.status, self.ended_at_ms) = (OperationStatus::Started, None);
+                (self.outcome, self.replays_children) = (Outcome::default(), false);
+                if self.identity.kind == OperationType::Callback {
+                    self.started_at_ms = at_ms;
+                }
+            }
+            EventKind::Discarded => {
+                self.is_discarded = true;
+                if !self.status.is_end() {
+                    (self.status, self.ended_at_ms) = (OperationStatus::Cancelled, Some(at_ms));
+                }
+            }
             _ => {}
         }
         None

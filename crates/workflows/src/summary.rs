@@ -101,6 +101,8 @@ impl Summary {
             error: self.error.clone(),
             retry: None,
             ending: None,
+            trial: None,
+            trial_error: None,
             caller: None,
             depth: 0,
             secret: String::new(),

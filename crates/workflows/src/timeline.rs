@@ -3,7 +3,7 @@
 use protocol::execution::{self, Trouble};
 use protocol::workflow::{
     OperationStatus, OperationType, StepAttempt, Timeline, TimelineInvocation, TimelineOperation,
-    Workflow,
+    TimelineResumption, Workflow,
 };
 use protocol::{Component, ErrorCode, Execution};
 
@@ -14,7 +14,7 @@ use crate::{ErrorObject, Head, Outcome, State, Status};
 /// The most bytes of a result or of an error's message.
 const TEXT_BYTES_MAX: usize = 4096;
 
-/// The most invocations, and the most attempts of one step.
+/// The most invocations and resumptions, and the most attempts of one step.
 const LAST_LEN_MAX: usize = 100;
 
 impl Status {
@@ -77,6 +77,8 @@ impl Head {
                 version: self.version,
                 is_waiting: self.status == Status::Running && self.invocation.is_none(),
                 details_removed: self.is_reduced(),
+                is_moving: self.is_moving(),
+                move_error: self.trial_error.clone(),
             }),
         }
     }
@@ -118,8 +120,26 @@ impl State {
         Timeline {
             operations,
             invocations,
+            resumptions: self.resumptions(),
             next,
         }
+    }
+
+    fn resumptions(&self) -> Vec<TimelineResumption> {
+        let (mut resumptions, mut error) = (Vec::new(), None);
+        for event in &self.events {
+            match &event.kind {
+                EventKind::ExecutionEnded(_, outcome) => error = error_text(outcome),
+                EventKind::Resumed { version, .. } => resumptions.push(TimelineResumption {
+                    at_ms: event.at_ms,
+                    version: *version,
+                    error: error.take(),
+                }),
+                _ => {}
+            }
+        }
+        resumptions.drain(..resumptions.len().saturating_sub(LAST_LEN_MAX));
+        resumptions
     }
 
     fn completed_invocations(&self) -> impl Iterator<Item = TimelineInvocation> {
@@ -169,6 +189,7 @@ impl State {
             truncated: result.is_some_and(|text| text.len() > TEXT_BYTES_MAX),
             error: error_text(&operation.outcome),
             attempts: Vec::new(),
+            discarded: operation.is_discarded,
         }
     }
 }

@@ -220,7 +220,12 @@ impl Lease {
         }
         let kept = catalog.prune_releases(application).await?;
         let held = catalog.held_releases(application).await?;
-        (application.releases).retain(|number, _| kept.contains(number) || held.contains(number));
+        let mut resumable = catalog.resumable_releases(application, &held).await?;
+        // A failed check does not keep its release.
+        resumable.retain(|number| Some(*number) != claim.release);
+        (application.releases).retain(|number, _| {
+            kept.contains(number) || held.contains(number) || resumable.contains(number)
+        });
         (application.retained).retain(|id| !application.functions.contains_key(id));
         for id in &claim.leftovers | &application.retained {
             let name = id.as_str();

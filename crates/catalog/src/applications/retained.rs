@@ -1,10 +1,11 @@
-//! What running workflows keep of earlier releases, and the deletion of functions that nothing needs any more.
+//! What workflows keep of earlier releases, and the deletion of functions that nothing needs any more.
 
 use std::collections::BTreeSet;
 
 use protocol::application::Application;
-use protocol::workflow::release_prefix;
+use protocol::workflow::{release_prefix, resumable_prefix, resumable_until};
 use protocol::{ApplicationName, Function, Space};
+use support::clock::now_ms;
 
 use super::plan::Owners;
 use crate::{Catalog, Error};
@@ -78,6 +79,33 @@ impl Catalog {
             }
         }
         Ok(held)
+    }
+
+    /// The releases whose versions are kept for failed workflows, in the room that the `held` ones leave.
+    pub(super) async fn resumable_releases(
+        &self,
+        application: &Application,
+        held: &BTreeSet<u64>,
+    ) -> Result<BTreeSet<u64>, Error> {
+        let of_held = held.iter().filter_map(|it| application.releases.get(it));
+        let mut count: usize = of_held.map(|versions| versions.len()).sum();
+        let mut resumable = BTreeSet::new();
+        for (number, versions) in application.releases.iter().rev() {
+            if count >= HELD_VERSIONS_MAX || held.contains(number) {
+                continue;
+            }
+            let release = application.release_id(*number);
+            let (prefix, after) = (
+                resumable_prefix(&release),
+                resumable_until(&release, now_ms()),
+            );
+            let first = self.store.list_page(&prefix, Some(&after), 1).await?;
+            if !first.is_empty() {
+                resumable.insert(*number);
+                count += versions.len();
+            }
+        }
+        Ok(resumable)
     }
 }
 

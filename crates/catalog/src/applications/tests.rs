@@ -606,3 +606,22 @@ async fn rollback_checks_the_image_of_a_version_whose_number_was_used_again() {
     let field = "functions.web.function.provider.image: ";
     assert!(why.starts_with(field), "{why}");
 }
+
+#[tokio::test]
+async fn failed_workflow_keeps_the_versions_of_its_release_for_its_retention() {
+    let (shop, now_ms) = (Shop::start(), support::clock::now_ms());
+    for (number, until_ms) in [(1, now_ms + 3_600_000), (2, now_ms - 1000)] {
+        let release = protocol::application::ReleaseId {
+            space: Space::default_space(),
+            application: "shop".parse().unwrap(),
+            number,
+        };
+        let key = protocol::workflow::resumable_until(&release, until_ms) + "/id";
+        shop.store.put(&key, "".into(), None).await.unwrap();
+    }
+    for number in 1..=12 {
+        let web = json!({"function": record(&format!("web-{number}"))});
+        shop.apply(deploy(json!({"web": web}))).await;
+    }
+    assert_eq!(shop.versions("web").await[..2], [1, 3]);
+}

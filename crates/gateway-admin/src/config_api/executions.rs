@@ -224,7 +224,7 @@ pub(super) async fn retry(
         return Err(Error::draining());
     }
     if find(&shared, &space, id).await?.is_some() {
-        let why = "it is a workflow, whose steps would run again: start another".to_owned();
+        let why = "it is a workflow, whose steps would run again: resume it".to_owned();
         return Err(executions::Error::NotRetryable { id, why }.into());
     }
     let (execution, status) =

@@ -1,4 +1,4 @@
-//! What executions have if they are workflows: a timeline and callbacks. The functions API has the same routes.
+//! What executions have if they are workflows: a timeline, callbacks and resumption. The functions API has the same routes.
 
 use std::sync::Arc;
 
@@ -8,8 +8,8 @@ use axum::http::{HeaderMap, StatusCode};
 use events::content;
 use events::executions::Filter;
 use gateway_core::{Error, Query, Segments, Shared, body};
-use protocol::workflow::{Timeline, is_name};
-use protocol::{ExecutionId, Space, api};
+use protocol::workflow::{Resume, Timeline, is_name};
+use protocol::{Component, Effect, ErrorCode, Execution, ExecutionId, Failure, Space, api};
 use serde::Deserialize;
 use utoipa::IntoParams;
 use workflows::{CallbackAction, Head, Refusal, Status, Workflows};
@@ -51,6 +51,52 @@ pub(super) async fn operations(
         .workflows()?
         .read(&space, id, |state| state.timeline(after, len));
     Ok(JsonLine(read.await?))
+}
+
+/// Continue a failed or timed-out workflow at the operation that failed, or move a workflow to the live code.
+#[utoipa::path(
+    post,
+    operation_id = "resume_execution",
+    path = "/v1/spaces/{space}/executions/{id}/resume",
+    tag = "executions",
+    params(("space" = Space, Path, description = "The space"), ("id" = ExecutionId, Path, description = "The execution's id")),
+    request_body = Option<Resume>,
+    responses(
+        (status = 200, description = "The workflow, which is resumed or moved", body = Execution),
+        (status = 202, description = "The workflow, which still waits for the trial of the live code", body = Execution),
+        (status = 404, description = "There is no such execution", body = ErrorBody),
+        (status = 409, description = "It is no failed workflow, needs `force`, or does not fit the live code, and stays as it was", body = ErrorBody),
+    ),
+)]
+pub(super) async fn resume(
+    State(shared): State<Arc<Shared>>,
+    Segments((space, id)): Segments<(String, String)>,
+    fields: HeaderMap,
+    mut sent: Body,
+) -> Result<(StatusCode, JsonLine<Execution>), Error> {
+    let sent = body::read(&fields, &mut sent, &shared.limits).await?;
+    let (space, id) = parse_path(&space, &id)?;
+    let options: Resume = match sent.trim_ascii() {
+        b"" | b"null" => Resume::default(),
+        sent => serde_json::from_slice(sent).map_err(|why| {
+            Error::invalid(format!(
+                "the body cannot be read, expected none or an object with the booleans force and latest: {why}"
+            ))
+        })?,
+    };
+    let Some(workflows) = find(&shared, &space, id).await? else {
+        shared.emitter.executions().get(&space, id).await?;
+        let why = format!("execution {id} is no workflow: retry it");
+        let (code, effect) = (ErrorCode::Conflict, Effect::Refused);
+        return Err(Failure::new(code, Component::Gateway, effect, why).into());
+    };
+    let head = Box::pin(workflows.resume(&space, id, options)).await?;
+    let status = if head.is_moving() {
+        StatusCode::ACCEPTED
+    } else {
+        StatusCode::OK
+    };
+    Ok((status, JsonLine(head.to_execution())))
 }
 
 /// Complete a callback of a workflow with a result.

@@ -34,8 +34,12 @@ struct History<'a> {
 impl Arns {
     /// A page of the history of an execution.
     pub fn history(&self, state: &State, query: HistoryQuery) -> Value {
-        let is_shown =
-            |event: &&Event| !matches!(event.kind, EventKind::Created(_) | EventKind::Ready);
+        let is_shown = |event: &&Event| {
+            !matches!(
+                event.kind,
+                EventKind::Created(_) | EventKind::Ready | EventKind::Discarded
+            )
+        };
         let mut events: Vec<_> = (1_usize..)
             .zip(state.events.iter().filter(is_shown))
             .collect();
@@ -152,7 +156,16 @@ impl History<'_> {
             EventKind::Ended {
                 status, outcome, ..
             } => self.end(operation, *status, outcome),
-            EventKind::Created(_) | EventKind::Ready => ("", Value::Null),
+            EventKind::Resumed { version, .. } => {
+                let reason = format!("resumed on version {}", version_name(*version));
+                let details = object([
+                    ("ResumeRequestTimestamp", Unit::Seconds.time(event.at_ms)),
+                    ("Reason", reason.into()),
+                ]);
+                ("Resumed", details)
+            }
+            EventKind::Reopened => ("Started", self.options(&operation.options, event.at_ms)),
+            EventKind::Created(_) | EventKind::Ready | EventKind::Discarded => ("", Value::Null),
         }
     }
 

@@ -62,6 +62,8 @@ struct Prepared {
     timeout: Duration,
     /// The numbers of invocations and of events when its payload was made.
     basis: (u32, usize),
+    /// When the trial that it is was requested.
+    trial_ms: Option<u64>,
     is_durable: bool,
     /// The statuses that its function wants retried besides the usual ones.
     retry_on: Vec<u16>,
@@ -87,6 +89,7 @@ struct Gate<'a> {
     invocation: Invocation,
     timeout: Duration,
     basis: (u32, usize),
+    trial_ms: Option<u64>,
     is_root: bool,
     has_begun: AtomicBool,
 }
@@ -215,7 +218,8 @@ impl Run<'_> {
             state.finish(Answer::lost(), self.workflows.rules, now_ms);
         }
         let head = &state.head;
-        if let Some(caller) = head.caller.filter(|_| head.status != Status::Running) {
+        let has_ended = head.status != Status::Running && !head.is_moving();
+        if let Some(caller) = head.caller.filter(|_| has_ended) {
             return Work::Report(caller);
         }
         if let Some(ended) = Ended::pending(state) {
@@ -245,13 +249,16 @@ impl Run<'_> {
             return Work::StartCall(operation, new.map(Box::new));
         }
         if state.needs_invocation(now_ms) {
-            return Work::Invoke(Box::new(self.prepare(state, delivery)));
+            return Work::Invoke(Box::new(self.prepare(state, delivery, now_ms)));
         }
         state.use_timer(self.timer);
         Work::Nothing
     }
 
-    fn prepare(&self, state: &State, delivery: String) -> Prepared {
+    fn prepare(&self, state: &State, delivery: String, now_ms: u64) -> Prepared {
+        let basis = (state.head.invocations, state.events.len());
+        let view = state.trial_view(now_ms);
+        let state = view.as_ref().unwrap_or(state);
         let (head, registry) = (&state.head, self.workflows.args.registry.get());
         let function = registry.at(&head.space, &head.function_id, head.version);
         let limits = function.map(|registered| registered.function.limits());
@@ -295,7 +302,8 @@ impl Run<'_> {
             },
             invocation,
             timeout: limits.map(|it| it.timeout).unwrap_or_default(),
-            basis: (head.invocations, state.events.len()),
+            basis,
+            trial_ms: head.trial.as_ref().map(|it| it.requested_at_ms),
             is_durable,
             retry_on: function
                 .and_then(|it| it.function.delivery.as_ref()?.retry_on.clone())
@@ -311,6 +319,7 @@ impl Run<'_> {
             invocation: prepared.invocation,
             timeout: prepared.timeout,
             basis: prepared.basis,
+            trial_ms: prepared.trial_ms,
             is_root: prepared.is_root,
             has_begun: AtomicBool::new(false),
         };
@@ -376,8 +385,16 @@ impl Run<'_> {
     ) -> Result<(), Error> {
         let workflows = self.workflows;
         if let Some(new) = new {
+            let called = (self.key.0, new.target.id);
             match workflows.create(workflows.new_state(*new)).await {
-                Ok(_) | Err(Error::Store(StoreError::Precondition { .. })) => {}
+                Ok(_) => {}
+                Err(Error::Store(StoreError::Precondition { .. })) => {
+                    let caller = Caller {
+                        id: self.key.1,
+                        operation: position,
+                    };
+                    Box::pin(workflows.rejoin_call(called, caller)).await?;
+                }
                 Err(error) => return Err(error),
             }
         }
@@ -427,7 +444,10 @@ impl StartGate for Gate<'_> {
                 deadline_ms: now_ms + duration_ms(self.timeout + LOST_AFTER),
                 ..self.invocation.clone()
             };
-            let has_begun = state.begin(invocation, self.basis);
+            let has_begun = match self.trial_ms {
+                Some(at_ms) => state.begin_trial(invocation, at_ms, self.basis.1),
+                None => state.begin(invocation, self.basis),
+            };
             if has_begun {
                 state.use_timer(timer);
             }

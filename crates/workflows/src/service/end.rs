@@ -64,10 +64,11 @@ impl Workflows {
         self.end_hook.get_or_init(|| hook);
     }
 
-    /// Follows every change of a stored execution, which had this status before.
-    pub(super) fn conclude(&self, state: &mut State, before: Status, now_ms: u64) {
+    /// Follows every change of a stored execution, which had this head before. One change can resume it and end it again.
+    pub(super) fn conclude(&self, state: &mut State, before: &Head, now_ms: u64) {
         let head = &mut state.head;
-        if before == Status::Running && head.status != Status::Running && self.needs_hook(head) {
+        let is_new = (before.status, before.ended_at_ms) != (head.status, head.ended_at_ms);
+        if is_new && head.status != Status::Running && self.needs_hook(head) {
             head.mark_end_pending();
         }
         state.schedule(now_ms);

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use protocol::workflow::{ARCHIVES_PREFIX, release_prefix, version_prefix};
-use protocol::{ExecutionId, FunctionId, Space};
+use protocol::application::ReleaseId;
+use protocol::workflow::{ARCHIVES_PREFIX, release_prefix, resumable_until, version_prefix};
+use protocol::{ExecutionId, FunctionId, Space, Version};
 
 use crate::{Head, Status};
 
@@ -28,7 +29,14 @@ pub(super) fn derived(head: &Head) -> BTreeMap<String, Bytes> {
         keys.insert(key, head.id.to_string().into());
     }
     if head.status == Status::Running {
-        keys.extend(running(head).map(|key| (key, Bytes::new())));
+        keys.extend(running(head, head.version, head.release.as_ref()));
+    }
+    if let Some(code) = head
+        .trial
+        .as_ref()
+        .and_then(|it| it.resumption.code.as_ref())
+    {
+        keys.extend(running(head, code.version, code.release.as_ref()));
     }
     keys
 }
@@ -42,6 +50,10 @@ pub(super) fn of_end(head: &Head) -> BTreeMap<String, Bytes> {
                 newest_first(&failed(space, function_id), head.id),
                 Bytes::new(),
             );
+        }
+        if let (Some(release), Some(at_ms)) = (&head.release, head.ended_at_ms) {
+            let prefix = resumable_until(release, at_ms + head.retention_ms());
+            keys.insert(format!("{prefix}/{}", head.id), Bytes::new());
         }
     }
     if let Some(at_ms) = head.ended_at_ms.filter(|_| head.is_reducible()) {
@@ -121,10 +133,14 @@ pub(super) fn name(space: &Space, function_id: &FunctionId, name: &str) -> Strin
 }
 
 /// The keys by which a running execution keeps its version, and the functions of its release.
-fn running(head: &Head) -> impl Iterator<Item = String> {
-    let prefix = version_prefix(head.space.as_str(), head.function_id.as_str(), head.version);
-    let prefixes = std::iter::once(prefix).chain(head.release.as_ref().map(release_prefix));
-    prefixes.map(|prefix| format!("{prefix}{}", head.id))
+fn running(
+    head: &Head,
+    version: Option<Version>,
+    release: Option<&ReleaseId>,
+) -> impl Iterator<Item = (String, Bytes)> {
+    let prefix = version_prefix(head.space.as_str(), head.function_id.as_str(), version);
+    let prefixes = std::iter::once(prefix).chain(release.map(release_prefix));
+    prefixes.map(move |prefix| (format!("{prefix}{}", head.id), Bytes::new()))
 }
 
 /// The timers of a time are the first keys after this.

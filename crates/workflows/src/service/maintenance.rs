@@ -138,7 +138,7 @@ impl Workflows {
             return Ok(());
         }
         let lag_ms = retention_lag_ms();
-        let has_expired = before.expires_at_ms() + lag_ms <= now_ms;
+        let has_expired = self.removal_ms(&before, now_ms) + lag_ms <= now_ms;
         if has_expired || (before.is_settled() && lag_ms == 0) {
             return self.remove(&before, revision).await;
         }
@@ -153,6 +153,18 @@ impl Workflows {
         self.enqueue(self.delivery(&head, Some(&before)), self.is_of_check(&head))
             .await;
         Ok(())
+    }
+
+    /// When an execution is removed. A pause holds its deliveries, so the retention of an unsettled one begins after the pause.
+    fn removal_ms(&self, head: &Head, now_ms: u64) -> u64 {
+        let registry = self.args.registry.load();
+        let function = registry.function(&head.space, &head.function_id);
+        let held_until_ms = function
+            .and_then(|it| it.function.age_start_ms(now_ms))
+            .or_else(|| (!registry.is_loaded).then_some(now_ms))
+            .filter(|_| !head.is_settled());
+        let kept_until_ms = held_until_ms.map_or(0, |at_ms| at_ms + head.retention_ms());
+        head.expires_at_ms().max(kept_until_ms)
     }
 
     /// Removes a head. A timer without a head is left, which leads to the removal of its log.

@@ -90,7 +90,7 @@ impl Workflows {
             let (before, events_len) = (state.head.clone(), state.events.len());
             state.advance(self.rules, now_ms);
             let decided = decide(state, now_ms);
-            self.conclude(state, before.status, now_ms);
+            self.conclude(state, &before, now_ms);
             if decided.is_err() || (state.head == before && state.events.len() == events_len) {
                 state.roll_back(before, events_len);
                 self.cache.keep(&mut cached, loaded);

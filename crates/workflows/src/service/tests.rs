@@ -14,6 +14,7 @@ use super::*;
 use crate::Status;
 
 mod end;
+mod resume;
 mod retention;
 
 const DAY_MS: u64 = 86_400_000;
@@ -97,6 +98,10 @@ impl Node {
 
     /// Delivers until nothing is due.
     async fn work(&self) {
+        self.work_with(self).await;
+    }
+
+    async fn work_with(&self, functions: &dyn Call) {
         while let [leased] = &self
             .queue
             .lease(Permits { free: 1, total: 1 })
@@ -107,7 +112,10 @@ impl Node {
                 panic!("{leased:?}")
             };
             let attempt = Attempt::new(&*self.queue, leased, 1, watch::channel(false).1);
-            self.workflows.deliver(&attempt, id, self).await.unwrap();
+            self.workflows
+                .deliver(&attempt, id, functions)
+                .await
+                .unwrap();
             self.queue
                 .settle(&leased.lease, queue::Outcome::Void)
                 .await

@@ -59,6 +59,7 @@ impl State {
             OperationStatus::Succeeded => "it has a result already",
             OperationStatus::Failed => "it has an error already",
             OperationStatus::TimedOut => "it has timed out",
+            _ if operation.is_discarded => "its execution was resumed from before it",
             _ => "its execution has ended",
         });
         let (status, outcome) = match action {

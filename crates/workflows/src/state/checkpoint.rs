@@ -39,7 +39,11 @@ impl State {
         if rules.is_fenced || self.head.status != Status::Running {
             self.check_token(sent)?;
         }
-        let since = self.head.events_seen;
+        if !checkpoint.updates.is_empty() {
+            self.accept_trial(now_ms);
+        }
+        let of_trial = self.head.running_trial().and_then(|it| it.events_seen);
+        let since = of_trial.unwrap_or(self.head.events_seen);
         let token = self.head.invocation.as_mut().map(|invocation| {
             invocation.checkpoints = invocation.checkpoints.wrapping_add(1);
             invocation.last_checkpoint = checkpoint.client_token.clone().map(|it| (it, since));
@@ -53,7 +57,9 @@ impl State {
             self.check_history(rules).map_err(Refusal::Invalid)?;
             (self.head.failures, self.head.error) = (0, None);
         }
-        self.head.events_seen = self.events.len();
+        if of_trial.is_none() {
+            self.head.events_seen = self.events.len();
+        }
         let token = token.unwrap_or_else(|| sent.clone());
         Ok(Acknowledged { token, since })
     }

@@ -53,7 +53,8 @@ impl State {
     /// Whether the function is to be invoked now.
     pub(crate) fn needs_invocation(&self, now_ms: u64) -> bool {
         let head = &self.head;
-        head.invocation.is_none() && head.invoke_at_ms.is_some_and(|at_ms| at_ms <= now_ms)
+        let is_due = head.invoke_at_ms.is_some_and(|at_ms| at_ms <= now_ms);
+        head.invocation.is_none() && (is_due || head.is_moving())
     }
 
     /// Whether this is the invocation that may write.
@@ -61,16 +62,20 @@ impl State {
         self.head.invocation.as_ref().is_some_and(|it| it.id == *id)
     }
 
-    /// Begins an invocation whose payload was made after this many invocations and events; false if another has begun since.
+    /// Begins an invocation whose payload was made after this many invocations and events; false if that is outdated.
     pub(crate) fn begin(
         &mut self,
         invocation: Invocation,
         (invocations, events): (u32, usize),
     ) -> bool {
+        let mut since = self.events.iter().skip(events);
+        let is_resumed = since.any(|event| matches!(event.kind, EventKind::Resumed { .. }));
         let head = &mut self.head;
         if head.status != Status::Running
             || head.invocation.is_some()
             || head.invocations != invocations
+            || head.is_moving()
+            || is_resumed
         {
             return false;
         }
@@ -82,6 +87,9 @@ impl State {
 
     /// Ends the invocation that runs.
     pub(crate) fn finish(&mut self, answer: Answer, rules: Rules, now_ms: u64) {
+        if !self.finish_trial(&answer, now_ms) {
+            return;
+        }
         let (status, outcome) = match answer {
             Answer::Succeeded(outcome) => (Status::Succeeded, outcome),
             Answer::Failed(outcome) => (Status::Failed, outcome),

@@ -51,6 +51,8 @@ impl State {
             durable: target.durable,
             retry: target.retry,
             ending: Ending::new(new.notify),
+            trial: None,
+            trial_error: None,
             status: Status::Running,
             node: node.to_owned(),
             started_at_ms: now_ms,
@@ -91,7 +93,8 @@ impl State {
     /// Records all that the passing of time has changed. Precedes every other change.
     pub(crate) fn advance(&mut self, rules: Rules, now_ms: u64) {
         if self.head.status != Status::Running {
-            return;
+            // It may have a trial.
+            return self.expire_invocation(rules, now_ms);
         }
         if self.head.deadline_ms <= now_ms {
             let seconds = self.head.durable.unwrap_or_default().timeout_seconds();
@@ -124,14 +127,7 @@ impl State {
                 }
             }
         }
-        if self
-            .head
-            .invocation
-            .as_ref()
-            .is_some_and(|it| it.deadline_ms <= now_ms)
-        {
-            self.finish(Answer::lost(), rules, now_ms);
-        }
+        self.expire_invocation(rules, now_ms);
     }
 
     /// Sets the timer to the next moment at which a node has work. Follows every change.
@@ -241,6 +237,9 @@ impl State {
     pub(super) fn end(&mut self, status: Status, outcome: Outcome, now_ms: u64) {
         self.complete_invocation(None, now_ms);
         let head = &mut self.head;
+        if head.trial.take().is_some() {
+            head.trial_error = Some(format!("it ended as {status} before it was moved"));
+        }
         (head.status, head.ended_at_ms, head.invoke_at_ms) = (status, Some(now_ms), None);
         head.error = outcome
             .error
@@ -254,13 +253,23 @@ impl State {
             .map_err(|why| format!("{why} (workflows.history_max)"))
     }
 
+    fn expire_invocation(&mut self, rules: Rules, now_ms: u64) {
+        let invocation = self.head.invocation.as_ref();
+        if invocation.is_some_and(|it| it.deadline_ms <= now_ms) {
+            self.finish(Answer::lost(), rules, now_ms);
+        }
+    }
+
     fn due_ms(&self) -> u64 {
         let head = &self.head;
+        let trial_ms = head.trial.as_ref().map(|it| it.requested_at_ms);
         if let Some(ended_at_ms) = head.ended_at_ms {
             return if head.is_settled() {
                 head.expires_at_ms()
             } else {
-                ended_at_ms
+                let trial = head.invocation.as_ref();
+                let trial_ms = trial.map(|it| it.deadline_ms).or(trial_ms);
+                trial_ms.unwrap_or(ended_at_ms)
             };
         }
         let call_ms = self
@@ -274,7 +283,7 @@ impl State {
                 None,
             ],
             None => [
-                head.invoke_at_ms,
+                trial_ms.or(head.invoke_at_ms),
                 call_ms,
                 self.timers.first().map(|(due_ms, _)| *due_ms),
             ],

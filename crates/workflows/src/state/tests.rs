@@ -11,6 +11,8 @@ use crate::event::{CallRetry, Target};
 use crate::head::Invocation;
 use crate::{Checkpoint, ErrorObject, Notify, Refusal, Status};
 
+mod resume;
+
 const RULES: Rules = Rules {
     history_bytes_max: 1 << 20,
     operations_max: 8,

@@ -3,6 +3,7 @@
 use parking_lot::Mutex;
 use protocol::Destination;
 use protocol::destination::QueuedNotification;
+use protocol::workflow::Resume;
 use queue::Delivery;
 
 use super::*;
@@ -110,4 +111,23 @@ async fn approved_workflow_is_leased_before_older_starts() {
         .await
         .unwrap();
     assert_eq!(leased[0].delivery.origin, Origin::Workflow(old));
+}
+
+#[tokio::test]
+async fn resumed_workflow_runs_the_hook_for_each_end() {
+    let node = Node::start(WorkflowsSettings::default()).await;
+    let (hook, workflows, space) = (set_hook(&node), &node.workflows, &node.space);
+    let id = node.begin(None, &callback()).await.unwrap().id;
+    let overdue = workflows.change((space, id), Read::First, |state, now_ms| {
+        state.head.deadline_ms = now_ms;
+        Ok(())
+    });
+    overdue.await.unwrap();
+    let resumed = Box::pin(workflows.resume(space, id, Resume::default()));
+    assert_eq!(resumed.await.unwrap().status, Status::Running);
+    let error = ErrorObject::default();
+    workflows.stop(space, id, &error).await.unwrap();
+    node.work().await;
+    let expected = [(Status::TimedOut, 1, true), (Status::Stopped, 2, true)];
+    assert_eq!(*hook.0.lock(), expected);
 }

@@ -1,0 +1,61 @@
+//! A request to resume an execution, and what its head has while other code is on trial.
+
+use protocol::Version;
+use protocol::application::ReleaseId;
+use protocol::function::DurableSpec;
+use serde::{Deserialize, Serialize};
+
+use crate::Head;
+
+/// How an execution is to be resumed.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct Resumption {
+    pub(crate) force: bool,
+    /// The code that it moves to.
+    pub(crate) code: Option<Code>,
+    /// The positions of the calls whose executions were removed or stopped.
+    pub(crate) lost_calls: Vec<usize>,
+}
+
+/// What a new execution of a function runs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Code {
+    pub(crate) version: Option<Version>,
+    pub(crate) release: Option<ReleaseId>,
+    pub(crate) durable: DurableSpec,
+}
+
+/// A move that waits for the first invocation of the new code. Status and history stay as they are until that accepts it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Trial {
+    pub(crate) resumption: Resumption,
+    /// Also tells it from other trials of the execution.
+    pub(crate) requested_at_ms: u64,
+    /// How many events its invocation knows of, once that has begun.
+    pub(crate) events_seen: Option<usize>,
+}
+
+impl Head {
+    /// Whether it waits for the trial of other code.
+    pub fn is_moving(&self) -> bool {
+        self.trial.is_some()
+    }
+
+    /// Its trial, if that is the invocation that runs.
+    pub(crate) fn running_trial(&self) -> Option<&Trial> {
+        self.trial.as_deref().filter(|it| it.events_seen.is_some())
+    }
+
+    /// The release in which the invocation that runs makes its calls.
+    pub(crate) fn release_of_invocation(&self) -> Option<&ReleaseId> {
+        let trial = self.running_trial();
+        let code = trial.and_then(|it| it.resumption.code.as_ref());
+        code.map_or(&self.release, |it| &it.release).as_ref()
+    }
+
+    pub(crate) fn runs(&self, code: &Code) -> bool {
+        self.version == code.version && self.release == code.release
+    }
+}

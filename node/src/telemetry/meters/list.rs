@@ -401,7 +401,7 @@ pub const METERS: &[Meter] = &[
             "status",
             &["running", "succeeded", "failed", "timed_out", "stopped"],
         )],
-        "workflows that this node started (`running`), and those that it ended, by status",
+        "workflows that this node started or resumed (`running`), and those that it ended, by status",
     ),
     counter(
         "hearth_workflow_checkpoints_total",

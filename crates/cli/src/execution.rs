@@ -17,13 +17,19 @@ use crate::options::{self, Options};
 use crate::table::table;
 
 mod callback;
+mod cancel;
+mod each;
+mod filter;
 mod reference;
+mod resume;
 mod retry;
 pub(crate) mod timeline;
 mod wait;
 
 use callback::{CallbackArgs, CompleteArgs, FailArgs};
+use cancel::CancelArgs;
 use reference::Reference;
+use resume::ResumeArgs;
 use retry::RetryArgs;
 use wait::WaitArgs;
 
@@ -51,13 +57,17 @@ pub enum ExecutionCommand {
     /// Wait for the end of an execution and print its result; exit code 1 if it did not succeed
     Wait(WaitArgs),
 
-    /// Cancel an execution that is waiting or running
-    #[command(visible_alias = "stop")]
-    Cancel(ExecutionArgs),
+    /// Cancel executions that are waiting or running
+    #[command(visible_alias = "stop", after_help = each::after_help(cancel::HELP))]
+    Cancel(CancelArgs),
 
     /// Run failed or expired executions again, each as a new execution with the same payload
-    #[command(after_help = retry::AFTER_HELP)]
+    #[command(after_help = each::after_help(retry::HELP))]
     Retry(RetryArgs),
+
+    /// Continue failed workflows at the operation that failed
+    #[command(after_help = each::after_help(resume::HELP))]
+    Resume(ResumeArgs),
 
     /// Complete a callback of a workflow with a result
     #[command(after_help = callback::AFTER_HELP)]
@@ -156,15 +166,9 @@ pub(crate) async fn run(
             callback::heartbeat(&api, options, args, console).await
         }
         ExecutionCommand::Wait(args) => wait::run(&api, options, args, console).await,
-        ExecutionCommand::Retry(args) => retry::run(&api, options, args, console).await,
-        ExecutionCommand::Cancel(args) => {
-            let id = id_of(args).await?;
-            let answer = one(&api, options, Method::DELETE, id).await?;
-            match options.json {
-                true => Ok(console.json(&answer.text())?),
-                false => Ok(console.text(&format!("cancelled {id}"))?),
-            }
-        }
+        ExecutionCommand::Cancel(args) => Box::pin(cancel::run(&api, options, args, console)).await,
+        ExecutionCommand::Retry(args) => Box::pin(retry::run(&api, options, args, console)).await,
+        ExecutionCommand::Resume(args) => Box::pin(resume::run(&api, options, args, console)).await,
     }
 }
 
@@ -275,11 +279,7 @@ async fn list(
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     let found = all(api, options, args).await?;
-    if options.json {
-        let text = serde_json::to_string(&found).expect("executions have a JSON form");
-        return Ok(console.json(&text)?);
-    }
-    if found.is_empty() {
+    if found.is_empty() && !options.json {
         let is_filtered = args.function.is_some() || args.status.is_some() || args.since.is_some();
         let suffix = if is_filtered {
             " match the filters"
@@ -288,6 +288,22 @@ async fn list(
         };
         let space = &options.space;
         writeln!(console.err, "no executions in space {space}{suffix}")?;
+        return Ok(());
+    }
+    print_list(found, options, console)
+}
+
+/// Prints executions as JSON, or as a table if there are any.
+fn print_list(
+    found: Vec<Execution>,
+    options: &Options,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    if options.json {
+        let text = serde_json::to_string(&found).expect("executions have a JSON form");
+        return Ok(console.json(&text)?);
+    }
+    if found.is_empty() {
         return Ok(());
     }
     let rows = found.into_iter().map(|execution| {

@@ -34,7 +34,7 @@ const COMMANDS: [(SpaceUse, &[&str]); 4] = [
         "alias set", "alias list", "alias show", "alias delete",
         "subscription create", "subscription list", "subscription get", "subscription delete",
         "event-type create", "event-type list", "event-type get", "event-type delete",
-        "execution list", "execution get", "execution wait", "execution cancel", "execution retry",
+        "execution list", "execution get", "execution wait", "execution cancel", "execution retry", "execution resume",
         "execution show", "execution logs", "execution complete", "execution fail", "execution heartbeat",
         "schedule create", "schedule list", "schedule get", "schedule enable", "schedule disable", "schedule delete",
         "domain add", "domain list", "domain remove",

@@ -1,5 +1,6 @@
 use crate::testing::{Server, check_ok, parse};
 
+mod filters;
 mod workflows;
 
 const ID: &str = "01935b9e-7c1a-7000-8000-000000000001";
@@ -71,7 +72,7 @@ fn wait_outlasts_an_outage_but_not_a_refusal() {
 
 #[test]
 fn unknown_execution_has_a_hint_at_its_space() {
-    for command in ["show", "logs", "get", "stop", "wait", "complete"] {
+    for command in ["show", "logs", "get", "stop", "wait", "resume", "complete"] {
         let server = Server::new(&[("404 Not Found", &[], "{}")]);
         let outcome = server.run(&format!("execution {command} {ID}"));
         assert_eq!(outcome.code, 1, "{outcome:?}");

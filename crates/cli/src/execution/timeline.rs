@@ -6,7 +6,7 @@ use protocol::workflow::{OperationType, Timeline, TimelineOperation};
 use protocol::{Execution, ExecutionId, InvocationId};
 use reqwest::Method;
 
-use super::{Answered, accept, format_time, one, shown_status};
+use super::{Answered, accept, format_time, one, resume, shown_status};
 use crate::api::{Api, Call};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
@@ -73,6 +73,9 @@ pub(super) async fn show(
             operations(&timeline),
             invocations(&timeline)
         ))?;
+    }
+    if let Some(hint) = resume::hint(&execution, options) {
+        writeln!(console.err, "hint: {hint}")?;
     }
     Ok(())
 }

@@ -10,7 +10,7 @@ use support::Backoff;
 use tokio::time::Instant;
 
 use super::timeline::lacks_details;
-use super::{Answered, Reference, accept, print_result, shown_status};
+use super::{Answered, Reference, accept, print_result, resume, shown_status};
 use crate::api::{Answer, Api, Call};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
@@ -105,5 +105,7 @@ fn ended(
         None => String::new(),
     };
     let message = format!("execution {id} is {status}{why}");
-    Err(Failure::new(Exit::Failed, message))
+    let mut failure = Failure::new(Exit::Failed, message);
+    failure.hints.extend(resume::hint(execution, options));
+    Err(failure)
 }

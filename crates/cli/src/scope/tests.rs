@@ -25,7 +25,9 @@ fn line(command: &str) -> String {
         "execution get" | "execution wait" | "execution cancel" | "execution retry" => {
             "01a2b3c4-d5e6-7f80-8182-838485868788"
         }
-        "execution show" | "execution logs" => "01a2b3c4-d5e6-7f80-8182-838485868788",
+        "execution show" | "execution logs" | "execution resume" => {
+            "01a2b3c4-d5e6-7f80-8182-838485868788"
+        }
         "execution complete" | "execution fail" | "execution heartbeat" => "c0ffee",
         "schedule create" => "s --every 1m --function f",
         "domain add" => "a.example f",

@@ -1,0 +1,88 @@
+//! `hearth execution cancel`: ends executions that wait or run.
+
+use clap::Args;
+use protocol::execution::Status;
+use protocol::{ExecutionId, Space};
+use reqwest::{Method, StatusCode};
+
+use super::each::{self, Outcome, Terms};
+use super::filter::{FilterArgs, print_dry_run};
+use super::{Reference, one};
+use crate::api::{Api, Call};
+use crate::console::Console;
+use crate::failure::{Exit, Failure};
+use crate::options::Options;
+
+pub(super) const HELP: &str = "\
+It applies to the statuses accepted, queued, running and waiting. A cancelled execution cannot be retried or resumed.";
+
+const TERMS: Terms = Terms {
+    done: "cancelled",
+    skipped: Some(("alreadyEnded", "already ended")),
+};
+
+/// In the order in which an execution has them, so that one that advances during the search is found.
+const UNFINISHED: [Status; 3] = [Status::Accepted, Status::Queued, Status::Running];
+
+/// Arguments of `hearth execution cancel`.
+#[derive(Debug, Clone, Args)]
+pub struct CancelArgs {
+    /// ID of the execution, as `function invoke --async` and `list` print it, or `FUNCTION/NAME` of a workflow
+    #[arg(value_name = "ID", required_unless_present = "all")]
+    named: Option<Reference>,
+
+    #[command(flatten)]
+    filter: FilterArgs,
+
+    /// With --all: cancel the executions; without it, the command only counts them
+    #[arg(long, conflicts_with = "named")]
+    yes: bool,
+}
+
+/// Cancels the executions that the arguments select.
+///
+/// # Errors
+/// When a request failed, the named execution has ended, `--all` lacks `--yes`, or the user stopped the command.
+pub(super) async fn run(
+    api: &Api,
+    options: &Options,
+    args: &CancelArgs,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    if let Some(named) = &args.named {
+        let id = named.resolve(api, options).await?;
+        let answer = one(api, options, Method::DELETE, id).await?;
+        if options.json {
+            return Ok(console.json(&answer.text())?);
+        }
+        return Ok(console.text(&format!("cancelled {id}"))?);
+    }
+    let found = args.filter.find(api, options, &UNFINISHED, true).await?;
+    if args.filter.dry_run {
+        return print_dry_run(found, TERMS.done, options, console);
+    }
+    if !args.yes && !found.is_empty() {
+        let (count, space) = (found.len(), &options.space);
+        let message = format!(
+            "nothing was cancelled: the filter selects {count} in space {space}, whose work would be lost"
+        );
+        let hint = "list them with --dry-run, and confirm with --yes";
+        return Err(Failure::new(Exit::Failed, message).hint(hint));
+    }
+    // Newest first: otherwise each cancellation would let the next selected execution start.
+    let ids: Vec<_> = found.into_iter().rev().map(|it| it.id).collect();
+    let request = move |id| cancel(api, &options.space, id);
+    let report = each::send_all(TERMS, &ids, request, console.is_watched).await;
+    report.finish(options, console)
+}
+
+async fn cancel(api: &Api, space: &Space, id: ExecutionId) -> Result<Outcome, Failure> {
+    let text = id.to_string();
+    let path = ["v1", "spaces", space.as_str(), "executions", &text];
+    let answer = api.call(Call::delete(&path)).await?;
+    if matches!(answer.status, StatusCode::NOT_FOUND | StatusCode::CONFLICT) {
+        return Ok(Outcome::Skipped);
+    }
+    answer.accept()?;
+    Ok(Outcome::done(id))
+}

@@ -1,0 +1,186 @@
+//! Cancels, retries or resumes many executions, several at once, and reports what became of them.
+
+use protocol::ExecutionId;
+use reqwest::StatusCode;
+use serde::Serialize;
+use serde_json::json;
+
+use crate::api::Answer;
+use crate::bulk;
+use crate::console::Console;
+use crate::failure::{Exit, Failure};
+use crate::options::Options;
+
+const HELP: &str = "\
+With --all, the command selects the executions first, so it takes none twice. It goes on after one that is refused, and then exits \
+with 1. Any other error and Ctrl-C stop it after the requests in flight. It always prints how many executions it has changed, and shows \
+a progress bar for more than 500 if standard error is a terminal.
+
+Exit codes:
+  0 success, 1 refused, 64 invalid usage, 69 no response, 77 not authorised, 130 stopped by Ctrl-C";
+
+/// The words of a command's report.
+#[derive(Clone, Copy)]
+pub(super) struct Terms {
+    /// What it does to an execution, such as `cancelled`.
+    pub(super) done: &'static str,
+    /// The field of the JSON report, and the text, for executions that need no change.
+    pub(super) skipped: Option<(&'static str, &'static str)>,
+}
+
+/// The node's answer for one execution.
+pub(super) enum Outcome {
+    Done(Done),
+    Refused(Refused),
+    /// It needs no change any more.
+    Skipped,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Done {
+    pub(super) id: ExecutionId,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) retried_as: Option<ExecutionId>,
+}
+
+#[derive(Serialize)]
+pub(super) struct Refused {
+    pub(super) id: ExecutionId,
+    pub(super) message: String,
+}
+
+/// What a command did.
+pub(super) struct Report {
+    terms: Terms,
+    /// The number of selected executions.
+    count: usize,
+    pub(super) done: Vec<Done>,
+    refused: Vec<Refused>,
+    pub(super) skipped: usize,
+    /// Why the command stopped before it had an answer for all.
+    failure: Option<Failure>,
+}
+
+/// The end of a command's help: its own text, and what all three have in common.
+pub(super) fn after_help(own: &str) -> String {
+    format!("{own}\n\n{HELP}")
+}
+
+/// Sends a request for each execution, in order.
+pub(super) async fn send_all<Request>(
+    terms: Terms,
+    ids: &[ExecutionId],
+    request: impl Fn(ExecutionId) -> Request,
+    is_watched: bool,
+) -> Report
+where
+    Request: Future<Output = Result<Outcome, Failure>>,
+{
+    let count = ids.len();
+    let bar = bulk::progress_bar(terms.done, count, is_watched);
+    let tally = bulk::send_all(ids, move |id| request(*id), &bar, bulk::ctrl_c()).await;
+    bar.finish_and_clear();
+    let mut report = Report {
+        terms,
+        count,
+        done: Vec::new(),
+        refused: Vec::new(),
+        skipped: 0,
+        failure: stop_reason(tally.failure, count - tally.outcomes.len(), count),
+    };
+    for outcome in tally.outcomes {
+        match outcome {
+            Outcome::Done(done) => report.done.push(done),
+            Outcome::Refused(refused) => report.refused.push(refused),
+            Outcome::Skipped => report.skipped += 1,
+        }
+    }
+    report
+}
+
+impl Outcome {
+    /// The outcome for an execution that was changed in place.
+    pub(super) fn done(id: ExecutionId) -> Self {
+        let retried_as = None;
+        Self::Done(Done { id, retried_as })
+    }
+
+    /// The outcome for an error that concerns only this execution; `None` for any other answer.
+    pub(super) fn refusal(id: ExecutionId, answer: &Answer) -> Option<Self> {
+        matches!(answer.status, StatusCode::NOT_FOUND | StatusCode::CONFLICT).then(|| {
+            let message = answer.failure().message;
+            Self::Refused(Refused { id, message })
+        })
+    }
+}
+
+impl Report {
+    /// Prints the report.
+    ///
+    /// # Errors
+    /// When a request failed, an execution was refused, or the user stopped the command.
+    pub(super) fn finish(
+        self,
+        options: &Options,
+        console: &mut Console<'_>,
+    ) -> Result<(), Failure> {
+        if options.json {
+            console.json(&self.to_json())?;
+        } else {
+            self.print(console)?;
+        }
+        if let Some(failure) = self.failure {
+            return Err(failure);
+        }
+        if self.refused.is_empty() {
+            return Ok(());
+        }
+        let (refused, count, done) = (self.refused.len(), self.count, self.terms.done);
+        let message = format!("{refused} of {count} could not be {done}");
+        Err(Failure::new(Exit::Failed, message))
+    }
+
+    fn to_json(&self) -> String {
+        let mut report = json!({});
+        report[self.terms.done] = json!(self.done);
+        report["refused"] = json!(self.refused);
+        if let Some((field, _)) = self.terms.skipped {
+            report[field] = json!(self.skipped);
+        }
+        report.to_string()
+    }
+
+    fn print(&self, console: &mut Console<'_>) -> Result<(), Failure> {
+        for Refused { id, message } in &self.refused {
+            writeln!(console.err, "{id}: {message}")?;
+        }
+        console.text(&format!("{}: {}", self.terms.done, self.done.len()))?;
+        if let Some((_, text)) = self.terms.skipped
+            && self.skipped > 0
+        {
+            writeln!(console.err, "{text}: {}", self.skipped)?;
+        }
+        if !self.refused.is_empty() {
+            writeln!(console.err, "refused: {}", self.refused.len())?;
+        }
+        Ok(())
+    }
+}
+
+/// Why `left` of `count` executions have no outcome.
+fn stop_reason(failure: Option<Failure>, left: usize, count: usize) -> Option<Failure> {
+    let failure = match failure {
+        // With `--json`, the body would be a second document after the report.
+        Some(failure) => Failure {
+            body: None,
+            ..failure
+        },
+        None if left > 0 => Failure::new(Exit::Interrupted, "stopped by Ctrl-C"),
+        None => return None,
+    };
+    if failure.exit == Exit::Unauthorised {
+        return Some(failure);
+    }
+    Some(failure.hint(format!("{left} of {count} left: repeat the command")))
+}

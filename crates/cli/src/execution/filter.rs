@@ -1,0 +1,116 @@
+//! The executions that `cancel`, `retry` and `resume` select with `--all`.
+
+use std::time::Duration;
+
+use clap::Args;
+use protocol::execution::Status;
+use protocol::{Execution, FunctionId};
+
+use super::{ListArgs, WAITING, WantedStatus, print_list, status};
+use crate::api::Api;
+use crate::console::Console;
+use crate::failure::Failure;
+use crate::options::{self, Options};
+
+/// The statuses of executions that can be retried or resumed.
+pub(super) const FAILED: [Status; 2] = [Status::Failed, Status::Expired];
+
+/// The alternative to a command's argument `named`.
+#[derive(Debug, Clone, Args)]
+pub(super) struct FilterArgs {
+    /// Select all executions of the space that the command applies to
+    #[arg(long, conflicts_with = "named")]
+    all: bool,
+
+    /// With --all: only executions of this function
+    #[arg(long, value_name = "ID", conflicts_with = "named")]
+    function: Option<FunctionId>,
+
+    /// With --all: only executions with this status
+    #[arg(long, value_name = "STATUS", value_parser = status, conflicts_with = "named")]
+    status: Option<WantedStatus>,
+
+    /// With --all: only executions that were accepted within this time, such as `1h`
+    #[arg(long, value_name = "DURATION", value_parser = options::duration, conflicts_with = "named")]
+    since: Option<Duration>,
+
+    /// With --all: list the selected executions, and change nothing
+    #[arg(long, conflicts_with = "named")]
+    pub(super) dry_run: bool,
+}
+
+impl FilterArgs {
+    /// Lists all matching executions, oldest first. Commands do this before their first change, because an execution may fail
+    /// again and match once more. `--status` names one of `statuses`, or `waiting` if `allows_waiting` is set.
+    ///
+    /// # Errors
+    /// When `--status` names another status, the function is unknown, or a request fails.
+    pub(super) async fn find(
+        &self,
+        api: &Api,
+        options: &Options,
+        statuses: &[Status],
+        allows_waiting: bool,
+    ) -> Result<Vec<Execution>, Failure> {
+        let mut found = Vec::new();
+        for status in self.statuses(statuses, allows_waiting)? {
+            let list = ListArgs {
+                function: self.function.clone(),
+                status: Some(status),
+                since: self.since,
+                limit: usize::MAX,
+            };
+            found.extend(super::all(api, options, &list).await?);
+        }
+        if let Some(function) = &self.function
+            && found.is_empty()
+        {
+            // A misspelt name is not the same as nothing to do.
+            let (space, function) = (options.space.as_str(), function.as_str());
+            let path = ["v1", "spaces", space, "functions", function];
+            api.get(&path).await?;
+        }
+        found.sort_by_key(|execution| execution.id);
+        // An execution whose status changed meanwhile may be in two lists.
+        found.dedup_by_key(|execution| execution.id);
+        Ok(found)
+    }
+
+    fn statuses(
+        &self,
+        statuses: &[Status],
+        allows_waiting: bool,
+    ) -> Result<Vec<WantedStatus>, Failure> {
+        let Some(wanted) = self.status else {
+            return Ok(statuses.iter().copied().map(WantedStatus::from).collect());
+        };
+        let mut names: Vec<_> = statuses.iter().copied().map(Status::as_str).collect();
+        names.extend(allows_waiting.then_some(WAITING));
+        let name = if wanted.is_waiting {
+            WAITING
+        } else {
+            wanted.status.as_str()
+        };
+        if names.contains(&name) {
+            return Ok(vec![wanted]);
+        }
+        let names = names.join(", ");
+        let message = format!("--status is {name}, expected one of: {names}");
+        Err(Failure::usage(message))
+    }
+}
+
+/// Prints what `--dry-run` has selected. `done` is a word such as `cancelled`.
+///
+/// # Errors
+/// When the write fails.
+pub(super) fn print_dry_run(
+    found: Vec<Execution>,
+    done: &str,
+    options: &Options,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    let count = found.len();
+    print_list(found, options, console)?;
+    Ok(writeln!(console.err, "would be {done}: {count}")?)
+}

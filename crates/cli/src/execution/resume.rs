@@ -1,0 +1,117 @@
+//! `hearth execution resume`: continues workflows at the operation that failed.
+
+use clap::Args;
+use protocol::{Execution, ExecutionId};
+use reqwest::Method;
+use serde_json::json;
+
+use super::each::{self, Outcome, Terms};
+use super::filter::{FAILED, FilterArgs, print_dry_run};
+use super::{Reference, accept};
+use crate::api::{Answer, Api, Call};
+use crate::console::Console;
+use crate::failure::Failure;
+use crate::function::invoke::space_option;
+use crate::options::Options;
+
+pub(super) const HELP: &str = "\
+It applies to workflows that failed or timed out, and with --latest also to `--status waiting`. Stored steps do not run again. The \
+command does not wait for the end of a workflow. For other executions, use `hearth execution retry`.";
+
+const TERMS: Terms = Terms {
+    done: "resumed",
+    skipped: None,
+};
+
+/// Arguments of `hearth execution resume`.
+#[derive(Debug, Clone, Args)]
+pub struct ResumeArgs {
+    /// ID of the workflow, as `function invoke --async` and `list` print it, or its `FUNCTION/NAME`
+    #[arg(value_name = "ID", required_unless_present = "all")]
+    named: Option<Reference>,
+
+    /// Move the workflow to the live code, if its history fits that code
+    #[arg(long)]
+    latest: bool,
+
+    /// Resume even if steps ran after the failure, or an at-most-once step has no known outcome
+    #[arg(long)]
+    force: bool,
+
+    #[command(flatten)]
+    filter: FilterArgs,
+}
+
+/// Resumes the workflows that the arguments select.
+///
+/// # Errors
+/// When a request failed, a workflow cannot be resumed, or the user stopped the command.
+pub(super) async fn run(
+    api: &Api,
+    options: &Options,
+    args: &ResumeArgs,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    if let Some(named) = &args.named {
+        let id = named.resolve(api, options).await?;
+        let answer = accept(send(api, options, args, id).await?)?;
+        if options.json {
+            return Ok(console.json(&answer.text())?);
+        }
+        return Ok(console.text(&format!("resumed {id}"))?);
+    }
+    let mut found = args.filter.find(api, options, &FAILED, args.latest).await?;
+    let is_job = |it: &&Execution| it.workflow.is_none() && it.retried_as.is_none();
+    let jobs = found.iter().filter(is_job).count();
+    if jobs > 0 {
+        writeln!(
+            console.err,
+            "jobs left out: {jobs}; run them again with `hearth execution retry`"
+        )?;
+    }
+    found.retain(|it| it.workflow.is_some());
+    if args.filter.dry_run {
+        return print_dry_run(found, TERMS.done, options, console);
+    }
+    let ids: Vec<_> = found.into_iter().map(|it| it.id).collect();
+    let request = move |id| resume(api, options, args, id);
+    let report = each::send_all(TERMS, &ids, request, console.is_watched).await;
+    report.finish(options, console)
+}
+
+/// How to go on after a workflow has failed; `None` for any other execution.
+pub(super) fn hint(execution: &Execution, options: &Options) -> Option<String> {
+    let (id, space) = (execution.id, space_option(options));
+    (execution.workflow.is_some() && FAILED.contains(&execution.status)).then(|| {
+        format!(
+            "continue it with `hearth execution resume {id}{space}`; add --latest once a fix is deployed"
+        )
+    })
+}
+
+async fn resume(
+    api: &Api,
+    options: &Options,
+    args: &ResumeArgs,
+    id: ExecutionId,
+) -> Result<Outcome, Failure> {
+    let answer = send(api, options, args, id).await?;
+    if let Some(refusal) = Outcome::refusal(id, &answer) {
+        return Ok(refusal);
+    }
+    answer.accept()?;
+    Ok(Outcome::done(id))
+}
+
+async fn send(
+    api: &Api,
+    options: &Options,
+    args: &ResumeArgs,
+    id: ExecutionId,
+) -> Result<Answer, Failure> {
+    let (space, id) = (options.space.as_str(), id.to_string());
+    let path = ["v1", "spaces", space, "executions", &id, "resume"];
+    let body = json!({"force": args.force, "latest": args.latest});
+    let call = Call::new(Method::POST, &path, Some(body.to_string().into_bytes()));
+    api.call(call).await
+}

@@ -1,0 +1,156 @@
+use serde_json::{Value, json};
+
+use crate::testing::{Server, check_ok, parse};
+
+const PATH: &str = "/v1/spaces/default/executions";
+const REFUNDED: &str = r#"{"errors":[{"message":"step refund ran after the failure"}]}"#;
+
+fn id(number: u8) -> String {
+    format!("01935b9e-7c1a-7000-8000-{number:012}")
+}
+
+fn job(number: u8, status: &str) -> Value {
+    json!({
+        "id": id(number), "space": "default", "functionId": "f", "status": status,
+        "acceptedAtMs": 0, "acceptedBy": "n1", "attemptsMade": 1, "attempts": [],
+    })
+}
+
+fn workflow(number: u8, status: &str) -> Value {
+    let mut workflow = job(number, status);
+    workflow["workflow"] = json!({"name": "order", "isWaiting": status == "running"});
+    workflow
+}
+
+fn page(executions: &[Value]) -> String {
+    json!({"executions": executions, "next": null}).to_string()
+}
+
+/// The requests that change something, sorted, since they are concurrent.
+fn changes(server: &Server) -> Vec<String> {
+    let lines = server.requests().into_iter().map(|sent| sent.line);
+    let mut lines: Vec<_> = lines.filter(|line| !line.starts_with("GET")).collect();
+    lines.sort();
+    lines
+}
+
+#[test]
+fn named_workflow_is_resumed_with_its_options() {
+    let id = id(1);
+    for (options, force, latest) in [
+        ("", false, false),
+        ("--force", true, false),
+        ("--latest", false, true),
+    ] {
+        let server = Server::new(&[("200 OK", &[], "{}")]);
+        let outcome = server.run(&format!("execution resume {id} {options}"));
+        check_ok(&outcome, &format!("resumed {id}\n"));
+        let request = server.request();
+        assert_eq!(request.line, format!("POST {PATH}/{id}/resume"));
+        let body: Value = serde_json::from_str(&request.body).unwrap();
+        assert_eq!(body, json!({"force": force, "latest": latest}));
+    }
+    let server = Server::new(&[("409 Conflict", &[], REFUNDED)]);
+    let outcome = server.run(&format!("execution resume {id}"));
+    assert_eq!(outcome.code, 1);
+    assert!(outcome.err.contains("step refund ran"), "{outcome:?}");
+}
+
+#[test]
+fn resume_takes_each_workflow_once_and_goes_on_after_a_refusal() {
+    let mut failed: Vec<_> = (1..=30).map(|number| workflow(number, "failed")).collect();
+    failed.push(job(31, "failed"));
+    let server = Server::new(&[
+        ("200 OK", &[], &page(&failed)),
+        ("200 OK", &[], &page(&[workflow(7, "expired")])),
+        ("409 Conflict", &[], REFUNDED),
+        ("200 OK", &[], "{}"),
+    ]);
+    let outcome = server.run("execution resume --all --function f --latest --json");
+    assert_eq!(outcome.code, 1, "{outcome:?}");
+    let report: Value = serde_json::from_str(&outcome.out).unwrap();
+    assert_eq!(report["resumed"].as_array().unwrap().len(), 29);
+    let reason = &report["refused"][0]["message"];
+    assert_eq!(reason, "step refund ran after the failure");
+    for text in ["jobs left out: 1", "1 of 30 could not be resumed"] {
+        assert!(outcome.err.contains(text), "{outcome:?}");
+    }
+    let expected = (1..=30).map(|number| format!("POST {PATH}/{}/resume", id(number)));
+    assert_eq!(changes(&server), expected.collect::<Vec<_>>());
+}
+
+#[test]
+fn cancel_by_filter_needs_confirmation() {
+    let server = Server::new(&[("200 OK", &[], &page(&[job(1, "queued")]))]);
+    let outcome = server.run("execution cancel --all");
+    assert_eq!((outcome.code, changes(&server).len()), (1, 0));
+    for text in ["selects 1 in space default", "--yes"] {
+        assert!(outcome.err.contains(text), "{outcome:?}");
+    }
+}
+
+#[test]
+fn execution_that_ends_before_its_cancellation_is_no_failure() {
+    let server = Server::new(&[
+        ("200 OK", &[], &page(&[job(2, "queued"), job(1, "queued")])),
+        ("409 Conflict", &[], "{}"),
+        ("200 OK", &[], "{}"),
+    ]);
+    let outcome = server.run("execution cancel --all --status queued --yes");
+    check_ok(&outcome, "cancelled: 1\n");
+    assert_eq!(outcome.err, "already ended: 1\n");
+    let expected = [1, 2].map(|number| format!("DELETE {PATH}/{}", id(number)));
+    assert_eq!(changes(&server), expected);
+}
+
+#[test]
+fn dry_run_lists_the_selection_and_changes_nothing() {
+    let failed = page(&[workflow(2, "failed"), job(1, "failed")]);
+    let running = page(&[workflow(2, "running"), job(1, "running")]);
+    for (command, listed, selected) in [
+        ("retry", &failed, 1),
+        ("resume", &failed, 2),
+        ("resume --latest --status waiting", &running, 2),
+        ("cancel --yes --status waiting", &running, 2),
+    ] {
+        let server = Server::new(&[("200 OK", &[], listed.as_str())]);
+        let outcome = server.run(&format!("execution {command} --all --dry-run"));
+        let rows: Vec<_> = outcome.out.lines().skip(1).collect();
+        assert_eq!((outcome.code, rows.len()), (0, 1), "{outcome:?}");
+        assert!(rows[0].starts_with(&id(selected)), "{outcome:?}");
+        assert!(outcome.err.ends_with("ed: 1\n"), "{outcome:?}");
+        assert!(changes(&server).is_empty(), "{command}");
+    }
+}
+
+#[test]
+fn unclear_selection_sends_nothing() {
+    let server = Server::new(&[("200 OK", &[], "{}")]);
+    for (command, status) in [
+        ("cancel", "failed"),
+        ("retry", "succeeded"),
+        ("resume", "waiting"),
+    ] {
+        let outcome = server.run(&format!("execution {command} --all --status {status}"));
+        assert_eq!(outcome.code, 64, "{outcome:?}");
+        let id = id(1);
+        for arguments in ["--function f", &format!("{id} --dry-run")] {
+            assert!(parse(&format!("execution {command} {arguments}")).is_err());
+        }
+    }
+    assert!(server.requests().is_empty());
+}
+
+#[test]
+fn failed_workflow_points_to_resume() {
+    let (id, failed) = (id(1), workflow(1, "failed"));
+    let server = Server::new(&[("200 OK", &[], &failed.to_string())]);
+    let outcome = server.run(&format!("execution wait {id} --space shop"));
+    let command = format!("`hearth execution resume {id} --space shop`");
+    assert!(outcome.err.contains(&command), "{outcome:?}");
+
+    let server = Server::new(&[("200 OK", &[], &page(&[failed]))]);
+    let outcome = server.run("execution retry --all");
+    check_ok(&outcome, "retried: 0\n");
+    assert!(outcome.err.contains("execution resume"), "{outcome:?}");
+}

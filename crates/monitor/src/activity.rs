@@ -85,6 +85,14 @@ impl Monitor {
         }
     }
 
+    /// Marks the paused functions, which every node knows from its registry.
+    pub(crate) fn mark_paused(&self, activity: &mut Activity) {
+        let registry = self.control.registry.get();
+        for function in &mut activity.functions {
+            function.paused = registry.is_paused(&function.space, &function.function_id);
+        }
+    }
+
     /// Adds what only admins may see.
     pub(crate) fn add_nodes(&self, activity: &mut Activity, reports: &Parts<NodeReport>) {
         let mut dead_letters = reports
@@ -192,6 +200,7 @@ fn merge_function(key: &FunctionKey, reports: &[(&str, &FunctionReport)]) -> Fun
         errors_last_hour: all().map(|report| report.errors_last_hour).sum(),
         failed_workflows_last_hour: all().map(|report| report.failed_workflows_last_hour).sum(),
         nodes: placements.collect(),
+        paused: false,
         queue: all()
             .filter_map(|report| report.queue.clone())
             .reduce(|left, right| QueueDepth {

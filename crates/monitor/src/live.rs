@@ -63,6 +63,7 @@ impl Monitor {
         let merge = async {
             let reports = self.live.reports.get(tick, (), Box::pin(gather)).await;
             let mut merged = activity::merge(&reports, scope);
+            self.mark_paused(&mut merged);
             if *scope == Scope::Cluster {
                 self.add_nodes(&mut merged, &reports);
             }

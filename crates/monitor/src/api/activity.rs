@@ -62,6 +62,8 @@ pub struct FunctionActivity {
     pub failed_workflows_last_hour: u64,
     /// Where it runs, by the name of the node.
     pub nodes: BTreeMap<String, Placement>,
+    /// Whether its background work is held.
+    pub paused: bool,
     /// Its queued events and invocations; absent without any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub queue: Option<QueueDepth>,

@@ -282,6 +282,21 @@ await step('the overview leads to failed workflows', async () => {
   await see(page.getByRole('table', { name: 'Executions' }), 'failed workflow');
 });
 
+await step('failed workflows are counted, refused with the reason, and resumed by force', async () => {
+  const dialog = page.getByRole('dialog');
+  const refusal = { status: 409, json: { errors: [{ message: `step ${MARKUP} ran` }] } };
+  await page.route('**/resume', (route) => route.fulfill(refusal), { times: 1 });
+  await button(page, 'Resume all').click();
+  await see(dialog, /^1 workflow of/);
+  await button(dialog, 'Resume all').click();
+  await check('resume', `step ${MARKUP} ran`);
+  await dialog.getByLabel('Force').check();
+  const sent = page.waitForRequest('**/resume');
+  await button(dialog, 'Resume all').click();
+  assert.deepEqual((await sent).postDataJSON(), { force: true, latest: false });
+  await see(page, '1 of 1 workflow resumed');
+});
+
 await step('the list of users names the spaces of a viewer', async () => {
   await api('PUT', `${SPACE}/viewers/${ada.id}`);
   await visit(page, 'users');
@@ -302,7 +317,12 @@ await step('a viewer is offered no rollback, call or event, and cannot end a wor
   assert.equal(await button(page, 'Publish').count(), 0);
   await visit(page, `executions/${waiting}`);
   await see(page, 'approval waiting');
-  assert.equal(await page.getByRole('button', { name: /^(Stop workflow|\w+ callback)$/ }).count(), 0);
+  assert.equal(await page.getByRole('button', { name: /^(Stop workflow|Move to .*|\w+ callback)$/ }).count(), 0);
+  for (const [path, text] of Object.entries({ executions: waiting, 'functions/order': 'Last failures' })) {
+    await visit(page, path);
+    await see(page, text);
+    assert.equal(await page.getByRole('button', { name: / all$|^Pause function$/ }).count(), 0);
+  }
 });
 
 await finish();

@@ -116,7 +116,7 @@ await step('create a schedule, a subscription, a limit, a key, a user and a memb
   }
 });
 
-await step('a member cancels an execution, retries a failed one, and pages through them', async () => {
+await step('a member cancels, retries and pages through executions, and pauses a function', async () => {
   const refund = (DATABASE) => ({ ...record('refund', { DELAY_MS: '200', DATABASE }), delivery: { attempts: 1 } });
   await api('POST', `${SPACE}/functions`, refund('db-old'));
   await settle();
@@ -159,6 +159,24 @@ await step('a member cancels an execution, retries a failed one, and pages throu
   await link(member, 'Older').click();
   await link(member, failed).waitFor();
   assert.equal(await member.getByRole('table', { name: 'Executions' }).locator('tbody tr').count(), 3);
+
+  await visit(member, 'functions/refund');
+  await submitDialog(member, 'Pause function');
+  await see(member, 'Paused since');
+  const held = await submit('refund');
+  await visit(member, 'queues');
+  await see(member.getByRole('row', { name: 'refund' }), /^paused$/);
+  await visit(member, 'executions?function=refund&status=queued');
+  await waitForExecution(held, 'queued');
+  await button(member, 'Cancel all').click();
+  await see(member, '51 executions of function refund selected');
+  await member.getByLabel('to confirm').fill('51');
+  await member.keyboard.press('Enter');
+  await see(member, '51 of 51 executions cancelled');
+  await waitForExecution(held, 'cancelled');
+  await visit(member, 'functions/refund');
+  await submitDialog(member, 'Resume function');
+  await waitForExecution(await submit('refund'), 'succeeded');
   await member.close();
 });
 

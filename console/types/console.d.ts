@@ -41,7 +41,12 @@ interface FailingFunction {
 }
 
 /** An application with its releases, newest first, and the number of copies that each of its workers should have. */
-type Application = Api['ApplicationView'] & { releases: Api['ReleaseView'][]; workers: Map<string, number> };
+type Application = Api['ApplicationView'] & {
+  releases: Api['ReleaseView'][];
+  workers: Map<string, number>;
+  /** The paused functions of its space. */
+  pausedIds: string[];
+};
 
 /** A release, as the charts mark it. */
 interface ReleaseMark {

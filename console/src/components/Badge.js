@@ -3,7 +3,7 @@ import { html } from '../lib/html.js';
 const TONES = Object.entries({
   good: ['healthy', 'alive', 'active', 'warm', 'delivered', 'matched', 'enabled', 'current', 'succeeded', 'valid'],
   info: ['live', 'frozen', 'queued', 'started', 'running', 'admin', 'checking', 'ordering', 'waiting', 'ready'],
-  warn: ['reconnecting', 'draining', 'drained', 'silent', 'retrying', 'warning', 'degraded', 'recent errors'],
+  warn: ['reconnecting', 'draining', 'drained', 'silent', 'retrying', 'warning', 'degraded', 'recent errors', 'paused'],
   bad: ['dead', 'failing', 'failed', 'expired', 'critical', 'error', 'timed out', 'down', 'unhealthy'],
 });
 
@@ -14,4 +14,12 @@ const TONES = Object.entries({
 export function Badge({ state }) {
   const tone = TONES.find(([, states]) => states.includes(state))?.[0] ?? 'muted';
   return html`<span class="badge ${tone}">${state}</span>`;
+}
+
+/**
+ * The state of a function. A paused one can also be active or failing, since synchronous calls go on.
+ * @param {{ state: string, isPaused?: boolean }} props
+ */
+export function FunctionBadges({ state, isPaused }) {
+  return html`<span><${Badge} state=${state} />${isPaused && html` <${Badge} state="paused" />`}</span>`;
 }

@@ -12,13 +12,20 @@ import { announce } from './Toast.js';
  * @param {string} [props.submit]
  * @param {'primary' | 'danger'} [props.tone]
  * @param {boolean} [props.isQuery] whether it changes nothing, so that viewers see it too
+ * @param {(closed: AbortSignal) => void} [props.onOpen] starts what should last only while it is open
  * @param {(fields: Fields) => Promise<string>} props.onSubmit returns the message of its success
  * @param {Children} props.children
  */
-export function DialogButton({ label, title = label, submit = label, tone, isQuery, onSubmit, children }) {
+export function DialogButton({ label, title = label, submit = label, tone, isQuery, onOpen, onSubmit, children }) {
   const [isOpen, setOpen] = useState(false);
   const dialog = useRef(/** @type {HTMLDialogElement | null} */ (null));
-  useLayoutEffect(() => dialog.current?.showModal(), [isOpen]);
+  useLayoutEffect(() => {
+    if (!isOpen) return;
+    dialog.current?.showModal();
+    const closed = new AbortController();
+    onOpen?.(closed.signal);
+    return () => closed.abort();
+  }, [isOpen]);
   const close = () => dialog.current?.close();
 
   /** @param {Fields} fields */

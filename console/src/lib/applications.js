@@ -30,6 +30,7 @@ export async function completeApplications(space, views, signal) {
   const workerIds = new Set(
     functions.filter((record) => workerCopies(record) !== undefined).map((it) => it.functionId),
   );
+  const pausedIds = functions.filter((record) => record.pausedAtMs).map((it) => it.functionId ?? '');
   const applications = [];
   for (const view of views) {
     const { releases } = await readBody(spacePath(space, 'applications', view.name, 'releases'), signal);
@@ -39,7 +40,7 @@ export async function completeApplications(space, views, signal) {
       const published = await readBody(spacePath(space, 'functions', id, 'versions', String(version)), signal);
       workers.set(id, workerCopies(published.function));
     }
-    applications.push({ ...view, releases, workers });
+    applications.push({ ...view, releases, workers, pausedIds });
   }
   return applications;
 }

@@ -78,7 +78,7 @@ export function describeSource(record) {
  */
 export function flattenSettings(record, prefix = '') {
   const entries = Object.entries(record).flatMap(([name, value]) => {
-    if (!prefix && ['space', 'functionId', 'version'].includes(name)) return [];
+    if (!prefix && ['space', 'functionId', 'version', 'pausedAtMs', 'resumedAtMs'].includes(name)) return [];
     // With its defaults it is an empty object, which has no paths.
     if (!prefix && name === 'durable' && value)
       return [[name, 'true'], ...Object.entries(flattenSettings(value, 'durable.'))];

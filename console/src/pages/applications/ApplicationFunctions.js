@@ -1,4 +1,4 @@
-import { Badge } from '../../components/Badge.js';
+import { FunctionBadges } from '../../components/Badge.js';
 import { Card } from '../../components/Card.js';
 import { Empty } from '../../components/Empty.js';
 import { FunctionLink } from '../../components/FunctionLink.js';
@@ -10,7 +10,7 @@ import { html } from '../../lib/html.js';
 import { pageUrl } from '../../lib/paths.js';
 import { instancesByNode } from '../functions/FunctionTable.js';
 
-/** @typedef {ReturnType<typeof functionsOf>[number] & { state: string }} Row */
+/** @typedef {ReturnType<typeof functionsOf>[number] & { state: string, paused: boolean }} Row */
 
 /** @type {Column<Row>[]} */
 const COLUMNS = [
@@ -18,7 +18,7 @@ const COLUMNS = [
     title: 'Function',
     cell: (row) => html`<${FunctionLink} ...${row} />${row.copies !== undefined && html` <small>worker</small>`}`,
   },
-  { title: 'State', cell: (row) => html`<${Badge} state=${row.state} />` },
+  { title: 'State', cell: (row) => html`<${FunctionBadges} state=${row.state} isPaused=${row.paused} />` },
   { title: 'Version', cell: (row) => row.version },
   { title: 'Instances', cell: instancesByNode },
   { title: 'Calls/s', kind: 'number', cell: (row) => ofCalls(row, (rates) => formatRate(rates.callsPerSecond)) },
@@ -43,6 +43,7 @@ export function ApplicationFunctions({ application, activity }) {
   const rows = functionsOf(application, activity).map((row) => ({
     ...row,
     state: activity ? functionState(row.activity, row.copies) : 'unknown',
+    paused: row.activity?.paused ?? application.pausedIds.includes(row.functionId),
   }));
   return html`
     <${Card} title="Functions">

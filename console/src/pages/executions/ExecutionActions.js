@@ -1,11 +1,12 @@
 import { DialogButton } from '../../components/DialogButton.js';
 import { request } from '../../lib/api.js';
-import { hasEnded, hasFailed } from '../../lib/executions.js';
+import { executionState, hasEnded, hasFailed } from '../../lib/executions.js';
 import { html } from '../../lib/html.js';
 import { pageUrl, spacePath } from '../../lib/paths.js';
+import { LatestNotice, ResumeChoices, resumeOptions } from './ResumeChoices.js';
 
 /**
- * Cancels an execution that has not ended, or retries one that has failed. A workflow can only be stopped.
+ * Cancels an execution that has not ended, retries a failed job, or resumes a workflow.
  * @param {{ execution: Api['ExecutionDetail'], onChanged: () => void }} props
  */
 export function ExecutionActions({ execution, onChanged }) {
@@ -25,15 +26,33 @@ export function ExecutionActions({ execution, onChanged }) {
     return 'Queued again, as a new execution.';
   }
 
+  /** @param {Fields} fields */
+  async function resume(fields) {
+    await request('POST', `${path}/resume`, resumeOptions(fields));
+    onChanged();
+    return fields.latest ? 'The workflow continues with the latest code.' : 'The workflow continues.';
+  }
+
+  // The keys keep an open dialog from turning into another one when the execution fails meanwhile.
+  if (workflow && hasFailed(execution)) {
+    return html`
+      <${DialogButton} key="resume" label="Resume" title="Resume this workflow" tone="primary" onSubmit=${resume}>
+        <${ResumeChoices} />
+      <//>
+    `;
+  }
   if (workflow) {
     if (hasEnded(execution)) return null;
+    const move = html`
+      <${DialogButton} key="move" label="Move to latest code" onSubmit=${resume}><${LatestNotice} /><//>
+    `;
     return html`
-      <${DialogButton} label="Stop workflow" tone="danger" onSubmit=${cancel}>
+      ${executionState(execution) === 'waiting' && move}
+      <${DialogButton} key="stop" label="Stop workflow" tone="danger" onSubmit=${cancel}>
         <p>It ends now, whether it waits or runs, and cannot be continued. What its steps have done is not undone.</p>
       <//>
     `;
   }
-  // The keys keep an open dialog from turning into the other one when the execution fails meanwhile.
   if (!hasEnded(execution)) {
     return html`
       <${DialogButton} key="cancel" label="Cancel execution" tone="danger" onSubmit=${cancel}>

@@ -41,6 +41,7 @@ function Details({ execution, after }) {
     Status: html`<span aria-live="polite"><${Badge} state=${executionState(execution)} /></span>`,
     Function: html`<${FunctionLink} space=${space} functionId=${functionId} />`,
     Workflow: workflow?.name,
+    Group: execution.group,
     Version: workflow && (workflow.version ?? '$LATEST'),
     Reason: error?.code,
     Message: error?.message,

@@ -12,6 +12,7 @@ import { executionState } from '../../lib/executions.js';
 import { html } from '../../lib/html.js';
 import { pageUrl, spacePath, withQuery } from '../../lib/paths.js';
 import { useResource } from '../../lib/resource.js';
+import { BulkActions } from './BulkActions.js';
 import { ExecutionLink } from './ExecutionLink.js';
 
 const PAGE_LEN = 50;
@@ -23,6 +24,7 @@ const STATUSES = ['accepted', 'queued', 'running', 'succeeded', 'failed', 'cance
 const COLUMNS = [
   { title: 'Execution', kind: 'wide', cell: (row) => html`<${ExecutionLink} space=${row.space} id=${row.id} />` },
   { title: 'Name', cell: ({ id, workflow }) => (workflow && workflow.name !== id ? workflow.name : '–') },
+  { title: 'Group', cell: (row) => row.group ?? '–' },
   { title: 'Function', cell: (row) => html`<${FunctionLink} ...${row} />` },
   {
     title: 'Status',
@@ -53,8 +55,12 @@ export function ExecutionsPage({ space, query }) {
             An asynchronous invocation or a workflow appears here, with its status and result:
           <//>
         `;
+  const actions = html`
+    <${BulkActions} space=${space} filter=${filter} onChanged=${list.reload} />
+    <button onClick=${list.reload}>Refresh</button>
+  `;
   return html`
-    <${Page} title="Executions" about="Space ${space}" actions=${html`<button onClick=${list.reload}>Refresh</button>`}>
+    <${Page} title="Executions" about="Space ${space}" actions=${actions}>
       <${Card}>
         <${Filter} space=${space} page="executions" filter=${filter} statuses=${STATUSES} />
         <${Pending} resource=${list} />

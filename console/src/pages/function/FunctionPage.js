@@ -1,7 +1,8 @@
 import { ApplicationLink } from '../../components/ApplicationLink.js';
-import { Badge } from '../../components/Badge.js';
+import { FunctionBadges } from '../../components/Badge.js';
 import { Page } from '../../components/Page.js';
 import { Pending } from '../../components/Pending.js';
+import { Time } from '../../components/Time.js';
 import { expectedCopies, hasFunction, readApplications } from '../../lib/applications.js';
 import { plain } from '../../lib/format.js';
 import { describeSource, functionState } from '../../lib/functions.js';
@@ -13,6 +14,7 @@ import { isViewer } from '../../lib/session.js';
 import { ActivityTab } from './ActivityTab.js';
 import { CallTab } from './CallTab.js';
 import { LogsTab } from './LogsTab.js';
+import { PauseButton } from './PauseButton.js';
 import { SettingsTab } from './SettingsTab.js';
 import { SubscriptionsTab } from './SubscriptionsTab.js';
 import { VersionsTab } from './VersionsTab.js';
@@ -59,10 +61,12 @@ export function FunctionPage(route) {
   );
   const about =
     record &&
-    html`<${Badge} state=${live.activity ? functionState(live.activity.functions[0], copies) : 'unknown'} /> ${record.durable && 'durable '}${record.type}${isWorker && ' worker'} · ${plain(describeSource(record), 100)}`;
+    html`<${FunctionBadges} state=${live.activity ? functionState(live.activity.functions[0], copies) : 'unknown'} isPaused=${Boolean(record.pausedAtMs)} /> ${record.durable && 'durable '}${record.type}${isWorker && ' worker'} · ${plain(describeSource(record), 100)}`;
+  const actions = record && !isWorker && html`<${PauseButton} ...${{ id, path, record, reload }} />`;
   return html`
-    <${Page} title=${id} about=${about} live=${live}>
+    <${Page} title=${id} about=${about} actions=${actions} live=${live}>
       <${Pending} resource=${resource} />
+      ${record?.pausedAtMs && html`<p class="notice warn">Paused since <${Time} at=${record.pausedAtMs} />. Its events, jobs and workflows wait.</p>`}
       ${application && html`<p>Part of the application <${ApplicationLink} ...${application} />, release ${application.release}. Roll a release back there.</p>`}
       ${
         record &&

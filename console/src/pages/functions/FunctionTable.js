@@ -1,18 +1,22 @@
-import { Badge } from '../../components/Badge.js';
+import { FunctionBadges } from '../../components/Badge.js';
 import { FunctionLink } from '../../components/FunctionLink.js';
 import { Table } from '../../components/Table.js';
 import { formatCount, formatDuration, formatRate } from '../../lib/format.js';
 import { describeInstances, functionState } from '../../lib/functions.js';
 import { html } from '../../lib/html.js';
 
-/** @typedef {{ space: string, functionId: string, activity?: Api['FunctionActivity'], copies?: number }} Row */
+/** @typedef {{ space: string, functionId: string, activity?: Api['FunctionActivity'], copies?: number, paused?: boolean }} Row */
 
 /** @param {{ rows?: Row[], withSpace?: boolean, children: Children }} props */
 export function FunctionTable({ rows, withSpace, children }) {
   /** @type {Column<Row>[]} */
   const columns = [
     { title: 'Function', cell: (row) => html`<${FunctionLink} ...${row} withSpace=${withSpace} />` },
-    { title: 'State', cell: (row) => html`<${Badge} state=${functionState(row.activity, row.copies)} />` },
+    {
+      title: 'State',
+      cell: (row) =>
+        html`<${FunctionBadges} state=${functionState(row.activity, row.copies)} isPaused=${row.paused} />`,
+    },
     { title: 'Instances', kind: 'wide', cell: instancesByNode },
     { title: 'Calls/s', kind: 'number', cell: (row) => formatRate(row.activity?.rates.callsPerSecond) },
     { title: 'Errors/s', kind: 'number', cell: (row) => formatRate(row.activity?.rates.errorsPerSecond) },

@@ -25,8 +25,10 @@ export function FunctionsPage({ space }) {
     const { functionId = '' } = record;
     const activity = activities.get(functionId);
     const copies = live.activity && expectedCopies(record, applications);
-    const text = [functionId, record.type, functionState(activity, copies)].join(' ').toLowerCase();
-    return text.includes(search.trim().toLowerCase()) ? [{ space, functionId, activity, copies }] : [];
+    const paused = Boolean(record.pausedAtMs);
+    const text = [functionId, record.type, functionState(activity, copies), paused ? 'paused' : ''].join(' ');
+    const isShown = text.toLowerCase().includes(search.trim().toLowerCase());
+    return isShown ? [{ space, functionId, activity, copies, paused }] : [];
   });
   const empty = search
     ? html`<${Empty} title="No function matches">Search by name, type or state.<//>`

@@ -1,4 +1,4 @@
-import { Badge } from '../../components/Badge.js';
+import { FunctionBadges } from '../../components/Badge.js';
 import { Card } from '../../components/Card.js';
 import { Empty } from '../../components/Empty.js';
 import { FunctionLink } from '../../components/FunctionLink.js';
@@ -22,7 +22,11 @@ export function QueuesPage({ space }) {
   /** @type {Column<Api['FunctionActivity'] & Api['QueueDepth']>[]} */
   const columns = [
     { title: 'Function', cell: (row) => html`<${FunctionLink} ...${row} withSpace=${isAdmin()} />` },
-    { title: 'State', cell: (row) => html`<${Badge} state=${row.failing ? 'failing' : functionState(row)} />` },
+    {
+      title: 'State',
+      cell: (row) =>
+        html`<${FunctionBadges} state=${row.failing ? 'failing' : functionState(row)} isPaused=${row.paused} />`,
+    },
     { title: 'Waiting', kind: 'number', cell: (row) => formatCount(row.waiting) },
     { title: 'Running', kind: 'number', cell: (row) => formatCount(row.running) },
     { title: 'Oldest entry', kind: 'number', cell: (row) => html`<${Time} at=${row.oldestAtMs} />` },

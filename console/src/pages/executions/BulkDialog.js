@@ -1,0 +1,96 @@
+import { Bar } from '../../components/Bar.js';
+import { DialogButton } from '../../components/DialogButton.js';
+import { ErrorNotice } from '../../components/ErrorNotice.js';
+import { formatCount, plain } from '../../lib/format.js';
+import { html } from '../../lib/html.js';
+import { spacePath } from '../../lib/paths.js';
+import { useState } from '../../vendor/hooks.js';
+import { ExecutionLink } from './ExecutionLink.js';
+import { findMatching, sendAll } from './bulk.js';
+
+/**
+ * @typedef {object} Action
+ * @property {string} label
+ * @property {string} noun what it applies to
+ * @property {string} done such as `cancelled`
+ * @property {string[]} statuses
+ * @property {boolean} [needsStatus] whether it is offered only if the filter names the status
+ * @property {boolean} [isCancel] whether it loses work, so that the user has to type the count
+ * @property {(execution: Api['Execution']) => boolean} applies
+ * @property {(path: string, fields: Fields) => Promise<unknown>} send
+ * @property {() => Children} view its consequences and options
+ */
+
+/**
+ * @typedef {object} Selection
+ * @property {string[]} [ids] those that are still to be changed
+ * @property {AbortSignal} [closed]
+ * @property {number} [sent] while requests are sent, how many have an answer
+ * @property {import('./bulk.js').Tally['refused']} [refused]
+ * @property {unknown} [error] why they could not be counted
+ */
+
+const REFUSALS_SHOWN = 5;
+
+/**
+ * Counts the matching executions when it opens, and changes exactly those. Closing it stops the requests.
+ * @param {{ action: Action, space: string, filter: Fields, onChanged: () => void }} props
+ */
+export function BulkDialog({ action, space, filter, onChanged }) {
+  const [{ ids, closed, sent, refused = [], error }, setSelection] = useState(/** @type {Selection} */ ({}));
+
+  /** @param {AbortSignal} closed */
+  async function count(closed) {
+    setSelection({});
+    const statuses = filter.status ? [filter.status] : action.statuses;
+    const wanted = { functionId: filter.function, statuses, applies: action.applies };
+    try {
+      const ids = await findMatching(space, wanted, closed);
+      // Oldest first, each cancellation would let the next selected execution start.
+      if (action.isCancel) ids.reverse();
+      if (!closed.aborted) setSelection({ ids, closed });
+    } catch (error) {
+      if (!closed.aborted) setSelection({ error });
+    }
+  }
+
+  /** @param {Fields} fields */
+  async function change(fields) {
+    if (!ids || !closed) throw new Error('The executions are not counted yet. Nothing was changed.');
+    if (action.isCancel && fields.typed.replace(/[,\s]/g, '') !== String(ids.length))
+      throw new Error(`That is not ${formatCount(ids.length)}. Nothing was cancelled.`);
+    /** @param {Selection} next */
+    const show = (next) => closed.aborted || setSelection({ ids, closed, ...next });
+    /** @param {string} id */
+    const send = (id) => action.send(spacePath(space, 'executions', id), fields);
+    show({ sent: 0 });
+    const tally = await sendAll(ids, send, closed, (sent) => show({ sent }));
+    onChanged();
+    const summary = `${formatCount(tally.done.size)} of ${formatCount(ids.length, action.noun)} ${action.done}.`;
+    if (closed.aborted || tally.done.size === ids.length) return summary;
+    // A cancellation is refused only after the end.
+    if (action.isCancel && !tally.error) return `${summary} The others had ended.`;
+    show({ ids: ids.filter((id) => !tally.done.has(id)), refused: tally.refused });
+    throw new Error(`${summary} ${tally.error?.message ?? `${formatCount(tally.refused.length)} refused.`}`);
+  }
+
+  const scope = filter.function ? `function ${plain(filter.function)}` : `space ${plain(space)}`;
+  const selected = ids ? `${formatCount(ids.length, action.noun)} of ${scope} selected.` : !error && 'Counting…';
+  const progress =
+    ids &&
+    sent !== undefined &&
+    html`<${Bar} share=${sent / ids.length} /><p>${formatCount(sent)} done. Closing this dialog stops the rest.</p>`;
+  const refusals = refused
+    .slice(0, REFUSALS_SHOWN)
+    .map(({ id, message }) => html`<p key=${id}><${ExecutionLink} space=${space} id=${id} />: ${plain(message)}</p>`);
+  const tone = action.isCancel ? 'danger' : undefined;
+  return html`
+    <${DialogButton} label=${action.label} tone=${tone} onOpen=${count} onSubmit=${change}>
+      <p role="status"><strong>${selected}</strong></p>
+      <${ErrorNotice} error=${error} />
+      <${action.view} />
+      ${progress}
+      ${refusals}
+    <//>
+  `;
+}

@@ -1,0 +1,63 @@
+// Finds the executions that match a filter, and sends a request for each.
+
+import { ApiError } from '../../lib/api.js';
+import { spacePath, withQuery } from '../../lib/paths.js';
+import { readBody } from '../../lib/resource.js';
+
+/** @typedef {{ done: Set<string>, refused: { id: string, message: string }[], error?: Error }} Tally */
+
+/** The most that the API allows. */
+const PAGE_LEN = 1000;
+/** A browser opens six connections to a node, and other tabs need some. */
+const AT_ONCE = 4;
+
+/**
+ * The IDs of all matching executions, oldest first, each once.
+ * @param {string} space
+ * @param {{ functionId?: string, statuses: string[], applies: (execution: Api['Execution']) => boolean }} filter
+ * @param {AbortSignal} signal
+ */
+export async function findMatching(space, { functionId, statuses, applies }, signal) {
+  /** @type {Set<string>} */
+  const ids = new Set();
+  for (const status of statuses) {
+    const query = { function: functionId, status, limit: PAGE_LEN };
+    let after = '';
+    do {
+      /** @type {Api['Executions']} */
+      const page = await readBody(withQuery(spacePath(space, 'executions'), { ...query, after }), signal);
+      for (const { id } of page.executions.filter(applies)) ids.add(id);
+      after = page.next ?? '';
+    } while (after);
+  }
+  return [...ids].sort();
+}
+
+/**
+ * Goes on after an execution that is refused. Any other error, and the signal, stop it after the requests in flight.
+ * @param {string[]} ids
+ * @param {(id: string) => Promise<unknown>} send
+ * @param {AbortSignal} signal
+ * @param {(count: number) => void} onProgress
+ */
+export async function sendAll(ids, send, signal, onProgress) {
+  /** @type {Tally} */
+  const tally = { done: new Set(), refused: [] };
+  let next = 0;
+  async function work() {
+    while (next < ids.length && !tally.error && !signal.aborted) {
+      const id = ids[next++];
+      try {
+        await send(id);
+        tally.done.add(id);
+      } catch (error) {
+        const isRefusal = error instanceof ApiError && [404, 409].includes(error.status);
+        if (isRefusal) tally.refused.push({ id, message: error.message });
+        else tally.error ??= /** @type {Error} */ (error);
+      }
+      onProgress(tally.done.size + tally.refused.length);
+    }
+  }
+  await Promise.all(Array.from({ length: AT_ONCE }, work));
+  return tally;
+}

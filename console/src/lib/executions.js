@@ -1,7 +1,11 @@
 // What the status of an execution allows.
 
-/** @param {Api['Execution']} execution */
-export const hasEnded = ({ status }) => !['accepted', 'queued', 'running'].includes(status);
+/**
+ * A failed workflow that waits for the trial of other code has not ended.
+ * @param {Api['Execution']} execution
+ */
+export const hasEnded = ({ status, workflow }) =>
+  !['accepted', 'queued', 'running'].includes(status) && !workflow?.isMoving;
 
 /**
  * Whether it ended in a way that a retry can mend.

@@ -17,7 +17,7 @@ import { findMatching, sendAll } from './bulk.js';
  * @property {boolean} [needsStatus] whether it is offered only if the filter names the status
  * @property {boolean} [isCancel] whether it loses work, so that the user has to type the count
  * @property {(execution: Api['Execution']) => boolean} applies
- * @property {(path: string, fields: Fields) => Promise<unknown>} send
+ * @property {(path: string, fields: Fields) => Promise<Partial<Api['Execution']>>} send
  * @property {() => Children} view its consequences and options
  */
 
@@ -61,12 +61,17 @@ export function BulkDialog({ action, space, filter, onChanged }) {
       throw new Error(`That is not ${formatCount(ids.length)}. Nothing was cancelled.`);
     /** @param {Selection} next */
     const show = (next) => closed.aborted || setSelection({ ids, closed, ...next });
+    let moving = 0;
     /** @param {string} id */
-    const send = (id) => action.send(spacePath(space, 'executions', id), fields);
+    async function send(id) {
+      const { workflow } = await action.send(spacePath(space, 'executions', id), fields);
+      if (workflow?.isMoving) moving++;
+    }
     show({ sent: 0 });
     const tally = await sendAll(ids, send, closed, (sent) => show({ sent }));
     onChanged();
-    const summary = `${formatCount(tally.done.size)} of ${formatCount(ids.length, action.noun)} ${action.done}.`;
+    const trials = moving ? ` Waiting for the trial of the latest code: ${formatCount(moving)}.` : '';
+    const summary = `${formatCount(tally.done.size - moving)} of ${formatCount(ids.length, action.noun)} ${action.done}.${trials}`;
     if (closed.aborted || tally.done.size === ids.length) return summary;
     // A cancellation is refused only after the end.
     if (action.isCancel && !tally.error) return `${summary} The others had ended.`;

@@ -28,8 +28,10 @@ export function ExecutionActions({ execution, onChanged }) {
 
   /** @param {Fields} fields */
   async function resume(fields) {
-    await request('POST', `${path}/resume`, resumeOptions(fields));
+    /** @type {Api['Execution']} */
+    const resumed = await request('POST', `${path}/resume`, resumeOptions(fields));
     onChanged();
+    if (resumed.workflow?.isMoving) return 'The workflow waits for the trial of the latest code.';
     return fields.latest ? 'The workflow continues with the latest code.' : 'The workflow continues.';
   }
 

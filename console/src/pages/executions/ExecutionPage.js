@@ -43,6 +43,7 @@ function Details({ execution, after }) {
     Workflow: workflow?.name,
     Group: execution.group,
     Version: workflow && (workflow.version ?? '$LATEST'),
+    'Move to latest code': workflow?.isMoving ? 'waits for its trial' : workflow?.moveError,
     Reason: error?.code,
     Message: error?.message,
     [workflow ? 'Invocations' : 'Attempts']: execution.attemptsMade,

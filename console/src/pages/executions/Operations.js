@@ -39,14 +39,17 @@ export function Operations({ execution, operations, onChanged }) {
  * @param {Shared} shared
  */
 const listItems = (branches, shared) =>
-  branches.map((branch) => html`<${Operation} key=${branch.id} operation=${branch} shared=${shared} />`);
+  branches.map(
+    // A discarded operation has the ID of its successor.
+    (branch) => html`<${Operation} key="${branch.id}/${branch.startedAtMs}" operation=${branch} shared=${shared} />`,
+  );
 
 /** @param {{ operation: Branch, shared: Shared }} props */
 function Operation({ operation, shared }) {
   const { execution, startMs, endMs, onChanged } = shared;
   const { type, status, startedAtMs, endedAtMs, dueAtMs, error, children, depth } = operation;
   const [isExpanded, setExpanded] = useState(false);
-  const isActive = !hasEnded(execution) && ['STARTED', 'PENDING', 'READY'].includes(status);
+  const isActive = !hasEnded(execution) && !operation.discarded && ['STARTED', 'PENDING', 'READY'].includes(status);
   const durationMs = (endedAtMs ?? endMs) - startedAtMs;
   const scaleMs = Math.max(endMs - startMs, 1);
   const kind = operation.subType ?? inWords(type);
@@ -54,6 +57,7 @@ function Operation({ operation, shared }) {
   const attempts = operation.attempts?.at(-1)?.number ?? 0;
   const notes = [
     plain(kind, 100),
+    operation.discarded && 'discarded by a resume',
     attempts > 1 && `${attempts} attempts`,
     operation.parentId && depth === 0 && 'in a context of an earlier page',
   ];

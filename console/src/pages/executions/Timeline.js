@@ -1,6 +1,8 @@
 import { Card } from '../../components/Card.js';
 import { Pending } from '../../components/Pending.js';
+import { Time } from '../../components/Time.js';
 import { hasEnded } from '../../lib/executions.js';
+import { plain } from '../../lib/format.js';
 import { html } from '../../lib/html.js';
 import { pageUrl, spacePath, withQuery } from '../../lib/paths.js';
 import { useResource } from '../../lib/resource.js';
@@ -23,7 +25,7 @@ export function Timeline({ execution, after }) {
   // The interval changes when the workflow ends, which reads the timeline a last time.
   /** @type {Resource<Api['Timeline']>} */
   const resource = useResource(path, hasEnded(execution) ? undefined : INTERVAL_MS);
-  const { operations, invocations = [], next } = resource.data ?? {};
+  const { operations, invocations = [], resumptions = [], next } = resource.data ?? {};
   const pager = html`
     <nav class="row" aria-label="Pages">
       ${after && html`<a href=${pageUrl(space, ['executions', id])}>First operations</a>`}
@@ -36,6 +38,7 @@ export function Timeline({ execution, after }) {
     <${Card} title="Timeline" actions=${(after || next != null) && pager}>
       <${Pending} resource=${resource} />
       ${operations && html`<${Operations} execution=${execution} operations=${operations} onChanged=${resource.reload} />`}
+      ${resumptions.map(({ atMs, error }) => html`<p class="muted">Resumed at <${Time} at=${atMs} />${error && ` after ${plain(error)}`}</p>`)}
     <//>
     ${
       failed.length > 0 &&

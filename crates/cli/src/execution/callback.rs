@@ -153,7 +153,9 @@ async fn send(
 /// The ID of the one callback of an execution that has not ended.
 async fn only_open(api: &Api, options: &Options, id: ExecutionId) -> Result<String, Failure> {
     let operations = timeline::read(api, options, id).await?.operations;
-    let open = operations.into_iter().filter(|it| !it.status.is_end());
+    let open = operations
+        .into_iter()
+        .filter(|it| !it.status.is_end() && !it.discarded);
     let mut callbacks: Vec<_> = open.filter_map(|it| it.callback_id).collect();
     let count = callbacks.len();
     callbacks.pop().filter(|_| count == 1).ok_or_else(|| {

@@ -18,7 +18,7 @@ It applies to the statuses accepted, queued, running and waiting. A cancelled ex
 
 const TERMS: Terms = Terms {
     done: "cancelled",
-    skipped: Some(("alreadyEnded", "already ended")),
+    skipped: ("alreadyEnded", "already ended"),
 };
 
 /// In the order in which an execution has them, so that one that advances during the search is found.

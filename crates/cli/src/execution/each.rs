@@ -25,13 +25,15 @@ pub(super) struct Terms {
     /// What it does to an execution, such as `cancelled`.
     pub(super) done: &'static str,
     /// The field of the JSON report, and the text, for executions that need no change.
-    pub(super) skipped: Option<(&'static str, &'static str)>,
+    pub(super) skipped: (&'static str, &'static str),
 }
 
 /// The node's answer for one execution.
 pub(super) enum Outcome {
     Done(Done),
     Refused(Refused),
+    /// The node has accepted the move of a workflow, and decides about it later.
+    Pending(ExecutionId),
     /// It needs no change any more.
     Skipped,
 }
@@ -57,6 +59,7 @@ pub(super) struct Report {
     count: usize,
     pub(super) done: Vec<Done>,
     refused: Vec<Refused>,
+    pending: Vec<ExecutionId>,
     pub(super) skipped: usize,
     /// Why the command stopped before it had an answer for all.
     failure: Option<Failure>,
@@ -86,6 +89,7 @@ where
         count,
         done: Vec::new(),
         refused: Vec::new(),
+        pending: Vec::new(),
         skipped: 0,
         failure: stop_reason(tally.failure, count - tally.outcomes.len(), count),
     };
@@ -93,6 +97,7 @@ where
         match outcome {
             Outcome::Done(done) => report.done.push(done),
             Outcome::Refused(refused) => report.refused.push(refused),
+            Outcome::Pending(id) => report.pending.push(id),
             Outcome::Skipped => report.skipped += 1,
         }
     }
@@ -145,8 +150,9 @@ impl Report {
         let mut report = json!({});
         report[self.terms.done] = json!(self.done);
         report["refused"] = json!(self.refused);
-        if let Some((field, _)) = self.terms.skipped {
-            report[field] = json!(self.skipped);
+        report[self.terms.skipped.0] = json!(self.skipped);
+        if !self.pending.is_empty() {
+            report["pending"] = json!(self.pending);
         }
         report.to_string()
     }
@@ -156,10 +162,12 @@ impl Report {
             writeln!(console.err, "{id}: {message}")?;
         }
         console.text(&format!("{}: {}", self.terms.done, self.done.len()))?;
-        if let Some((_, text)) = self.terms.skipped
-            && self.skipped > 0
-        {
-            writeln!(console.err, "{text}: {}", self.skipped)?;
+        if !self.pending.is_empty() {
+            let count = self.pending.len();
+            console.text(&format!("waiting for the trial of the live code: {count}"))?;
+        }
+        if self.skipped > 0 {
+            writeln!(console.err, "{}: {}", self.terms.skipped.1, self.skipped)?;
         }
         if !self.refused.is_empty() {
             writeln!(console.err, "refused: {}", self.refused.len())?;

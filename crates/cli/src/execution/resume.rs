@@ -1,13 +1,14 @@
 //! `hearth execution resume`: continues workflows at the operation that failed.
 
 use clap::Args;
+use protocol::execution::Status;
+use protocol::workflow::Resume;
 use protocol::{Execution, ExecutionId};
-use reqwest::Method;
-use serde_json::json;
+use reqwest::{Method, StatusCode};
 
 use super::each::{self, Outcome, Terms};
 use super::filter::{FAILED, FilterArgs, print_dry_run};
-use super::{Reference, accept};
+use super::{Reference, accept, one};
 use crate::api::{Answer, Api, Call};
 use crate::console::Console;
 use crate::failure::Failure;
@@ -20,7 +21,7 @@ command does not wait for the end of a workflow. For other executions, use `hear
 
 const TERMS: Terms = Terms {
     done: "resumed",
-    skipped: None,
+    skipped: ("alreadyResumed", "already resumed"),
 };
 
 /// Arguments of `hearth execution resume`.
@@ -58,6 +59,12 @@ pub(super) async fn run(
         if options.json {
             return Ok(console.json(&answer.text())?);
         }
+        if answer.status == StatusCode::ACCEPTED {
+            let space = space_option(options);
+            return Ok(console.text(&format!(
+                "{id} waits for the trial of the live code; follow it with `hearth execution show {id}{space}`"
+            ))?);
+        }
         return Ok(console.text(&format!("resumed {id}"))?);
     }
     let mut found = args.filter.find(api, options, &FAILED, args.latest).await?;
@@ -73,8 +80,9 @@ pub(super) async fn run(
     if args.filter.dry_run {
         return print_dry_run(found, TERMS.done, options, console);
     }
+    let had_failed = found.iter().all(|it| it.status.is_end());
     let ids: Vec<_> = found.into_iter().map(|it| it.id).collect();
-    let request = move |id| resume(api, options, args, id);
+    let request = move |id| resume(api, options, args, id, had_failed);
     let report = each::send_all(TERMS, &ids, request, console.is_watched).await;
     report.finish(options, console)
 }
@@ -82,7 +90,8 @@ pub(super) async fn run(
 /// How to go on after a workflow has failed; `None` for any other execution.
 pub(super) fn hint(execution: &Execution, options: &Options) -> Option<String> {
     let (id, space) = (execution.id, space_option(options));
-    (execution.workflow.is_some() && FAILED.contains(&execution.status)).then(|| {
+    let is_settled = execution.workflow.as_ref().is_some_and(|it| !it.is_moving);
+    (is_settled && FAILED.contains(&execution.status)).then(|| {
         format!(
             "continue it with `hearth execution resume {id}{space}`; add --latest once a fix is deployed"
         )
@@ -94,13 +103,27 @@ async fn resume(
     options: &Options,
     args: &ResumeArgs,
     id: ExecutionId,
+    had_failed: bool,
 ) -> Result<Outcome, Failure> {
     let answer = send(api, options, args, id).await?;
+    if answer.status == StatusCode::ACCEPTED {
+        return Ok(Outcome::Pending(id));
+    }
+    // A called workflow is resumed with its caller, which may be selected too.
+    if had_failed && answer.status == StatusCode::CONFLICT && is_resumed(api, options, id).await {
+        return Ok(Outcome::Skipped);
+    }
     if let Some(refusal) = Outcome::refusal(id, &answer) {
         return Ok(refusal);
     }
     answer.accept()?;
     Ok(Outcome::done(id))
+}
+
+async fn is_resumed(api: &Api, options: &Options, id: ExecutionId) -> bool {
+    let answer = one(api, options, Method::GET, id).await;
+    let execution = answer.and_then(|answer| answer.json::<Execution>());
+    execution.is_ok_and(|it| matches!(it.status, Status::Running | Status::Succeeded))
 }
 
 async fn send(
@@ -111,7 +134,7 @@ async fn send(
 ) -> Result<Answer, Failure> {
     let (space, id) = (options.space.as_str(), id.to_string());
     let path = ["v1", "spaces", space, "executions", &id, "resume"];
-    let body = json!({"force": args.force, "latest": args.latest});
-    let call = Call::new(Method::POST, &path, Some(body.to_string().into_bytes()));
-    api.call(call).await
+    let (force, latest) = (args.force, args.latest);
+    let body = serde_json::to_vec(&Resume { force, latest }).expect("options have a JSON form");
+    api.call(Call::new(Method::POST, &path, Some(body))).await
 }

@@ -17,7 +17,7 @@ the command. For workflows, use `hearth execution resume`.";
 
 const TERMS: Terms = Terms {
     done: "retried",
-    skipped: Some(("alreadyRetried", "already retried")),
+    skipped: ("alreadyRetried", "already retried"),
 };
 
 /// Arguments of `hearth execution retry`.

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use protocol::workflow::{OperationType, Timeline, TimelineOperation};
+use protocol::workflow::{OperationType, Timeline, TimelineOperation, Workflow};
 use protocol::{Execution, ExecutionId, InvocationId};
 use reqwest::Method;
 
@@ -73,6 +73,12 @@ pub(super) async fn show(
             operations(&timeline),
             invocations(&timeline)
         ))?;
+        for resumption in &timeline.resumptions {
+            let after = resumption.error.as_deref().map(one_line);
+            let after = after.map(|it| format!(" after {it}")).unwrap_or_default();
+            let at = format_time(resumption.at_ms);
+            console.text(&format!("resumed: {at}{after}"))?;
+        }
     }
     if let Some(hint) = resume::hint(&execution, options) {
         writeln!(console.err, "hint: {hint}")?;
@@ -139,6 +145,7 @@ fn summary(execution: &Execution, answered: &Answered) -> String {
         ("input", input.map(|it| one_line(it.value.get()))),
         ("result", result.map(|it| one_line(it.value.get()))),
         ("error", error.map(|it| cut(&it.message, ERROR_CHARS_MAX))),
+        ("move", workflow.and_then(describe_move)),
         (
             "details",
             lacks_details(execution).then(|| "removed to make room".to_owned()),
@@ -148,6 +155,15 @@ fn summary(execution: &Execution, answered: &Answered) -> String {
         .into_iter()
         .filter_map(|(name, value)| Some(format!("{name}: {}", value?)));
     lines.collect::<Vec<_>>().join("\n")
+}
+
+/// The state of a move to the live code, unless it has succeeded.
+fn describe_move(workflow: &Workflow) -> Option<String> {
+    if workflow.is_moving {
+        return Some("waits for the trial of the live code".to_owned());
+    }
+    let why = workflow.move_error.as_deref()?;
+    Some(format!("rejected: {}", cut(why, ERROR_CHARS_MAX)))
 }
 
 /// A row for each operation, indented below its context, and one for each failed attempt.
@@ -163,7 +179,11 @@ fn operations(timeline: &Timeline) -> String {
         rows.push([
             format!("{indent}{}", name(operation)),
             operation.kind.to_string(),
-            operation.status.to_string(),
+            if operation.discarded {
+                "DISCARDED".to_owned()
+            } else {
+                operation.status.to_string()
+            },
             attempts.unwrap_or_default(),
             format_time(operation.started_at_ms),
             details(operation),
@@ -193,7 +213,7 @@ fn operations(timeline: &Timeline) -> String {
 }
 
 fn details(operation: &TimelineOperation) -> String {
-    let is_open = !operation.status.is_end();
+    let is_open = !operation.status.is_end() && !operation.discarded;
     let parts = [
         ("function", operation.function.as_deref().map(one_line)),
         ("execution", operation.execution.map(|id| id.to_string())),

@@ -50,7 +50,8 @@ pub(super) async fn run(
         let unfinished = match answer.and_then(accept) {
             Ok(answer) => {
                 let execution: Execution = answer.json()?;
-                if execution.status.is_end() {
+                let is_moving = execution.workflow.as_ref().is_some_and(|it| it.is_moving);
+                if execution.status.is_end() && !is_moving {
                     return ended(&execution, &answer, options, console);
                 }
                 read_at = Some(Instant::now());

@@ -80,6 +80,39 @@ fn resume_takes_each_workflow_once_and_goes_on_after_a_refusal() {
 }
 
 #[test]
+fn workflow_that_its_caller_has_resumed_is_no_failure() {
+    let server = Server::new(&[
+        ("200 OK", &[], &page(&[workflow(1, "failed")])),
+        ("409 Conflict", &[], "{}"),
+        ("200 OK", &[], &workflow(1, "running").to_string()),
+    ]);
+    let outcome = server.run("execution resume --all --status failed");
+    check_ok(&outcome, "resumed: 0\n");
+    assert_eq!(outcome.err, "already resumed: 1\n");
+}
+
+#[test]
+fn pending_move_is_neither_resumed_nor_an_end() {
+    let (id, mut moving) = (id(1), workflow(1, "failed"));
+    let server = Server::new(&[
+        ("200 OK", &[], &page(std::slice::from_ref(&moving))),
+        ("202 Accepted", &[], "{}"),
+    ]);
+    let outcome = server.run("execution resume --all --status failed --latest");
+    let expected = "resumed: 0\nwaiting for the trial of the live code: 1\n";
+    check_ok(&outcome, expected);
+    let outcome = server.run(&format!("execution resume {id} --latest"));
+    assert!(outcome.out.contains("waits for the trial"), "{outcome:?}");
+
+    moving["workflow"]["isMoving"] = json!(true);
+    let server = Server::new(&[
+        ("200 OK", &[], &moving.to_string()),
+        ("200 OK", &[], &workflow(1, "succeeded").to_string()),
+    ]);
+    check_ok(&server.run(&format!("execution wait {id}")), "");
+}
+
+#[test]
 fn cancel_by_filter_needs_confirmation() {
     let server = Server::new(&[("200 OK", &[], &page(&[job(1, "queued")]))]);
     let outcome = server.run("execution cancel --all");

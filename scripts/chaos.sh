@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Kills nodes under load and checks from outside what was promised; see cluster-tests.
 #
-# usage: scripts/chaos.sh [--release] [--minutes N] [--scenarios all|NAME,...] [--events N] [--parallel N] [--workflows N]
-#                         [--life N] [--actions FILE] [--containers] [--seed N] [--report FILE]
+# usage: scripts/chaos.sh [--release] [--minutes N] [--scenarios all|NAME,...] [--events N] [--grouped-jobs N] [--parallel N]
+#                         [--workflows N] [--life N] [--actions FILE] [--containers] [--seed N] [--report FILE]
 #
 # Without a choice: 5 minutes, all scenarios, 2,000 workflows and 3 minutes of life.
 # --release builds with optimisation. --help explains the others.

@@ -15,6 +15,7 @@ mod plot;
 mod report;
 mod run;
 pub mod scenario;
+mod senders;
 mod size;
 mod subscriber;
 pub mod upgrade;
@@ -22,6 +23,7 @@ mod writers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::ops::Range;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 pub use availability::{Availability, Injection, Invocation};
@@ -32,6 +34,8 @@ pub use report::Report;
 pub use run::{Outcome, run};
 pub use scenario::Scenario;
 pub use size::Size;
+
+use crate::order::{self, Groups, Violation};
 
 /// How long before a kill a success may not yet have reached the queue's disk or etcd.
 const UNSETTLED_MS: u64 = 2_000;
@@ -46,6 +50,7 @@ pub struct History {
     troubles: Vec<(u64, u64, Cause)>,
     calls: usize,
     jobs: Jobs,
+    groups: Groups,
     availability: Availability,
 }
 
@@ -81,6 +86,8 @@ pub enum Broken {
     FailedWithoutRun,
     /// More jobs ended as `interrupted` without having run than could hold a slot at the faults.
     TooManyInterrupted,
+    /// The next job of a group overtook or overlapped this one.
+    OutOfOrder,
     /// A ready node did not answer a synchronous call.
     CallHung,
     /// A synchronous call failed, and no fault explains that.
@@ -114,6 +121,8 @@ pub struct Findings {
     pub interrupted_without_run: usize,
     /// The slots that jobs could hold at the faults.
     pub slots_at_faults: usize,
+    /// The jobs in groups.
+    pub order: order::Counts,
     /// The longest time from the acceptance of an event to its first call.
     pub wait_ms_max: Option<u64>,
     /// The synchronous calls.
@@ -167,6 +176,8 @@ impl History {
                 self.jobs.failures.insert(id, code);
             }
             Line::Slots(slots) => self.jobs.slots_at_faults += slots,
+            Line::Grouped(job) => self.groups.add_accepted(job),
+            Line::Run(run) => self.groups.add_run(run),
             Line::Invoke(call) => self.availability.invocations.push(call),
             Line::Fault(fault) => self.availability.faults.push(fault),
         }
@@ -226,8 +237,27 @@ impl History {
             }
         }
         self.jobs.evaluate(&self.troubles, &mut findings);
+        self.evaluate_groups(&mut findings);
         findings.broken.extend(self.availability.evaluate());
         findings
+    }
+
+    fn evaluate_groups(&self, findings: &mut Findings) {
+        let has_fault = |span: &Range<u64>| {
+            self.troubles.iter().any(|(from, until, _)| {
+                from.saturating_sub(UNSETTLED_MS) <= span.end && span.start <= *until
+            })
+        };
+        let (counts, violations) = self.groups.evaluate(has_fault, |_| false);
+        findings.order = counts;
+        for (violation, what) in violations {
+            let broken = match violation {
+                Violation::OutOfOrder => Broken::OutOfOrder,
+                Violation::Lost => Broken::Lost,
+                Violation::Repeated => Broken::Repeated,
+            };
+            findings.broken.push((broken, what));
+        }
     }
 
     /// The fault at that time that may have kept a success from the queue.
@@ -265,6 +295,7 @@ impl fmt::Display for Broken {
             Self::RanTwice => "ran twice with one attempt",
             Self::FailedWithoutRun => "failed without having run",
             Self::TooManyInterrupted => "interrupted without having held a slot",
+            Self::OutOfOrder => "out of order",
             Self::CallHung => "call hung",
             Self::CallFailed => "call failed for no reason",
             Self::SlowNodeKeptWork => "slow node kept its work",
@@ -394,6 +425,20 @@ mod tests {
         check("trouble 11001 12000 killed", &both);
         check("trouble 5000 8999 session", &both);
         check("trouble 14000 16000 killed", &both);
+    }
+
+    #[test]
+    fn fault_explains_only_a_late_run_of_a_grouped_job() {
+        let broken = |lines: &str| -> Vec<Broken> {
+            let record = format!("grouped 0 0\ngrouped 0 1\nrun 0 1 9100 9200 succeeded\n{lines}");
+            evaluate(&record).broken.iter().map(|it| it.0).collect()
+        };
+        let (late, fault) = ("run 0 0 8000 9300 succeeded", "trouble 8500 9000 stopped");
+        let both = format!("{late}\nrun 0 0 9000 9100 succeeded");
+        assert_eq!(broken(fault), [Broken::Lost]);
+        assert_eq!(broken(&format!("{late}\n{fault}")), [Broken::OutOfOrder]);
+        assert_eq!(broken(&both), [Broken::OutOfOrder]);
+        assert_eq!(broken(&format!("{both}\n{fault}")), []);
     }
 
     #[test]

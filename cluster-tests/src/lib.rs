@@ -23,6 +23,7 @@ mod metrics;
 pub mod namespace;
 pub mod native;
 pub mod node;
+pub mod order;
 pub mod process;
 pub mod program;
 pub mod proxy;

@@ -6,6 +6,7 @@ use std::str::FromStr;
 use anyhow::{Context, bail};
 
 use super::{Injection, Invocation};
+use crate::order::{Job, Run};
 
 /// A line of the record.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -63,6 +64,10 @@ pub enum Line {
     },
     /// A fault affected nodes on which that function has this many slots.
     Slots(usize),
+    /// A job of a group was accepted.
+    Grouped(Job),
+    /// The function of the groups has run a job.
+    Run(Run),
     /// A client has made a synchronous call.
     Invoke(Invocation),
     /// A fault was injected.
@@ -173,6 +178,8 @@ impl fmt::Display for Line {
             Self::Ran(id) => write!(f, "ran {id}"),
             Self::Failed { id, code } => write!(f, "failed {id} {code}"),
             Self::Slots(slots) => write!(f, "slots {slots}"),
+            Self::Grouped(job) => write!(f, "grouped {job}"),
+            Self::Run(run) => write!(f, "run {run}"),
             Self::Invoke(call) => write!(f, "invoke {call}"),
             Self::Fault(Injection {
                 from_ms,
@@ -224,6 +231,11 @@ impl FromStr for Line {
                 code: code.into(),
             },
             ["slots", slots] => Self::Slots(slots.parse()?),
+            ["grouped", group, number] => Self::Grouped(Job {
+                group: group.parse()?,
+                number: number.parse()?,
+            }),
+            ["run", ..] => Self::Run(words[1..].join(" ").parse()?),
             ["invoke", begun_ms, ended_ms, entry, end, detail] => Self::Invoke(Invocation {
                 begun_ms: begun_ms.parse()?,
                 ended_ms: ended_ms.parse()?,
@@ -278,6 +290,9 @@ mod tests {
             "ran j-1",
             "failed j-1 interrupted",
             "slots 2",
+            "grouped 3 4",
+            "run 3 4 17 18 succeeded",
+            "run 3 4 17 18 failed",
             "emit e-1 accepted 17",
             "invoke 17 18 n1 ok n2",
             "invoke 17 18 n1 failed interrupted",
@@ -292,6 +307,7 @@ mod tests {
             "emit e-1 lost",
             "call a e-1 took x",
             "trouble 1 2",
+            "run 3 4 17 18 maybe",
             "trouble 1 2 bored",
             "invoke 1 2 n1 maybe n2",
         ] {

@@ -8,7 +8,7 @@ use anyhow::Context;
 use super::callers::CALLS_PER_SECOND;
 use super::plot::Plot;
 use super::report::{seconds, write_details};
-use super::{Broken, Findings, Report, scenario};
+use super::{Broken, Report, scenario};
 
 const HEAD: &str = "\
 | scenario | fault | seed | accepted | lost | duplicated | calls | failed calls | time to recover | longest wait | verdict |
@@ -55,22 +55,21 @@ impl Report {
         }
         Ok(())
     }
-
-    fn sum(&self, count: impl Fn(&Findings) -> usize) -> usize {
-        let outcomes = self.0.iter().filter_map(|(_, _, it)| it.as_ref().ok());
-        outcomes.map(|outcome| count(&outcome.findings)).sum()
-    }
 }
 
 impl fmt::Display for Page<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let report = self.report;
+        let order = report.order().map(|counts| {
+            format!("**{counts}.** Each group's jobs were sent through all nodes in turn.\n\n")
+        });
+        let order = order.unwrap_or_default();
         writeln!(
             f,
             "# Chaos report\n\n\
             Three nodes accept events and serve {CALLS_PER_SECOND} calls per second while faults are injected. `make chaos` writes this page.\n\n\
             **{} accepted events, {} lost.** The guarantees held in {} of {} scenarios. {} deliveries were duplicated, and {} of {} calls failed.\n\n\
-            {}\n\n## Results\n\n{HEAD}",
+            {order}{}\n\n## Results\n\n{HEAD}",
             report.sum(|findings| findings.accepted),
             report.sum(|findings| findings.count(Broken::Lost)),
             report.sum(|findings| usize::from(findings.broken.is_empty())),
@@ -131,7 +130,8 @@ mod tests {
     #[test]
     fn page_has_the_figures_of_the_record_and_its_plot() {
         let record = "subscriber a, emit 1 accepted 100, emit 2 accepted 200, call a 1 took 1300, call a 1 took 4000, \
-            trouble 1000 2000 killed, fault 1000 2000 3000, invoke 900 1500 n1 failed interrupted, invoke 1600 1605 n1 ok n2";
+            trouble 1000 2000 killed, fault 1000 2000 3000, invoke 900 1500 n1 failed interrupted, invoke 1600 1605 n1 ok n2, \
+            grouped 0 0, grouped 0 1, run 0 1 10 20 succeeded, run 0 0 30 40 succeeded";
         let mut history = History::default();
         for line in record.split(", ") {
             history.add(line.parse().unwrap());
@@ -153,6 +153,7 @@ mod tests {
         let page = std::fs::read_to_string(&path).unwrap();
         for part in [
             "**2 accepted events, 1 lost.** The guarantees held in 0 of 2 scenarios.",
+            "**2 jobs in groups, 1 out of order, 0 lost.**",
             "Made by a test.",
             "| 7 | 2 | 1 | 1 | 2 | 1 | 0.5 s | 1.2 s | BROKEN |",
             "| BROKE OFF |",

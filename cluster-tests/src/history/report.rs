@@ -6,7 +6,8 @@ use tabled::builder::Builder;
 use tabled::settings::object::Columns;
 use tabled::settings::{Alignment, Style};
 
-use super::{Broken, Outcome};
+use super::{Broken, Findings, Outcome};
+use crate::order::Counts;
 
 /// Violations of a scenario that are listed in detail; the rest are only counted.
 const DETAILS_MAX: usize = 10;
@@ -43,6 +44,22 @@ impl Report {
     pub fn all_promises_held(&self) -> bool {
         let mut outcomes = self.0.iter();
         outcomes.all(|(_, _, outcome)| outcome.as_ref().is_ok_and(Outcome::all_promises_held))
+    }
+
+    /// Adds up a figure of the scenarios that completed.
+    pub(super) fn sum(&self, count: impl Fn(&Findings) -> usize) -> usize {
+        let outcomes = self.0.iter().filter_map(|(_, _, it)| it.as_ref().ok());
+        outcomes.map(|outcome| count(&outcome.findings)).sum()
+    }
+
+    /// The jobs in groups of all scenarios, if there were some.
+    pub(super) fn order(&self) -> Option<Counts> {
+        let counts = Counts {
+            jobs: self.sum(|findings| findings.order.jobs),
+            out_of_order: self.sum(|findings| findings.order.out_of_order),
+            lost: self.sum(|findings| findings.order.lost),
+        };
+        (counts.jobs > 0).then_some(counts)
     }
 }
 
@@ -108,6 +125,9 @@ impl fmt::Display for Report {
                 Err(why) => writeln!(f, "{name} broke off: {why}")?,
             }
         }
+        if let Some(counts) = self.order() {
+            writeln!(f, "all scenarios: {counts}")?;
+        }
         Ok(())
     }
 }
@@ -145,6 +165,9 @@ pub(super) fn write_details(
             findings.jobs, findings.interrupted_without_run, findings.slots_at_faults
         )?;
     }
+    if findings.order.jobs > 0 {
+        writeln!(f, "{name}: {}", findings.order)?;
+    }
     match &outcome.kept {
         Some(dir) => writeln!(
             f,
@@ -161,7 +184,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::history::{Cause, Findings};
+    use crate::history::Cause;
 
     fn outcome(broken: &[(Broken, &str)]) -> Outcome {
         let broken = broken

@@ -17,7 +17,7 @@ use super::jobs::SLOTS;
 use super::scenario::{Backend, Fault, Scenario};
 use super::subscriber::{DEADLINE, Mood, Subscriber};
 use super::writers::Writers;
-use super::{Broken, Findings, Ledger, Line, Size, lost};
+use super::{Broken, Findings, Ledger, Line, Size, lost, senders};
 use crate::chaos::Rng;
 use crate::disk::Disk;
 use crate::namespace::Network;
@@ -73,7 +73,8 @@ pub async fn run(scenario: &Scenario, size: Size, seed: u64) -> Outcome {
     let faults = run
         .scene
         .hurt(scenario.fault, size.rounds, &writers, &mut rng);
-    tokio::join!(writers.write(), faults);
+    let grouped = Box::pin(senders::send_jobs(&writers, size.grouped_jobs));
+    tokio::join!(writers.write(), grouped, faults);
     if let Some(callers) = run.scene.callers.take() {
         callers.stop().await;
     }
@@ -119,6 +120,11 @@ impl Run {
             .env("HEARTH_QUEUE__DEAD_LEN_MAX", &dead_len_max)
             .env("HEARTH_QUEUE__DEAD_BYTES_MAX", &dead_bytes_max)
             .env("HEARTH_HTTP__EJECTION", "1s");
+        if size.grouped_jobs > 0 {
+            // Their records must not displace those of the failed jobs with one attempt.
+            let kept_len_max = (10_000 + size.grouped_jobs).to_string();
+            builder = builder.env("HEARTH_EXECUTIONS__KEEP_LEN_MAX", &kept_len_max);
+        }
         if scenario.fault == Fault::OneFullDisk {
             // A native container needs the node's disk to start, unless it is a spare.
             builder = builder
@@ -172,6 +178,7 @@ impl Run {
         let mut subscribers = Vec::new();
         let mut moods = vec![Mood::Steady, scenario.mood];
         moods.extend(has_jobs.then_some(Mood::Once));
+        moods.extend((size.grouped_jobs > 0).then_some(Mood::Ordered));
         for mood in moods {
             let subscriber = Subscriber::start(host.into(), mood, seed, Arc::clone(&ledger)).await;
             subscribe(&sandbox, &subscriber, mood).await;
@@ -303,7 +310,7 @@ async fn start_callers(sandbox: &Sandbox, fault: Fault, ledger: &Arc<Ledger>) ->
     callers
 }
 
-/// Registers the webhook as a function, and subscribes it to its events.
+/// Registers the webhook as a function, and subscribes it to its events, if it has some.
 pub(super) async fn subscribe(sandbox: &Sandbox, subscriber: &Subscriber, mood: Mood) {
     let url = format!("http://{}/", subscriber.address);
     let record = Record::http(mood.name(), &url);
@@ -315,8 +322,14 @@ pub(super) async fn subscribe(sandbox: &Sandbox, subscriber: &Subscriber, mood: 
             .concurrency(u32::from(SLOTS))
             .timeout_ms(30_000)
             .delivery("attempts", json!(1)),
+        Mood::Ordered => record
+            .timeout_ms(30_000)
+            .delivery("concurrentPerGroup", json!(1)),
     };
     sandbox.register(&record).await;
+    if mood == Mood::Ordered {
+        return;
+    }
     let event = if mood == Mood::Once { "job" } else { "tick" };
     let subscription = json!({ "event": event, "functionId": mood.name() });
     sandbox.subscribe(&subscription).await;
@@ -344,7 +357,7 @@ async fn dead_letters(nodes: &[Node], backend: Backend) -> Vec<Line> {
     lines.collect()
 }
 
-/// Reads the executions that failed or expired as lines of the record.
+/// Reads the executions with one attempt that failed or expired as lines of the record.
 async fn failed_executions(node: &Node) -> Vec<Line> {
     let first_page = "/v1/spaces/default/executions?limit=1000";
     let mut path = first_page.to_owned();
@@ -359,7 +372,9 @@ async fn failed_executions(node: &Node) -> Vec<Line> {
         })
         .await;
         for execution in page["executions"].as_array().expect("a page has a list") {
-            if let Some(status @ ("failed" | "expired")) = execution["status"].as_str() {
+            if execution["functionId"] == Mood::Once.name()
+                && let Some(status @ ("failed" | "expired")) = execution["status"].as_str()
+            {
                 let code = execution["error"]["code"].as_str().unwrap_or(status);
                 lines.push(Line::Failed {
                     id: text(execution, "id"),

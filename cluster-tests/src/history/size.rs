@@ -8,6 +8,9 @@ use super::subscriber::Mood;
 /// The shortest time over which a full run emits its events.
 const PACE_MIN: Duration = Duration::from_secs(20);
 
+/// The most jobs in groups per second: less than the groups can run, so that no backlog outlasts the events.
+const GROUPED_JOBS_PER_SECOND: usize = 200;
+
 /// The number of events in a run, and its duration.
 #[derive(Debug, Clone, Copy)]
 pub struct Size {
@@ -23,6 +26,8 @@ pub struct Size {
     pub settled: Duration,
     /// Whether a function with one attempt gets jobs meanwhile.
     pub has_jobs: bool,
+    /// The number of jobs that are sent in groups meanwhile.
+    pub grouped_jobs: usize,
     /// Whether clients call functions meanwhile. They always do at faults that the cluster must route around.
     pub has_calls: bool,
     /// Whether one event gets a type without subscribers, so that a node accepts and drops it. This tests the checker.
@@ -38,17 +43,20 @@ impl Size {
         rounds: 2,
         settled: Duration::from_secs(60),
         has_jobs: false,
+        grouped_jobs: 0,
         has_calls: false,
         drops_event: false,
     };
 
     /// The sizes of scenarios for `make chaos`: 10,000 events each, or at least `total` together, divided so that all emit for
-    /// the same time.
-    pub fn full(scenarios: &[Scenario], total: Option<usize>) -> Vec<Self> {
+    /// the same time. Each gets an equal part of at least `grouped_total` jobs in groups.
+    pub fn full(scenarios: &[Scenario], total: Option<usize>, grouped_total: usize) -> Vec<Self> {
+        let grouped_jobs = grouped_total.div_ceil(scenarios.len().max(1));
         let rates: usize = scenarios.iter().map(rate_max).sum();
         let sizes = scenarios.iter().map(rate_max).map(|rate| {
             let events = total.map_or(10_000, |total| (total * rate).div_ceil(rates));
-            let seconds = u64::try_from(events / rate).expect("usize has 64 bits at most");
+            let seconds = (events / rate).max(grouped_jobs / GROUPED_JOBS_PER_SECOND);
+            let seconds = u64::try_from(seconds).expect("usize has 64 bits at most");
             let pace = Duration::from_secs(seconds).max(PACE_MIN);
             Self {
                 events: events.max(Self::SHORT.events),
@@ -57,6 +65,7 @@ impl Size {
                 rounds: 6,
                 settled: Duration::from_secs(40) + pace * 4,
                 has_jobs: true,
+                grouped_jobs,
                 has_calls: true,
                 drops_event: false,
             }
@@ -69,7 +78,7 @@ impl Size {
 fn rate_max(scenario: &Scenario) -> usize {
     match scenario.mood {
         Mood::Moody => 500,
-        Mood::Steady | Mood::Picky | Mood::Once => 1_500,
+        Mood::Steady | Mood::Picky | Mood::Once | Mood::Ordered => 1_500,
     }
 }
 
@@ -80,14 +89,23 @@ mod tests {
 
     #[test]
     fn total_of_events_is_divided_between_scenarios() {
-        let sizes = Size::full(ALL, Some(1_000_000));
+        let sizes = Size::full(ALL, Some(1_000_000), 0);
         let total: usize = sizes.iter().map(|size| size.events).sum();
         assert!((1_000_000..1_000_000 + ALL.len()).contains(&total));
         assert!(sizes.iter().all(|size| size.pace == sizes[0].pace));
-        let alone = Size::full(&ALL[..1], Some(1_000_000))[0];
+        let alone = Size::full(&ALL[..1], Some(1_000_000), 0)[0];
         assert_eq!((alone.events, alone.pace.as_secs()), (1_000_000, 2_000));
-        for size in Size::full(ALL, None) {
+        for size in Size::full(ALL, None, 0) {
             assert_eq!((size.events, size.pace), (10_000, PACE_MIN));
         }
+    }
+
+    #[test]
+    fn total_of_grouped_jobs_is_divided_and_slows_a_run() {
+        let sizes = Size::full(ALL, None, 100_000);
+        let total: usize = sizes.iter().map(|size| size.grouped_jobs).sum();
+        assert!((100_000..100_000 + ALL.len()).contains(&total));
+        let alone = Size::full(&ALL[..1], None, 100_000)[0];
+        assert_eq!((alone.grouped_jobs, alone.pace.as_secs()), (100_000, 500));
     }
 }

@@ -21,12 +21,19 @@ use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 use super::{CallResult, Ledger, Line, now_ms};
 use crate::chaos::Rng;
+use crate::order::{Job, Run};
 
 /// The timeout of a moody function.
 pub(super) const DEADLINE: Duration = Duration::from_secs(2);
 
 /// How long a job holds its slot.
 const JOB_LENGTH: Duration = Duration::from_millis(100);
+
+/// How long a job of a group runs: longer than its sender needs for the next.
+const GROUPED_JOB_LENGTH: Duration = Duration::from_millis(30);
+
+/// One of this many jobs of a group fails once. Its retry holds the group for about a second.
+const GROUPED_JOBS_PER_FAILURE: usize = 100;
 
 /// The maximum body size, larger than any event of a run.
 const BODY_BYTES_MAX: usize = 64 << 10;
@@ -42,6 +49,8 @@ pub enum Mood {
     Moody,
     /// It has one attempt, and gets jobs instead of the events of the others. Each succeeds after a pause.
     Once,
+    /// It gets the jobs of groups, and no events. A few fail in their first attempt.
+    Ordered,
 }
 
 /// A webhook that serves until it is dropped.
@@ -69,6 +78,7 @@ impl Mood {
             Self::Picky => "picky",
             Self::Moody => "moody",
             Self::Once => "once",
+            Self::Ordered => "ordered",
         }
     }
 
@@ -80,7 +90,7 @@ impl Mood {
             Rng::new(seed ^ hasher.finish()).below(100)
         };
         match self {
-            Self::Steady | Self::Once => CallResult::Took,
+            Self::Steady | Self::Once | Self::Ordered => CallResult::Took,
             // The same for all calls: otherwise an event could be delivered and, after a kill, become a dead letter.
             Self::Picky => match draw(&|hasher| id.hash(hasher)) {
                 0..10 => CallResult::Refused,
@@ -105,7 +115,7 @@ impl Subscriber {
         let listener = TcpListener::bind(SocketAddr::new(host, 0)).await;
         let listener = listener.expect("the test's address has a free port");
         let address = listener.local_addr().expect("a listener has an address");
-        if mood != Mood::Once {
+        if !matches!(mood, Mood::Once | Mood::Ordered) {
             ledger.note(&Line::Subscriber(mood.name().into()));
         }
         let served = Arc::new(Served {
@@ -150,6 +160,9 @@ impl Served {
         };
         let envelope: Value =
             serde_json::from_slice(&body.to_bytes()).expect("an envelope is JSON");
+        if self.mood == Mood::Ordered {
+            return answered(self.run_grouped_job(&envelope).await);
+        }
         if self.mood == Mood::Once {
             // The payload of an execution has no id; its invocation has that of the execution.
             let invocation = invocation.as_ref().and_then(|id| id.to_str().ok());
@@ -185,9 +198,33 @@ impl Served {
         }
     }
 
-    /// Returns how often a moody function received the event before.
+    async fn run_grouped_job(&self, payload: &Value) -> StatusCode {
+        let begun_ms = now_ms();
+        let [group, number] = ["group", "number"].map(|field| {
+            let value = payload[field]
+                .as_u64()
+                .and_then(|it| usize::try_from(it).ok());
+            value.unwrap_or_else(|| panic!("no {field} in {payload}"))
+        });
+        let job = Job { group, number };
+        let is_success = !(group + number).is_multiple_of(GROUPED_JOBS_PER_FAILURE)
+            || self.count(&job.name()) > 0;
+        tokio::time::sleep(GROUPED_JOB_LENGTH).await;
+        self.ledger.note(&Line::Run(Run {
+            job,
+            span: begun_ms..now_ms(),
+            is_success,
+        }));
+        if is_success {
+            StatusCode::OK
+        } else {
+            StatusCode::INTERNAL_SERVER_ERROR
+        }
+    }
+
+    /// Returns how often the function received the event or job before, if its reaction depends on that.
     fn count(&self, id: &str) -> u64 {
-        if self.mood != Mood::Moody {
+        if !matches!(self.mood, Mood::Moody | Mood::Ordered) {
             return 0;
         }
         let mut calls = self.calls.lock();

@@ -16,7 +16,7 @@ use crate::node::Node;
 use crate::wait::until;
 
 /// How long a writer waits for a response before it tries another node.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long until all events must be accepted in spite of the faults, besides four times their pace.
 const WRITTEN: Duration = Duration::from_secs(240);
@@ -88,10 +88,15 @@ impl Writers {
     pub(super) async fn begin(&self, part: usize, parts: usize) {
         let end = self.events * (part + 1) / parts;
         self.allowed.store(end, Ordering::Relaxed);
-        let middle = self.events * (2 * part + 1) / (2 * parts);
-        let what = format!("{middle} events are accepted");
+        self.wait_for_share(2 * part + 1, 2 * parts).await;
+    }
+
+    /// Waits until this fraction of the events was accepted.
+    pub(super) async fn wait_for_share(&self, numerator: usize, denominator: usize) {
+        let count = self.events * numerator / denominator;
+        let what = format!("{count} events are accepted");
         until(&what, self.bound(), || async {
-            self.accepted.load(Ordering::Relaxed) >= middle
+            self.accepted.load(Ordering::Relaxed) >= count
         })
         .await;
     }

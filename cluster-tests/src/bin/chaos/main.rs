@@ -115,7 +115,11 @@ fn evaluate(record: &Path) -> anyhow::Result<history::Report> {
 async fn run_scenarios(options: &Options) -> history::Report {
     let (tasks, seed) = (TaskTracker::new(), options.seed);
     let permits = Arc::new(Semaphore::new(options.parallel));
-    let sizes = Size::full(&options.scenarios, options.events);
+    let sizes = Size::full(
+        &options.scenarios,
+        options.events,
+        options.grouped_jobs.unwrap_or(0),
+    );
     let mut runs = Vec::new();
     for (scenario, size) in options.scenarios.iter().copied().zip(sizes) {
         let permit = Arc::clone(&permits).acquire_owned().await;
@@ -162,6 +166,9 @@ fn origin(options: &Options, took: Duration) -> String {
         "--release "
     };
     let events = options.events.map(|events| format!(" --events {events}"));
+    let grouped_jobs = options
+        .grouped_jobs
+        .map(|jobs| format!(" --grouped-jobs {jobs}"));
     let containers = match options.instances {
         life::Instances::Processes => "",
         life::Instances::Containers => " --containers",
@@ -171,9 +178,10 @@ fn origin(options: &Options, took: Duration) -> String {
         .map(|it| format!(" --life {it}{containers}"));
     format!(
         "Nodes, stores and clients shared {cores} cores of {model}. The scenarios ran {parallel} at a time, and took {} s:\n\n\
-        ```sh\nmake chaos ARGS=\"{release}--scenarios {names}{} --parallel {parallel}{} --seed {}\"\n```",
+        ```sh\nmake chaos ARGS=\"{release}--scenarios {names}{}{} --parallel {parallel}{} --seed {}\"\n```",
         took.as_secs(),
         events.unwrap_or_default(),
+        grouped_jobs.unwrap_or_default(),
         life.unwrap_or_default(),
         options.seed,
         parallel = options.parallel,

@@ -8,7 +8,8 @@ use cluster_tests::history::{Scenario, scenario};
 use cluster_tests::life::{Instances, Plan};
 use cluster_tests::workflows;
 
-pub(crate) const USAGE: &str = "chaos [--minutes N] [--scenarios all|NAME,...] [--events N] [--parallel N] [--workflows N] [--life N] [--containers] [--seed N] [--report FILE]
+pub(crate) const USAGE: &str = "chaos [--minutes N] [--scenarios all|NAME,...] [--events N] [--grouped-jobs N] [--parallel N]
+      [--workflows N] [--life N] [--containers] [--seed N] [--report FILE]
 chaos --actions FILE [--containers]
 chaos --judge FILE
 
@@ -19,15 +20,18 @@ chaos --judge FILE
                one attempt ran twice or failed without having run. Clients call functions meanwhile.
                Needs root, and for etcd-full-disk an engine.
 --events N     emits at least N events in all scenarios together, instead of 10,000 in each.
+--grouped-jobs N
+               also sends at least N jobs in groups, in all scenarios together, and reports how many
+               ran out of order or were lost.
 --parallel N   runs N scenarios at a time.
 --report FILE  writes the report of the scenarios and of life to this Markdown file, and its plot beside it.
                The default is target/chaos/chaos.md.
 --workflows N  runs N workflows while nodes and etcd's leader are killed,
                paused and cut off, and reports whether each has the right
                result and repeated no acknowledged step. Needs root.
---life N       runs an application on three machines for N minutes, while users deploy, operators
-               drain, remove and restore, and machines are killed, paused, cut off or get a wrong
-               clock. Needs root.
+--life N       runs an application on three machines for N minutes, while users deploy, pause
+               functions and resume workflows, operators drain, remove and restore, and machines are
+               killed, paused, cut off or get a wrong clock. Needs root.
 --actions FILE runs that scenario with these actions, as a failed run prints them.
 --containers   runs that scenario in containers: two machines have the native runtime, and n3 has
                a Docker engine, which the scenario starts.
@@ -40,6 +44,9 @@ Exits with 1 if a guarantee was broken.
 
 /// The most events of a run. The checker needs about 1 kB of memory for each event of a scenario.
 const EVENTS_MAX: usize = 10_000_000;
+
+/// The most jobs in groups of a run, whose records the store keeps.
+const GROUPED_JOBS_MAX: usize = 200_000;
 
 /// The most workflows of a run, all of which the store keeps.
 const WORKFLOWS_MAX: usize = 10_000;
@@ -55,6 +62,7 @@ pub(crate) struct Options {
     pub(crate) minutes: Option<u64>,
     pub(crate) scenarios: Vec<Scenario>,
     pub(crate) events: Option<usize>,
+    pub(crate) grouped_jobs: Option<usize>,
     pub(crate) parallel: usize,
     pub(crate) workflows: Option<usize>,
     pub(crate) life: Option<Plan>,
@@ -71,6 +79,7 @@ pub(crate) fn parse() -> anyhow::Result<Option<Options>> {
     let (mut minutes, mut scenarios, mut seed) = (None, None, now.as_secs());
     let (mut record, mut events, mut parallel) = (None, None, 1);
     let (mut workflows, mut life_minutes, mut life) = (None, None, None);
+    let mut grouped_jobs = None;
     let mut instances = Instances::Processes;
     let mut report = PathBuf::from("target/chaos/chaos.md");
     let mut arguments = std::env::args().skip(1);
@@ -93,6 +102,7 @@ pub(crate) fn parse() -> anyhow::Result<Option<Options>> {
             "--minutes" => minutes = Some(number()?),
             "--seed" => seed = number()?,
             "--events" => events = Some(count(&flag, &value, EVENTS_MAX)?),
+            "--grouped-jobs" => grouped_jobs = Some(count(&flag, &value, GROUPED_JOBS_MAX)?),
             "--parallel" => parallel = count(&flag, &value, PARALLEL_MAX)?,
             "--workflows" => workflows = Some(count(&flag, &value, WORKFLOWS_MAX)?),
             "--life" => life_minutes = Some(count(&flag, &value, LIFE_MINUTES_MAX)?),
@@ -132,10 +142,13 @@ pub(crate) fn parse() -> anyhow::Result<Option<Options>> {
     }
     let needs_scenarios = events.is_some() && scenarios.is_none();
     anyhow::ensure!(!needs_scenarios, "--events needs --scenarios");
+    let needs_scenarios = grouped_jobs.is_some() && scenarios.is_none();
+    anyhow::ensure!(!needs_scenarios, "--grouped-jobs needs --scenarios");
     Ok(Some(Options {
         minutes,
         scenarios: scenarios.unwrap_or_default(),
         events,
+        grouped_jobs,
         parallel,
         workflows,
         life: life.or_else(|| {

@@ -1,7 +1,7 @@
 //! The scenario `life`: an application on three managed machines with auth, while users, operators and faults act at once.
 //!
-//! `plan` draws the actions from a seed, `actions` does them, and `clients` keeps the application busy. Both write a `History`, which
-//! `checks` compares with the promises.
+//! `plan` draws the actions from a seed, `actions` and `repairs` do them, and `clients` keeps the application busy. They write a
+//! `History`, which `checks` compares with the promises.
 
 mod actions;
 mod application;
@@ -9,6 +9,7 @@ mod checks;
 mod clients;
 mod containers;
 mod plan;
+mod repairs;
 
 use std::fmt::{self, Write};
 use std::path::{Path, PathBuf};
@@ -17,6 +18,8 @@ use std::time::{Duration, SystemTime};
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
+use protocol::api::Capabilities;
+use reqwest::Method;
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -66,6 +69,8 @@ pub struct Outcome {
     plan: Plan,
     summary: String,
     broken: Vec<(Check, String)>,
+    /// The checks whose feature the nodes lack.
+    skipped: Vec<Check>,
     /// The directory with all logs, after a failure.
     kept: Option<PathBuf>,
 }
@@ -106,7 +111,7 @@ pub async fn run(plan: Plan, instances: Instances, programs: &Path) -> Outcome {
     let mut life = Arc::into_inner(life).expect("all tasks have ended");
     let history = life.history.get_mut();
     let record = life.application.read_record();
-    let (mut broken, mut summary) = (history.evaluate(&record), history.summary());
+    let (mut broken, mut summary) = (history.evaluate(&record), history.summary(&record));
     let runtimes: &[&str] = match instances {
         Instances::Processes => &["process"],
         Instances::Containers => &RUNTIMES,
@@ -131,10 +136,15 @@ pub async fn run(plan: Plan, instances: Instances, programs: &Path) -> Outcome {
             .filter_map(Result::err)
             .map(|what| (Check::ActionEnds, what)),
     );
+    let all = checks::PROMISES.into_iter().map(|(check, _)| check);
+    let skipped = all
+        .filter(|check| !life.application.supports(check.feature()))
+        .collect();
     let mut outcome = Outcome {
         plan,
         summary,
         broken,
+        skipped,
         kept: None,
     };
     if !outcome.is_ok() {
@@ -170,9 +180,11 @@ impl Life {
         let [first, second, third] = &machines;
         let token = first.init(&[]).await;
         first.start().await;
+        let features = read_features(first).await;
         tokio::join!(second.join(&token), third.join(&token));
         wait_healthy(&machines.each_ref()).await;
-        let application = Application::create(site.dir(), programs, site.test_address()).await;
+        let application =
+            Application::create(site.dir(), programs, site.test_address(), features).await;
         let life = Self {
             machines,
             clocks,
@@ -190,6 +202,7 @@ impl Life {
     async fn finish(self: Arc<Self>) {
         wait_healthy(&self.machines.each_ref()).await;
         self.read_ends().await;
+        self.wait_for_notifications().await;
         self.expect(Check::DoctorIsClean, SETTLED, || async {
             let mut findings = self.machines[0].doctor().await.findings;
             // It depends on the machine of the test.
@@ -263,6 +276,9 @@ impl fmt::Display for Outcome {
         for (check, promise) in checks::PROMISES {
             let violations: Vec<_> = self.broken.iter().filter(|it| it.0 == check).collect();
             let verdict = match (violations.len(), KNOWN_FAILURES.contains(&check)) {
+                (0, _) if self.skipped.contains(&check) => {
+                    "skipped, since this version of hearth lacks the feature".to_owned()
+                }
                 (0, false) => "held".to_owned(),
                 (count, true) => format!("known failure, {count} violations"),
                 (count, false) => format!("BROKEN, {count} violations"),
@@ -286,6 +302,21 @@ impl fmt::Display for Outcome {
         }
         Ok(())
     }
+}
+
+/// The names of the features of a node that has no peers yet.
+async fn read_features(machine: &Machine) -> Vec<String> {
+    let answer = machine
+        .node()
+        .config(Method::GET, "/v1/capabilities", None)
+        .await;
+    if answer.status == 404 {
+        return Vec::new();
+    }
+    assert!(answer.is_ok(), "the node names no capabilities: {answer:?}");
+    let capabilities: Capabilities =
+        serde_json::from_str(&answer.body).expect("capabilities are JSON");
+    capabilities.features
 }
 
 /// The true time, which the application writes too.

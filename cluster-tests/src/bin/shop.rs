@@ -3,6 +3,8 @@
 //! `GET` answers with `RELEASE` and `PASSWORD`; it does not start if one of them is `broken`. `POST` is a job or the slot of a
 //! schedule, and sends `TIME job NAME` or `TIME slot TIME` to the address `LIFE_RECORD`. Each instance sends `TIME start RUNTIME`,
 //! and `TIME serve RUNTIME` at its first visit, job or slot. Without that address it sends nothing.
+//! A job of a group sends `TIME run GROUP NUMBER BEGUN ENDED succeeded|failed` at its end; it fails before its `failsUntilMs`.
+//! A notification sends `TIME notice EXECUTION`.
 //! With the argument `consume` it only runs, without a port.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -16,6 +18,8 @@ use serde_json::Value;
 
 /// Long enough for faults to hit running jobs.
 const JOB_TIME: Duration = Duration::from_millis(700);
+/// Longer than the sender of a group needs for its next job.
+const GROUPED_JOB_TIME: Duration = Duration::from_millis(250);
 
 fn main() -> io::Result<()> {
     let variable = |name: &str| env::var(name).unwrap_or_default();
@@ -57,14 +61,24 @@ fn serve(mut stream: &TcpStream, page: &str) -> io::Result<()> {
         }
         let mut body = Vec::new();
         reader.by_ref().take(length).read_to_end(&mut body)?;
-        work(&serde_json::from_slice(&body).unwrap_or_default())?;
-        let head = "HTTP/1.1 200 OK\r\ncontent-type: text/plain\r\ncontent-length";
+        let is_success = work(&serde_json::from_slice(&body).unwrap_or_default())?;
+        let status = if is_success {
+            "200 OK"
+        } else {
+            "500 Internal Server Error"
+        };
+        let head = format!("HTTP/1.1 {status}\r\ncontent-type: text/plain\r\ncontent-length");
         stream.write_all(format!("{head}: {}\r\n\r\n{page}", page.len()).as_bytes())?;
     }
 }
 
-fn work(body: &Value) -> io::Result<()> {
-    if let Some(name) = body["job"].as_str() {
+/// Returns whether it has succeeded.
+fn work(body: &Value) -> io::Result<bool> {
+    if let Some(execution) = body["execution"].as_str() {
+        record("notice", execution)?;
+    } else if body["number"].is_u64() {
+        return run_grouped_job(body);
+    } else if let Some(name) = body["job"].as_str() {
         record_first_call()?;
         record("job", name)?;
         thread::sleep(JOB_TIME);
@@ -72,7 +86,21 @@ fn work(body: &Value) -> io::Result<()> {
         record_first_call()?;
         record("slot", slot)?;
     }
-    Ok(())
+    Ok(true)
+}
+
+fn run_grouped_job(body: &Value) -> io::Result<bool> {
+    let begun_ms = now_ms()?;
+    record_first_call()?;
+    thread::sleep(GROUPED_JOB_TIME);
+    let is_success = begun_ms >= u128::from(body["failsUntilMs"].as_u64().unwrap_or(0));
+    let result = if is_success { "succeeded" } else { "failed" };
+    let (group, number, ended_ms) = (&body["group"], &body["number"], now_ms()?);
+    record(
+        "run",
+        &format!("{group} {number} {begun_ms} {ended_ms} {result}"),
+    )?;
+    Ok(is_success)
 }
 
 fn record_first_call() -> io::Result<()> {
@@ -84,11 +112,15 @@ fn record_first_call() -> io::Result<()> {
 }
 
 fn record(kind: &str, name: &str) -> io::Result<()> {
-    let now_ms = UNIX_EPOCH.elapsed().map_err(io::Error::other)?.as_millis();
+    let now_ms = now_ms()?;
     let Ok(address) = env::var("LIFE_RECORD") else {
         return Ok(());
     };
     TcpStream::connect(address)?.write_all(format!("{now_ms} {kind} {name}\n").as_bytes())
+}
+
+fn now_ms() -> io::Result<u128> {
+    Ok(UNIX_EPOCH.elapsed().map_err(io::Error::other)?.as_millis())
 }
 
 /// What runs this instance, as its file system shows: the image has no shell, and Docker adds a file.

@@ -27,6 +27,9 @@ const CANCELLED_DELAY_SECONDS: u32 = 20;
 #[derive(Debug, Default)]
 pub(super) struct Locks {
     operator: Mutex<()>,
+    /// A restore takes these two, since it would undo a part of their actions.
+    pub(super) pause: Mutex<()>,
+    pub(super) resume: Mutex<()>,
     /// Whether the live release has the function `report`.
     release: Mutex<bool>,
     fault: Mutex<()>,
@@ -59,6 +62,9 @@ impl Life {
     }
 
     pub(super) async fn act(&self, step: Step) {
+        if !self.application.supports(step.action.feature()) {
+            return;
+        }
         let (machine, name) = (&self.machines[step.machine], step.at.as_millis());
         match step.action {
             Action::Deploy | Action::DeployBroken | Action::DeployReshaped => {
@@ -75,6 +81,8 @@ impl Life {
                 });
                 join_all(jobs).await;
             }
+            Action::PauseFunctions => Box::pin(self.pause_functions(step)).await,
+            Action::Resume | Action::ResumeLatest => Box::pin(self.resume_workflow(step)).await,
             Action::Drain
             | Action::Replace
             | Action::Rotate
@@ -255,6 +263,8 @@ impl Life {
     /// Goes back to a new backup, on this machine.
     async fn restore(&self, index: usize) {
         let _alone = (
+            self.locks.pause.lock().await,
+            self.locks.resume.lock().await,
             self.locks.release.lock().await,
             self.locks.fault.lock().await,
             self.locks.clock.lock().await,
@@ -347,7 +357,7 @@ impl Life {
         .await
     }
 
-    async fn command(&self, machine: &Machine, words: &[&str]) -> Outcome {
+    pub(super) async fn command(&self, machine: &Machine, words: &[&str]) -> Outcome {
         machine.hearth_in(&self.application.dir, words).await
     }
 
@@ -363,7 +373,7 @@ impl Life {
             .push(Window { disturbance, span });
     }
 
-    fn note_failure(&self, begun_ms: u64, outcome: &Outcome) {
+    pub(super) fn note_failure(&self, begun_ms: u64, outcome: &Outcome) {
         let failure = (begun_ms..now_ms(), outcome.summary());
         self.history.lock().failed_commands.push(failure);
     }

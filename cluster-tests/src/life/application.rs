@@ -1,4 +1,4 @@
-//! The files of the application: a web server, a function for jobs and a schedule, a workflow, and the worker `consumer`.
+//! The files of the application: a web server, a function for jobs, a schedule and notifications, a workflow, and the worker `consumer`.
 
 use std::fs;
 use std::io::Write;
@@ -7,7 +7,9 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use tokio::io::{AsyncBufReadExt, BufReader};
+use parking_lot::Mutex;
+use protocol::Feature;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpListener;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -30,11 +32,20 @@ pub(super) struct Application {
     releases: AtomicUsize,
     /// Receives the lines of the record, since a container cannot write to a file of the machine.
     listener: TcpListener,
+    /// The names of the features that the nodes have.
+    features: Vec<String>,
+    /// The step of a workflow, as `ID/STEP`, whose line gets an error in response.
+    failing_step: Mutex<Option<String>>,
 }
 
 impl Application {
     /// `address` is one of this process that the functions reach during all faults.
-    pub(super) async fn create(site: &Path, programs: &Path, address: Ipv4Addr) -> Self {
+    pub(super) async fn create(
+        site: &Path,
+        programs: &Path,
+        address: Ipv4Addr,
+        features: Vec<String>,
+    ) -> Self {
         let dir = site.join("shop");
         fs::create_dir(&dir).expect("make the directory of the application");
         fs::write(dir.join("record"), "").expect("create the record");
@@ -45,7 +56,23 @@ impl Application {
             listener: TcpListener::bind((address, 0))
                 .await
                 .expect("listen for the record"),
+            features,
+            failing_step: Mutex::default(),
         }
+    }
+
+    /// Whether the nodes have the feature that something needs, if any. Those of an earlier commit may lack it.
+    pub(super) fn supports(&self, needed: Option<Feature>) -> bool {
+        needed.is_none_or(|feature| self.features.iter().any(|name| name == feature.name()))
+    }
+
+    pub(super) fn set_failing_step(&self, step: Option<String>) {
+        *self.failing_step.lock() = step;
+    }
+
+    pub(super) fn record_address(&self) -> String {
+        let address = self.listener.local_addr();
+        address.expect("a listener has an address").to_string()
     }
 
     /// A new name for a release, which its page begins with.
@@ -75,10 +102,21 @@ impl Application {
 
     pub(super) fn write_manifest(&self, release: &str, has_report: bool) {
         let (dir, programs) = (self.dir.display(), self.programs.display());
-        let record = self
-            .listener
-            .local_addr()
-            .expect("a listener has an address");
+        let record = self.record_address();
+        let [in_order, on_failure] = [
+            (Feature::Groups, "delivery.concurrentPerGroup = 1"),
+            (
+                Feature::WorkflowDestinations,
+                r#"delivery.onFailure = { function = "worker" }"#,
+            ),
+        ]
+        .map(|(feature, field)| {
+            if self.supports(Some(feature)) {
+                field
+            } else {
+                ""
+            }
+        });
         let serve = command_fields(&format!(r#""{programs}/shop""#));
         let consume = command_fields(&format!(r#""{programs}/shop", "consume""#));
         let checkout = command_fields(&format!(r#""{programs}/workflow""#));
@@ -104,6 +142,7 @@ scaling.min = 1
 secrets = [{{ name = "password", env = "PASSWORD" }}]
 
 {worker}
+{in_order}
 schedules = [{{ scheduleId = "tick", every = "2s" }}]
 
 [functions.consumer]
@@ -116,6 +155,7 @@ env = {{ RELEASE = "{release}", LIFE_RECORD = "{record}", OWNER = "{dir}/consume
 [functions.checkout]
 durable = true
 {checkout}
+{on_failure}
 limits.concurrency = 8
 env = {{ RELEASE = "{release}", OWNER = "{dir}/checkout/" }}
 
@@ -141,15 +181,24 @@ env = {{ RELEASE = "{release}", OWNER = "{dir}/checkout/" }}
             .open(self.dir.join("record"));
         let mut file = file.expect("open the record");
         loop {
-            let (stream, _) = tokio::select! {
+            let (mut stream, _) = tokio::select! {
                 biased;
                 accepted = self.listener.accept() => accepted.expect("accept a connection"),
                 () = stop.cancelled() => return,
             };
             let mut line = String::new();
-            let _ = timeout(LINE_TIMEOUT, BufReader::new(stream).read_line(&mut line)).await;
+            let _ = timeout(
+                LINE_TIMEOUT,
+                BufReader::new(&mut stream).read_line(&mut line),
+            )
+            .await;
             if line.ends_with('\n') {
                 file.write_all(line.as_bytes()).expect("write the record");
+            }
+            let step = line.trim_end().split_once(" step ").map(|(_, step)| step);
+            let is_failing = step.is_some() && step == self.failing_step.lock().as_deref();
+            if is_failing {
+                let _ = stream.write_all(b"the carrier is down").await;
             }
         }
     }

@@ -3,12 +3,17 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use protocol::Feature;
 use protocol::time::unix_ms;
+
+use crate::order::{Counts, Groups, Job, Violation};
 
 /// How long a fault may be felt after its repair: a takeover, an election, and a cold start.
 const AFTERMATH_MS: u64 = 15_000;
 /// The longest time between two slots of the schedule without a disturbance.
 const SLOT_GAP_MS_MAX: u64 = 12_000;
+/// How far the cluster time may be from the true time (`schedules.clock_skew_max`).
+const CLOCK_SKEW_MS_MAX: u64 = 2_000;
 
 /// A promise that the scenario checks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,6 +24,10 @@ pub(super) enum Check {
     WorkEnds,
     WaitLasts,
     JobRunsOnce,
+    GroupKeepsOrder,
+    PauseHolds,
+    WorkflowResumes,
+    FailureIsNotified,
     ScheduleFires,
     CommandSucceeds,
     CommandHasEffect,
@@ -30,7 +39,7 @@ pub(super) enum Check {
     InstancesRun,
 }
 
-pub(super) const PROMISES: [(Check, &str); 15] = [
+pub(super) const PROMISES: [(Check, &str); 19] = [
     (
         Check::VisitSucceeds,
         "visits fail only during a fault, and not in a pause of up to 4 s",
@@ -51,6 +60,19 @@ pub(super) const PROMISES: [(Check, &str); 15] = [
     (
         Check::JobRunsOnce,
         "a job runs again only after a fault, and a cancelled one never",
+    ),
+    (
+        Check::GroupKeepsOrder,
+        "the jobs of a group run one at a time and in order, and none is lost",
+    ),
+    (Check::PauseHolds, "a paused function starts no new job"),
+    (
+        Check::WorkflowResumes,
+        "a failed workflow can be resumed, and repeats no stored step",
+    ),
+    (
+        Check::FailureIsNotified,
+        "onFailure is notified of a failed workflow",
     ),
     (
         Check::ScheduleFires,
@@ -97,6 +119,18 @@ pub(super) struct History {
     pub(super) ended_ms: u64,
     pub(super) work: Vec<Work>,
     pub(super) visits: Vec<Visit>,
+    /// The accepted jobs of groups, each with the time of its 202. They are in `work` too.
+    pub(super) grouped: Vec<(Job, u64)>,
+    /// When all nodes should have known that the function for jobs is paused.
+    pub(super) pauses: Vec<Range<u64>>,
+    pub(super) resumed: Vec<Resumed>,
+}
+
+/// A workflow that has failed in its second step. It is in `work` too.
+#[derive(Debug)]
+pub(super) struct Resumed {
+    pub(super) name: String,
+    pub(super) execution: String,
 }
 
 #[derive(Debug)]
@@ -130,10 +164,24 @@ pub(super) struct Visit {
 pub(super) struct Work {
     pub(super) name: String,
     pub(super) path: String,
+    pub(super) sent_ms: u64,
     pub(super) accepted_ms: u64,
+    pub(super) delay_ms: u64,
     pub(super) expected: &'static str,
     /// At the end of the run, with its error.
     pub(super) status: String,
+}
+
+impl Check {
+    /// What it needs that an earlier version lacks.
+    pub(super) fn feature(self) -> Option<Feature> {
+        match self {
+            Self::GroupKeepsOrder => Some(Feature::Groups),
+            Self::PauseHolds => Some(Feature::Pause),
+            Self::WorkflowResumes | Self::FailureIsNotified => Some(Feature::WorkflowResume),
+            _ => None,
+        }
+    }
 }
 
 impl History {
@@ -141,7 +189,7 @@ impl History {
     pub(super) fn evaluate(&self, record: &str) -> Vec<(Check, String)> {
         let mut starts = BTreeMap::<(&str, &str), Vec<u64>>::new();
         for line in record.lines() {
-            let [at_ms, kind, name] = line.split(' ').collect::<Vec<_>>()[..] else {
+            let [at_ms, kind, name] = line.splitn(3, ' ').collect::<Vec<_>>()[..] else {
                 panic!("invalid line {line:?}");
             };
             starts
@@ -159,6 +207,14 @@ impl History {
             let runs = starts.get(&("job", work.name.as_str()));
             broken.extend(self.check_work(work, runs.map_or(&[], Vec::as_slice)));
         }
+        broken.extend(self.check_groups(record).1);
+        for Resumed { name, .. } in &self.resumed {
+            let step = format!("{name}/step-0");
+            let runs = starts.get(&("step", step.as_str()));
+            if runs.is_none_or(|runs| self.is_repeated(runs)) {
+                broken.push((Check::WorkflowResumes, format!("{step} began at {runs:?}")));
+            }
+        }
         let slots = starts.iter().filter(|((kind, _), _)| *kind == "slot");
         broken.extend(self.check_slots(slots.map(|((_, slot), runs)| (*slot, runs.as_slice()))));
         for (span, failure) in &self.failed_commands {
@@ -172,14 +228,54 @@ impl History {
         broken
     }
 
-    pub(super) fn summary(&self) -> String {
+    pub(super) fn summary(&self, record: &str) -> String {
         let failed = self
             .visits
             .iter()
             .filter(|visit| visit.page.is_err())
             .count();
         let (visits, work) = (self.visits.len(), self.work.len());
-        format!("{visits} visits, of which {failed} failed; {work} jobs and workflows")
+        let (order, pauses, resumed) = (
+            self.check_groups(record).0,
+            self.pauses.len(),
+            self.resumed.len(),
+        );
+        format!(
+            "{visits} visits, of which {failed} failed; {work} jobs and workflows; {order}; {pauses} pauses of functions; {resumed} resumed workflows"
+        )
+    }
+
+    /// Names a failed workflow whose notification is not in the record.
+    pub(super) fn find_unnotified(&self, record: &str) -> Option<String> {
+        let mut resumed = self.resumed.iter();
+        let found = resumed.find(|it| !record.contains(&format!(" notice {}\n", it.execution)))?;
+        Some(format!(
+            "no notification for {}, which is {}",
+            found.name, found.execution
+        ))
+    }
+
+    fn check_groups(&self, record: &str) -> (Counts, Vec<(Check, String)>) {
+        let (mut groups, mut restored) = (Groups::default(), Vec::new());
+        for &(job, accepted_ms) in &self.grouped {
+            groups.add_accepted(job);
+            restored.extend(self.may_be_undone(accepted_ms).then_some(job));
+        }
+        for (_, run) in record.lines().filter_map(|line| line.split_once(" run ")) {
+            groups.add_run(run.parse().expect("a function records valid runs"));
+        }
+        let (counts, violations) = groups.evaluate(
+            |span| self.is_disturbed(span, Disturbance::loses_work),
+            |job| restored.contains(&job),
+        );
+        let broken = violations
+            .into_iter()
+            .map(|(violation, what)| match violation {
+                Violation::OutOfOrder => (Check::GroupKeepsOrder, format!("out of order: {what}")),
+                Violation::Lost => (Check::GroupKeepsOrder, format!("lost: {what}")),
+                Violation::Repeated => (Check::JobRunsOnce, what),
+            });
+        (counts, broken.collect())
     }
 
     fn check_visit(&self, visit: &Visit) -> Option<(Check, String)> {
@@ -205,22 +301,19 @@ impl History {
     }
 
     fn check_work(&self, work: &Work, runs: &[u64]) -> Option<(Check, String)> {
-        let mut restores = self
-            .windows
-            .iter()
-            .filter(|it| it.disturbance == Disturbance::Restore);
         // A cancellation follows the acceptance at once.
-        if restores
-            .any(|it| it.span.start < work.accepted_ms + 1000 && work.accepted_ms <= it.span.end)
-        {
+        if self.may_be_undone(work.accepted_ms) || self.may_be_undone(work.accepted_ms + 1000) {
             return None;
         }
+        let due_ms = work.sent_ms + work.delay_ms;
         let is_waiting = ["queued", "running"].contains(&work.expected);
         let check = match runs {
             _ if !work.status.starts_with(work.expected) && is_waiting => Check::WaitLasts,
             _ if !work.status.starts_with(work.expected) => Check::WorkEnds,
             [_, ..] if work.expected != "succeeded" => Check::JobRunsOnce,
             _ if self.is_repeated(runs) => Check::JobRunsOnce,
+            [first, ..] if first + CLOCK_SKEW_MS_MAX < due_ms => Check::WaitLasts,
+            [first, ..] if self.is_paused(&(due_ms..*first)) => Check::PauseHolds,
             _ => return None,
         };
         let Work {
@@ -264,6 +357,25 @@ impl History {
             .collect()
     }
 
+    /// Whether a restore can have undone a change at this time.
+    fn may_be_undone(&self, at_ms: u64) -> bool {
+        let mut windows = self.windows.iter();
+        windows.any(|it| {
+            it.disturbance == Disturbance::Restore && it.span.start <= at_ms && at_ms <= it.span.end
+        })
+    }
+
+    /// Whether a period lies within one pause, and nothing kept a node from learning of that.
+    fn is_paused(&self, span: &Range<u64>) -> bool {
+        self.pauses.iter().any(|pause| {
+            pause.contains(&span.start)
+                && pause.contains(&span.end)
+                && !self.is_disturbed(&(pause.start..span.end), |it| {
+                    it != Disturbance::BrokenSecret
+                })
+        })
+    }
+
     /// Whether a run follows another without a fault between them.
     fn is_repeated(&self, runs: &[u64]) -> bool {
         runs.windows(2)
@@ -283,65 +395,4 @@ impl Disturbance {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    const SLOT: &str = "100000 slot 1970-01-01T00:01:40Z\n";
-
-    /// The checks that a failed visit and a job that began twice, all at second 100, break during a disturbance.
-    fn broken(disturbance: Disturbance, expected: &'static str) -> Vec<Check> {
-        let history = History {
-            windows: vec![Window {
-                disturbance,
-                span: 99_000..101_000,
-            }],
-            ended_ms: 101_000,
-            work: vec![Work {
-                name: "a".to_owned(),
-                path: String::new(),
-                accepted_ms: 50_000,
-                expected,
-                status: "succeeded null".to_owned(),
-            }],
-            visits: vec![Visit {
-                machine: 0,
-                span: 100_000..100_100,
-                page: Err(String::new()),
-            }],
-            ..History::default()
-        };
-        let found = history.evaluate(&format!("{SLOT}100000 job a\n100500 job a\n"));
-        found.into_iter().map(|(check, _)| check).collect()
-    }
-
-    #[test]
-    fn only_faults_excuse_failed_visits_and_repeated_jobs() {
-        use {Check::*, Disturbance::*};
-        assert_eq!(broken(Fault, "succeeded"), []);
-        assert_eq!(
-            broken(ShortPause, "succeeded"),
-            [VisitSucceeds, JobRunsOnce]
-        );
-        assert_eq!(broken(Absent(0), "succeeded"), [JobRunsOnce]);
-        assert_eq!(broken(Absent(1), "succeeded"), [VisitSucceeds, JobRunsOnce]);
-        assert_eq!(broken(Fault, "queued"), [WaitLasts]);
-        assert_eq!(broken(Fault, "cancelled"), [WorkEnds]);
-    }
-
-    #[test]
-    fn early_repeated_and_missing_slots_are_found() {
-        let count = |record: &str, ended_ms| {
-            History {
-                ended_ms,
-                ..History::default()
-            }
-            .evaluate(record)
-            .len()
-        };
-        assert_eq!(count(SLOT, 101_000), 0);
-        assert_eq!(count(SLOT, 120_000), 1);
-        assert_eq!(count(&SLOT.repeat(2), 101_000), 1);
-        assert_eq!(count(&SLOT.replace("100000", "99000"), 101_000), 1);
-        assert_eq!(count("", 101_000), 1);
-    }
-}
+mod tests;

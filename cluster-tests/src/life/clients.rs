@@ -1,9 +1,10 @@
-//! The load: visitors, jobs and workflows through all machines in turn.
+//! The load: visitors, jobs, delayed jobs, groups and workflows through all machines in turn.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use protocol::Feature;
 use reqwest::Method;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
@@ -14,10 +15,21 @@ use super::checks::{Check, Visit, Work};
 use super::{Life, POLL_INTERVAL, SETTLED, now_ms};
 use crate::api::send;
 use crate::machines::{Machine, WAIT_MAX};
+use crate::order::Job;
 
 const VISIT_INTERVAL: Duration = Duration::from_millis(400);
 const JOB_INTERVAL: Duration = Duration::from_secs(1);
 const WORKFLOW_INTERVAL: Duration = Duration::from_secs(3);
+/// One of this many jobs is delayed.
+const JOBS_PER_DELAY: usize = 4;
+const DELAY_SECONDS: u32 = 4;
+const GROUPS: usize = 2;
+/// The jobs that the sender of a group sends without a pause. The order matters only if jobs wait behind each other.
+const BURST_LEN: usize = 3;
+const BURST_INTERVAL: Duration = Duration::from_secs(5);
+/// The first job of every second burst fails for `FAILING_MS` after it is sent, so that its retry holds the group.
+const GROUPED_JOBS_PER_FAILURE: usize = 2 * BURST_LEN;
+const FAILING_MS: u64 = 1000;
 /// Longer than any pause.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// Longer than any run, and shorter than the error of a wrong clock.
@@ -49,15 +61,16 @@ impl Life {
                 }
             };
             let submit = |kind: &'static str, interval: Duration| async move {
-                for number in (0..).take_while(|_| !stop.is_cancelled()) {
+                for number in (0_usize..).take_while(|_| !stop.is_cancelled()) {
                     let name = format!("{kind}-{machine}-{number}");
                     let body = if kind == "job" {
-                        job(&name, 0)
+                        let is_delayed = (machine + number).is_multiple_of(JOBS_PER_DELAY);
+                        job(&name, if is_delayed { DELAY_SECONDS } else { 0 })
                     } else {
                         workflow(2)
                     };
                     life.submit(machine, &name, body, "succeeded").await;
-                    sleep(interval * 3).await;
+                    stop.run_until_cancelled(sleep(interval * 3)).await;
                 }
             };
             tokio::join!(
@@ -66,7 +79,27 @@ impl Life {
                 submit("workflow", WORKFLOW_INTERVAL)
             );
         });
-        join_all(clients).await;
+        let groups = (0..GROUPS).filter(|_| life.application.supports(Some(Feature::Groups)));
+        let senders = groups.map(|group| life.send_group(group, stop));
+        tokio::join!(join_all(clients), join_all(senders));
+    }
+
+    /// Sends the jobs of a group one after another, each through the next machine.
+    async fn send_group(&self, group: usize, stop: &CancellationToken) {
+        for number in (0_usize..).take_while(|_| !stop.is_cancelled()) {
+            let job = Job { group, number };
+            let (name, mut body) = (job.name(), job.request("worker:live"));
+            if number.is_multiple_of(GROUPED_JOBS_PER_FAILURE) {
+                body["payload"]["failsUntilMs"] = json!(now_ms() + FAILING_MS);
+            }
+            let path = self.submit(group + number, &name, body, "succeeded").await;
+            if path.is_some() {
+                self.history.lock().grouped.push((job, now_ms()));
+            }
+            if (number + 1).is_multiple_of(BURST_LEN) {
+                stop.run_until_cancelled(sleep(BURST_INTERVAL)).await;
+            }
+        }
     }
 
     /// The page of the application, or why there is none.
@@ -99,6 +132,7 @@ impl Life {
         expected: &'static str,
     ) -> Option<String> {
         body["async"] = json!(true);
+        let sent_ms = now_ms();
         let (deadline, mut turn) = (Instant::now() + WAIT_MAX, first);
         loop {
             let node = self.machines[turn % self.machines.len()].node();
@@ -116,7 +150,9 @@ impl Life {
                     self.history.lock().work.push(Work {
                         name: name.to_owned(),
                         path: path.clone(),
+                        sent_ms,
                         accepted_ms: now_ms(),
+                        delay_ms: body["delay_seconds"].as_u64().unwrap_or(0) * 1000,
                         expected,
                         status: String::new(),
                     });

@@ -4,6 +4,8 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
+use protocol::Feature;
+
 use crate::chaos::Rng;
 
 /// What a user, an operator or a fault does.
@@ -18,6 +20,12 @@ pub(super) enum Action {
     SecretBroken,
     Cancel,
     Backlog,
+    /// Pauses the functions for jobs and workflows, and resumes them.
+    PauseFunctions,
+    /// Lets a workflow fail, and resumes it.
+    Resume,
+    /// Like `Resume`, with `--latest`.
+    ResumeLatest,
     Drain,
     /// Removes a machine, joins it again, and waits until it votes.
     Replace,
@@ -33,7 +41,7 @@ pub(super) enum Action {
 }
 
 /// Each action with its name and its weight.
-const ACTIONS: [(Action, &str, usize); 19] = [
+const ACTIONS: [(Action, &str, usize); 22] = [
     (Action::Deploy, "deploy", 3),
     (Action::DeployBroken, "deploy-broken", 1),
     (Action::DeployReshaped, "deploy-reshaped", 2),
@@ -42,6 +50,9 @@ const ACTIONS: [(Action, &str, usize); 19] = [
     (Action::SecretBroken, "secret-broken", 1),
     (Action::Cancel, "cancel", 2),
     (Action::Backlog, "backlog", 2),
+    (Action::PauseFunctions, "pause-functions", 2),
+    (Action::Resume, "resume", 2),
+    (Action::ResumeLatest, "resume-latest", 1),
     (Action::Drain, "drain", 2),
     (Action::Replace, "replace", 1),
     (Action::Rotate, "rotate", 1),
@@ -67,7 +78,7 @@ pub(super) struct Step {
     pub(super) action: Action,
     /// The index of the machine that it hits, or whose command line it uses.
     pub(super) machine: usize,
-    /// How long a fault lasts.
+    /// How long a fault or a pause lasts.
     pub(super) length: Duration,
 }
 
@@ -106,6 +117,15 @@ impl Plan {
 }
 
 impl Action {
+    /// What it needs that an earlier version lacks.
+    pub(super) fn feature(self) -> Option<Feature> {
+        match self {
+            Self::PauseFunctions => Some(Feature::Pause),
+            Self::Resume | Self::ResumeLatest => Some(Feature::WorkflowResume),
+            _ => None,
+        }
+    }
+
     fn replaces_authority(self) -> bool {
         matches!(self, Self::Replace | Self::Rotate | Self::Restore)
     }

@@ -2,7 +2,8 @@
 
 use std::collections::HashMap;
 use std::fs::File;
-use std::io::Write;
+use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::path::PathBuf;
 use std::thread;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -42,6 +43,8 @@ pub(crate) struct Shape {
     record: Option<PathBuf>,
     /// A step whose body lasts until the test ends it.
     hold: Option<Hold>,
+    /// The address to which each step sends `TIME step ID/STEP`. Any response is an error, with which the step fails for good.
+    service: Option<String>,
 }
 
 /// The body of `step`, from 0, ends when `dir` has a file with the name of the run, or the file `all`. If the former has a
@@ -64,6 +67,8 @@ struct Timings {
 /// Why the workflow does not reach its end in this invocation.
 enum Exit {
     Pending,
+    /// A step has failed with this error.
+    StepFailed(Value),
     /// The node refused a request for good.
     Failed(String),
     Thrown(anyhow::Error),
@@ -107,6 +112,7 @@ pub(crate) fn invoke(service: &mut Connection, id: &str, event: &[u8]) -> anyhow
     match run.replay(event["InitialExecutionState"].take()) {
         Ok(result) => Ok(json!({ "Status": "SUCCEEDED", "Result": result.to_string() })),
         Err(Exit::Pending) => Ok(json!({ "Status": "PENDING" })),
+        Err(Exit::StepFailed(error)) => Ok(json!({ "Status": "FAILED", "Error": error })),
         Err(Exit::Failed(message)) => Ok(json!({
             "Status": "FAILED",
             "Error": { "ErrorType": "CheckpointError", "ErrorMessage": message },
@@ -154,9 +160,20 @@ impl Run<'_> {
     fn step(&mut self, number: usize) -> Result<String, Exit> {
         let id = format!("step-{number}");
         if let Some(step) = self.operations.get(&id) {
-            return Ok(serde_json::from_str(text(&step["StepDetails"]["Result"])?)?);
+            let details = &step["StepDetails"];
+            match text(&step["Status"])? {
+                "SUCCEEDED" => return Ok(serde_json::from_str(text(&details["Result"])?)?),
+                "FAILED" => return Err(Exit::StepFailed(details["Error"].clone())),
+                _ => {}
+            }
         }
         self.record("started", &id)?;
+        if let Some(error) = self.call_service(&id)? {
+            let mut updates = [step_update(&id, "START"), step_update(&id, "FAIL")];
+            updates[1]["Error"] = error.clone();
+            self.checkpoint(&id, &updates)?;
+            return Err(Exit::StepFailed(error));
+        }
         thread::sleep(Duration::from_millis(self.shape.step_ms));
         let hold = self.shape.hold.as_ref().filter(|it| it.step == number);
         if let Some(dir) = hold.map(|it| it.dir.clone()) {
@@ -176,6 +193,20 @@ impl Run<'_> {
         let took_us = u64::try_from(begun.elapsed().as_micros())?;
         self.timings.checkpoint_us.push(took_us);
         Ok(self.name.clone())
+    }
+
+    /// Calls [`Shape::service`] for a step, and returns its error.
+    fn call_service(&self, step: &str) -> anyhow::Result<Option<Value>> {
+        let Some(address) = &self.shape.service else {
+            return Ok(None);
+        };
+        let now_ms = UNIX_EPOCH.elapsed()?.as_millis();
+        let mut stream = TcpStream::connect(address.as_str())?;
+        stream.write_all(format!("{now_ms} step {}/{step}\n", self.shape.id).as_bytes())?;
+        let mut message = String::new();
+        stream.read_to_string(&mut message)?;
+        let error = json!({ "ErrorType": "ServiceError", "ErrorMessage": message });
+        Ok((!message.is_empty()).then_some(error))
     }
 
     fn wait(&mut self) -> Result<(), Exit> {
@@ -309,12 +340,13 @@ impl Run<'_> {
 
 /// The updates of a short step, which the SDKs send in one checkpoint.
 fn step_updates(id: &str, result: &Value) -> [Value; 2] {
-    let start =
-        json!({ "Id": id, "Name": id, "Type": "STEP", "SubType": "Step", "Action": "START" });
-    let mut succeed = start.clone();
-    succeed["Action"] = json!("SUCCEED");
+    let mut succeed = step_update(id, "SUCCEED");
     succeed["Payload"] = json!(result.to_string());
-    [start, succeed]
+    [step_update(id, "START"), succeed]
+}
+
+fn step_update(id: &str, action: &str) -> Value {
+    json!({ "Id": id, "Name": id, "Type": "STEP", "SubType": "Step", "Action": action })
 }
 
 fn text(value: &Value) -> anyhow::Result<&str> {

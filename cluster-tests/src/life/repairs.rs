@@ -46,9 +46,8 @@ impl Life {
         };
         let machine = &self.machines[(step.machine + 1) % self.machines.len()];
         self.expect(Check::WorkflowResumes, SETTLED, || async {
-            let status = read_status(machine, &path).await;
-            (status.as_deref() != Some("failed"))
-                .then(|| format!("{name} is {status:?}, expected failed"))
+            let execution = read_execution(machine, &path).await;
+            (execution["status"] != "failed").then(|| format!("{name} has not failed: {execution}"))
         })
         .await;
         self.application.set_failing_step(None);
@@ -57,10 +56,14 @@ impl Life {
         let mut words = vec!["execution", "resume", id];
         words.extend((step.action == Action::ResumeLatest).then_some("--latest"));
         self.expect(Check::WorkflowResumes, SETTLED, || async {
-            let failure = self.try_command(machine, &words).await?;
-            // A command that has lost its response may have had its effect.
-            let status = read_status(machine, &path).await;
-            status.is_none_or(|it| it == "failed").then_some(failure)
+            // A fault can cost the command its response, or fail the trial of `--latest` after it.
+            let before = read_execution(machine, &path).await;
+            if before["status"] == "failed" && before["workflow"]["isMoving"] != true {
+                self.try_command(machine, &words).await;
+            }
+            let after = read_execution(machine, &path).await;
+            let is_resumed = after["status"].as_str().is_some_and(|it| it != "failed");
+            (!is_resumed).then(|| format!("{name} is not resumed: {after}"))
         })
         .await;
         let execution = id.to_owned();
@@ -98,10 +101,11 @@ impl Life {
     }
 }
 
-async fn read_status(machine: &Machine, path: &str) -> Option<String> {
+/// `null` if the node does not respond with the execution.
+async fn read_execution(machine: &Machine, path: &str) -> Value {
     let node = machine.node();
-    let answer = node.try_config(Method::GET, path, None).await.ok()?;
-    let execution: Value = serde_json::from_str(&answer.body).ok()?;
-    let status = execution["status"].as_str().filter(|_| answer.is_ok());
-    status.map(str::to_owned)
+    match node.try_config(Method::GET, path, None).await {
+        Ok(answer) if answer.is_ok() => answer.json(),
+        _ => Value::Null,
+    }
 }

@@ -35,6 +35,8 @@ pub(super) struct LaneKey {
 pub(super) enum LaneKind {
     /// Events and invocations.
     Calls,
+    /// Those whose group has an earlier one in the queue or running. The first of another group must not wait behind them.
+    FurtherInGroup,
     /// Completion notices, which must not wait behind the backlog of the function that they are about.
     Notices,
     /// The work of running workflows. Events that would start more may be waiting for these to end.
@@ -83,6 +85,9 @@ pub(super) struct LeaseState {
 impl Delivery {
     /// The `ordinal` of the first delivery of a workflow that is new work. All others go before these.
     pub const NEW_WORKFLOW: u32 = 1;
+
+    /// The bit in the `ordinal` of an event or invocation whose group has an earlier one in a queue or running.
+    pub const FURTHER_IN_GROUP: u32 = 1 << 31;
 }
 
 impl LaneKey {
@@ -105,7 +110,9 @@ impl LaneKey {
 
 impl LaneKind {
     pub(super) fn of(origin: &Origin, ordinal: u32) -> Self {
+        let is_further = ordinal & Delivery::FURTHER_IN_GROUP != 0;
         match origin {
+            Origin::Subscription(_) | Origin::Execution(_) if is_further => Self::FurtherInGroup,
             Origin::Subscription(_) | Origin::Execution(_) => Self::Calls,
             Origin::End(_) => Self::Notices,
             Origin::Workflow(_) if ordinal == Delivery::NEW_WORKFLOW => Self::NewWorkflows,

@@ -79,7 +79,7 @@ impl Limits {
                 LaneKind::Workflows | LaneKind::NewWorkflows => {
                     lanes.usage(&key).len <= WORKFLOW_RESERVE_LEN
                 }
-                LaneKind::Calls | LaneKind::Overflow => false,
+                LaneKind::Calls | LaneKind::FurtherInGroup | LaneKind::Overflow => false,
             };
             added.push((key, bytes));
             if exceeded.is_some() && !is_exempt {
@@ -142,7 +142,10 @@ impl Limits {
             let is_counted = other != key
                 && matches!(
                     other.kind,
-                    LaneKind::Calls | LaneKind::Workflows | LaneKind::NewWorkflows
+                    LaneKind::Calls
+                        | LaneKind::FurtherInGroup
+                        | LaneKind::Workflows
+                        | LaneKind::NewWorkflows
                 )
                 && lane.held.len > 1;
             is_counted.then(|| lane.held.beyond(share))

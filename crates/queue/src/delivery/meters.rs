@@ -2,7 +2,7 @@
 
 use metrics::{Counter, Histogram};
 
-use crate::backend::{Leased, Origin, Outcome};
+use crate::backend::{Delivery, Leased, Origin, Outcome};
 
 /// The metrics of a delivery loop.
 #[derive(Debug, Clone)]
@@ -68,7 +68,7 @@ impl Meters {
             return;
         }
         self.waited.record(leased.age);
-        if leased.delivery.ordinal == 0 {
+        if leased.delivery.ordinal & !Delivery::FURTHER_IN_GROUP == 0 {
             self.processed.increment(1);
         }
     }

@@ -35,6 +35,7 @@ pub struct Images {
     timeout: Duration,
     /// Whether this node runs functions of type `process`.
     allows_processes: bool,
+    has_durable_queue: bool,
     base_digests: Arc<BaseDigests>,
     /// The store of blobs has only a weak reference to it.
     runtime: Option<Arc<Runtime>>,
@@ -48,6 +49,7 @@ impl Images {
         client: Arc<dyn PeerClient>,
         timeout: Duration,
         allows_processes: bool,
+        has_durable_queue: bool,
     ) -> Self {
         Self {
             launchers,
@@ -55,6 +57,7 @@ impl Images {
             client,
             timeout,
             allows_processes,
+            has_durable_queue,
             base_digests: Arc::default(),
             runtime: None,
         }
@@ -243,6 +246,10 @@ impl Capabilities for Images {
             Some(authority.rsplit_once(':')?.0.to_owned())
         });
         hosts.collect()
+    }
+
+    fn has_durable_queue(&self) -> bool {
+        self.has_durable_queue
     }
 
     fn allows_processes(&self) -> bool {

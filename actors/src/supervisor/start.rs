@@ -9,6 +9,7 @@ use catalog::registry::follow::Source;
 use catalog::snapshot::Publisher;
 use catalog::{Backup, Catalog, Quotas, Registry};
 use cluster::{LocalState, Members, PeerClient};
+use config::settings::QueueBackend;
 use config::{Settings, Store};
 use protocol::NodeId;
 use providers::Outputs;
@@ -270,6 +271,7 @@ impl Startup {
             Arc::clone(client),
             settings.docker.resolve_timeout,
             settings.process.allow,
+            settings.queue.backend != Some(QueueBackend::Memory),
         )
         .with_blobs(parts.packages.as_ref(), self.registry.reader());
         let output = ClusterOutput::new(parts.outputs.clone(), routes.reader(), Arc::clone(client));

@@ -83,6 +83,11 @@ pub trait Capabilities: std::fmt::Debug + Send + Sync + 'static {
         Vec::new()
     }
 
+    /// Whether the queue keeps and retries its deliveries, which the order of groups needs.
+    fn has_durable_queue(&self) -> bool {
+        true
+    }
+
     /// Whether some node runs functions of type `process`.
     fn allows_processes(&self) -> bool;
 }

@@ -137,6 +137,11 @@ pub enum Error {
     /// No node may run functions of type `process`.
     #[error("type process is off: no node of the cluster was started with --allow-process")]
     ProcessesOff,
+    /// The queue cannot keep the order of groups.
+    #[error(
+        "delivery.concurrentPerGroup needs a durable queue, and queue.backend is memory, which loses deliveries and does not retry them: expected embedded, etcd or jetstream"
+    )]
+    QueueNotDurable,
     /// The change needs an admin.
     #[error(transparent)]
     Privileged(#[from] Privilege),
@@ -213,7 +218,9 @@ impl Error {
             Self::Package(error) => error.code(),
             Self::Vault(error) => error.code(),
             Self::Contended(_) => ErrorCode::Overloaded,
-            Self::ProcessesOff | Self::Privileged(_) => ErrorCode::Forbidden,
+            Self::ProcessesOff | Self::QueueNotDurable | Self::Privileged(_) => {
+                ErrorCode::Forbidden
+            }
             Self::Image(failure) | Self::Application(failure) => failure.code,
             Self::Field { cause, .. } => cause.code(),
             Self::Store(error) => error.code(),

@@ -73,6 +73,7 @@ mod tests {
     #[derive(Debug, Default)]
     struct Nodes {
         are_upgraded: AtomicBool,
+        has_memory_queue: AtomicBool,
     }
 
     #[async_trait]
@@ -89,6 +90,10 @@ mod tests {
             let is_mixed = !self.are_upgraded.load(Ordering::Relaxed);
             let names = ["n2", "n3"].into_iter().filter(|_| is_mixed);
             names.map(str::to_owned).collect()
+        }
+
+        fn has_durable_queue(&self) -> bool {
+            !self.has_memory_queue.load(Ordering::Relaxed)
         }
 
         fn allows_processes(&self) -> bool {
@@ -128,6 +133,18 @@ mod tests {
         catalog.update(with_disk(64), None).await.unwrap();
         nodes.are_upgraded.store(false, Ordering::Relaxed);
         catalog.update(with_disk(128), None).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn groups_need_a_durable_queue() {
+        let (node, nodes, _) = start();
+        let ordered = || function(&Value::Null, &json!({"concurrentPerGroup": 1}));
+        nodes.are_upgraded.store(true, Ordering::Relaxed);
+        nodes.has_memory_queue.store(true, Ordering::Relaxed);
+        let refused = node.catalog.create(ordered()).await.unwrap_err();
+        assert!(refused.to_string().contains("queue.backend is memory"));
+        nodes.has_memory_queue.store(false, Ordering::Relaxed);
+        node.catalog.create(ordered()).await.unwrap();
     }
 
     #[tokio::test]

@@ -99,6 +99,9 @@ impl Rules for Function {
         if matches!(self.provider, Provider::Process(_)) && !catalog.cluster.allows_processes() {
             return Err(Error::ProcessesOff);
         }
+        if self.concurrent_per_group().is_some() && !catalog.cluster.has_durable_queue() {
+            return Err(Error::QueueNotDurable);
+        }
         let (space, id) = (self.space.as_str(), self.function_id.as_str());
         // Their next invocation would send its checkpoints to AWS.
         let before = previous.and_then(Previous::record);

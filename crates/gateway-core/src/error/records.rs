@@ -145,6 +145,7 @@ impl From<catalog::Error> for Error {
             | catalog::Error::Contended(_)
             | catalog::Error::Domain(_)
             | catalog::Error::ProcessesOff
+            | catalog::Error::QueueNotDurable
             | catalog::Error::WorkerPause(_)
             | catalog::Error::Unsupported(_)
             | catalog::Error::Privileged(_)

@@ -45,6 +45,10 @@ pub struct EmitArgs {
     /// File with the data, any JSON; `-` for standard input
     #[arg(long, value_name = "FILE")]
     data_file: Option<PathBuf>,
+
+    /// Group of the event, such as a customer; it becomes its `partitionkey`
+    #[arg(long, value_name = "NAME")]
+    group: Option<String>,
 }
 
 /// Emits the event and prints its ID.
@@ -67,9 +71,13 @@ pub(crate) async fn run(
         (None, None) => invoke::json("null", "")?,
     };
     let space = space_header(&options.space);
-    let call = Call::new(Method::POST, &[], Some(data.get().as_bytes().to_vec()))
+    let group = args.group.as_deref().map(group_header);
+    let mut call = Call::new(Method::POST, &[], Some(data.get().as_bytes().to_vec()))
         .header("event", &args.event)
         .header("space", &space);
+    if let Some(group) = &group {
+        call = call.header("ce-partitionkey", group);
+    }
     let answer = Api::events(options)?.call(call).await?.accept()?;
     let id = answer.headers.get("x-hearth-invocation");
     let id = id.and_then(|id| id.to_str().ok()).unwrap_or_default();
@@ -82,6 +90,19 @@ pub(crate) async fn run(
 
 fn space_header(space: &Space) -> HeaderValue {
     HeaderValue::from_str(space.as_str()).expect("the characters of a space are valid in a header")
+}
+
+/// Percent-encodes a group, as CloudEvents require of headers.
+fn group_header(name: &str) -> HeaderValue {
+    let encode = |byte: u8| {
+        if byte.is_ascii_alphanumeric() {
+            char::from(byte).to_string()
+        } else {
+            format!("%{byte:02X}")
+        }
+    };
+    let encoded: String = name.bytes().map(encode).collect();
+    HeaderValue::from_str(&encoded).expect("letters, digits and % are valid in a header")
 }
 
 fn event_name(text: &str) -> Result<HeaderValue, String> {
@@ -111,7 +132,7 @@ mod tests {
     fn event_is_posted_with_its_name_space_and_data() {
         let server = Server::new(&[ACCEPTED]);
         let line = format!(
-            "--events-api {} --space shop emit order.placed --data [1]",
+            "--events-api {} --space shop emit order.placed --data [1] --group é1",
             server.url
         );
         let outcome = run_against("http://127.0.0.1:1", &line, "", false);
@@ -120,6 +141,7 @@ mod tests {
         assert_eq!(request.line, "POST /");
         assert_eq!(request.header("event"), Some("order.placed"));
         assert_eq!(request.header("space"), Some("shop"));
+        assert_eq!(request.header("ce-partitionkey"), Some("%C3%A91"));
         assert_eq!(request.body, "[1]");
     }
 

@@ -20,6 +20,10 @@ pub(crate) async fn answer(
     name: String,
 ) -> Result<Response<AnswerBody>, Error> {
     let data = arrival.payload()?;
+    let group = arrival.parts.headers.get("ce-partitionkey").map(|value| {
+        let name = cloudevents::PARTITION_KEY.to_owned();
+        (name, cloudevents::read_partition_key(value.as_bytes()))
+    });
     let event = Event {
         id: id.as_str().to_owned(),
         event_type: name,
@@ -28,6 +32,7 @@ pub(crate) async fn answer(
         data_type: arrival.data_type(),
         attributes: event::Attributes {
             source: arrival.target.escaped_path.clone(),
+            extensions: group.into_iter().collect(),
             is_transformed: true,
             ..event::Attributes::default()
         },

@@ -10,7 +10,7 @@ use super::{Event, Payload};
 mod read;
 mod version01;
 
-pub use read::{Invalid, Mode, read_batch, read_binary, read_structured};
+pub use read::{Invalid, Mode, read_batch, read_binary, read_partition_key, read_structured};
 pub(super) use version01::OWN_EXTENSION;
 pub use version01::read_binary_version_01;
 
@@ -22,6 +22,9 @@ pub const BATCH_TYPE: &str = "application/cloudevents-batch+json";
 
 /// The prefix of headers with attributes, in binary mode.
 pub const HEADER_PREFIX: &str = "ce-";
+
+/// The extension that names the group of an event.
+pub const PARTITION_KEY: &str = "partitionkey";
 
 impl Event {
     /// The headers of the event in binary mode; its data is the body, and its media type the content type.

@@ -10,7 +10,7 @@ use serde_json::value::RawValue;
 use super::super::payload::is_json;
 use super::super::time::is_rfc3339;
 use super::super::{Attributes, Event, Payload};
-use super::{BATCH_TYPE, HEADER_PREFIX, STRUCTURED_TYPE, version01};
+use super::{BATCH_TYPE, HEADER_PREFIX, PARTITION_KEY, STRUCTURED_TYPE, version01};
 
 /// The way a request carries CloudEvents.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -106,7 +106,11 @@ pub fn read_binary<'a>(
     let mut parsed = ParsedAttributes::default();
     for (header, value) in headers {
         if let Some(name) = header.strip_prefix(HEADER_PREFIX) {
-            let value = decode_value(value).ok_or_else(|| invalid(header, "is not valid UTF-8"))?;
+            let value = if name == PARTITION_KEY {
+                read_partition_key(value)
+            } else {
+                decode_value(value).ok_or_else(|| invalid(header, "is not valid UTF-8"))?
+            };
             parsed.set(name, value, header)?;
         }
     }
@@ -114,6 +118,11 @@ pub fn read_binary<'a>(
         .or_else(|invalid| unquoted_string(&body).ok_or(invalid))?;
     let data_type = content_type.unwrap_or_default();
     parsed.event(HEADER_PREFIX, data, data_type, received_at_ms)
+}
+
+/// Reads the header `ce-partitionkey`, which may have any value.
+pub fn read_partition_key(value: &[u8]) -> String {
+    decode_value(value).unwrap_or_else(|| value.escape_ascii().to_string())
 }
 
 /// The data of an event in binary mode.
@@ -284,6 +293,10 @@ fn attribute_text(name: &str, value: &RawValue) -> Result<Option<String>, Invali
     let is_integer = || text.parse::<i32>().is_ok();
     match text.as_bytes().first() {
         Some(b'n') => Ok(None),
+        // Whatever its type, it is no reason to refuse an event.
+        _ if name == PARTITION_KEY => Ok(Some(
+            serde_json::from_str(text).unwrap_or_else(|_| text.to_owned()),
+        )),
         Some(b'"') => serde_json::from_str(text)
             .map(Some)
             .map_err(|_| invalid(name, "is not a valid string")),

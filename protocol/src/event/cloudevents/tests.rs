@@ -226,6 +226,23 @@ fn structured_mode_names_the_attribute_that_is_wrong() {
 }
 
 #[test]
+fn partition_key_may_have_any_value() {
+    for (json, expected) in [
+        (r#""a""#, "a"),
+        ("9007199254740993", "9007199254740993"),
+        ("[1]", "[1]"),
+    ] {
+        let body = format!(
+            r#"{{"specversion":"1.0","id":"1","type":"t","source":"/","partitionkey":{json}}}"#
+        );
+        let event = read_structured(&Bytes::from(body), NOW_MS).unwrap();
+        assert_eq!(event.attributes.extensions[PARTITION_KEY], expected);
+    }
+    assert_eq!(read_partition_key(b"a%20b"), "a b");
+    assert_eq!(read_partition_key(b"%ff"), "%ff");
+}
+
+#[test]
 fn a_batch_is_taken_whole_or_not_at_all() {
     let batch = |body: String| read_batch(&Bytes::from(body), NOW_MS);
     assert_eq!(batch("[]".into()).unwrap(), []);

@@ -48,6 +48,7 @@ nav:
       - guides/executions.md
       - guides/events.md
       - guides/background-work.md
+      - guides/groups.md
       - guides/workflows.md
       - guides/http-requests.md
       - guides/domains.md

@@ -15,6 +15,9 @@ use crate::time::unix_ms;
 use crate::version::{Qualifier, Version};
 use crate::workflow::Workflow;
 
+/// The longest name of a group.
+const GROUP_BYTES_MAX: usize = 128;
+
 /// The id of an execution, unique over all spaces and never reused. Ids of later executions are greater, in text as well.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ExecutionId(uuid::Uuid);
@@ -37,6 +40,9 @@ pub struct Execution {
     /// The version or alias that the caller named.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub qualifier: Option<Qualifier>,
+    /// The name of its group.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub group: Option<String>,
     /// Its status.
     pub status: Status,
     /// When it was accepted.
@@ -263,9 +269,38 @@ impl<'de> Deserialize<'de> for ExecutionId {
     }
 }
 
+/// Checks the name of a group.
+///
+/// # Errors
+/// The message for the client.
+pub fn check_group(name: &str) -> Result<(), String> {
+    let bytes = name.len();
+    if !(1..=GROUP_BYTES_MAX).contains(&bytes) {
+        return Err(format!(
+            "group has {bytes} bytes, expected 1 to {GROUP_BYTES_MAX}"
+        ));
+    }
+    if name.contains(char::is_control) {
+        return Err(format!("group is {name:?}, expected no control characters"));
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn group_is_short_text() {
+        assert_eq!(check_group(&"é".repeat(64)), Ok(()));
+        for (name, expected) in [
+            ("", "group has 0 bytes, expected 1 to 128"),
+            (&*"é".repeat(65), "group has 130 bytes, expected 1 to 128"),
+            ("a\n", r#"group is "a\n", expected no control characters"#),
+        ] {
+            assert_eq!(check_group(name).unwrap_err(), expected);
+        }
+    }
 
     #[test]
     fn execution_ids_sort_by_creation_time() {

@@ -44,6 +44,9 @@ section! {
         /// Maximum size of the delayed executions of all spaces in the config store. One space may use four fifths of what the others leave. An execution with a payload of 200 bytes counts for 1 to 1.5 KiB.
         #[serde(with = "size")]
         pub delayed_bytes_max: ByteSize = ByteSize::mib(384),
+        /// Maximum size of the jobs and events of all spaces that wait or run in groups, in the config store. One space may use four fifths of what the others leave. They count like delayed executions.
+        #[serde(with = "size")]
+        pub grouped_bytes_max: ByteSize = ByteSize::mib(256),
         /// Time for which a node tries to store the result of an execution while the config store is unreachable. Afterwards, the attempt counts as interrupted.
         #[serde(with = "humantime_serde")]
         pub record_timeout: Duration = Duration::from_secs(60),
@@ -52,7 +55,7 @@ section! {
 
 impl ExecutionsSettings {
     pub(super) fn check(&self) -> Result<(), Error> {
-        above_zero!("executions", self: result_max, keep_len_max, keep_age_max, sweep_interval, key_window);
+        above_zero!("executions", self: result_max, keep_len_max, keep_age_max, sweep_interval, key_window, grouped_bytes_max);
         above_zero!("executions", self: keys_max, claim_after, delay_max, delayed_bytes_max, record_timeout);
         require(
             self.result_max <= RESULT_MAX,

@@ -28,6 +28,7 @@ use crate::destinations::{self, CompletionEvent, CompletionNotice, Invoked, Payl
 use crate::emit::Emitter;
 use crate::event_log::StepKind;
 use crate::executions::deliver as executions;
+use crate::groups::{EventMember, Turn};
 use crate::scheduler::overlap;
 use crate::{content, loops, node, pause, workflows};
 
@@ -79,6 +80,7 @@ impl Invocations {
         attempt: &Attempt<'_>,
         event: &mut Event,
         callee: &Callee,
+        member: Option<&EventMember<'_>>,
     ) -> Result<Completed, Failure> {
         let leased = attempt.leased;
         let delivery = &leased.delivery;
@@ -102,9 +104,11 @@ impl Invocations {
                 self.emitter.event_log().record(event, delivery, started);
                 self.emitter.invoking(space, function_id, event);
                 if function.is_durable() {
-                    Box::pin(workflows::start(&self.emitter, delivery, event, &request)).await
+                    let started =
+                        workflows::start(&self.emitter, delivery, event, &request, member);
+                    Box::pin(started).await
                 } else {
-                    let gate = EventGate(attempt);
+                    let gate = EventGate(attempt, member);
                     let outcome = self.emitter.node().invoke_job(request, &gate).await;
                     let outcome = outcome.map_err(|failed| failed.failure);
                     outcome.and_then(|completed| check_answer(function, completed))
@@ -166,12 +170,52 @@ impl Invocations {
         })
     }
 
+    /// Delivers an event to a subscriber, if its group allows that.
+    async fn deliver_event(&self, attempt: &Attempt<'_>) -> Result<Settled, Failure> {
+        let delivery = &attempt.leased.delivery;
+        let member = match self.emitter.groups().turn(attempt.leased).await? {
+            Turn::Ungrouped => None,
+            Turn::Held(member) => Some(member),
+            Turn::Over => return Ok(Settled::Void),
+            Turn::Failed(reason) => return Err(*reason),
+        };
+        self.call_and_notify(attempt, read(delivery)?, member.as_deref())
+            .await?;
+        overlap::end_run(&self.emitter, delivery).await;
+        if let Some(member) = member {
+            let retry_for = self.emitter.executions().settings().record_timeout;
+            Box::pin(member.succeed(retry_for)).await?;
+        }
+        Ok(Settled::Delivered)
+    }
+
+    /// Does what precedes a dead letter; false if the event has succeeded, or belongs to another delivery.
+    async fn give_up(
+        &self,
+        leased: &Leased,
+        failure: &Failure,
+        reason: &Failure,
+    ) -> Result<bool, Failure> {
+        let member = match self.emitter.groups().turn(leased).await? {
+            Turn::Ungrouped => None,
+            Turn::Held(member) => Some(member),
+            Turn::Over => return Ok(false),
+            Turn::Failed(_) => return Ok(true),
+        };
+        overlap::end_run(&self.emitter, &leased.delivery).await;
+        self.notify_failure(leased, failure).await?;
+        if let Some(member) = member {
+            member.fail(reason).await?;
+        }
+        Ok(true)
+    }
+
     /// Delivers a completion notice to its destination.
     async fn deliver_end(&self, attempt: &Attempt<'_>) -> Result<(), Failure> {
         let leased = attempt.leased;
         let notice = self.notice(&leased.delivery)?;
         match &notice.destination {
-            Destination::Function(..) => self.call_and_notify(attempt, notice.event).await,
+            Destination::Function(..) => self.call_and_notify(attempt, notice.event, None).await,
             Destination::Url(url) => {
                 attempt.start().await?;
                 destinations::post(&self.emitter, url, &notice.event).await
@@ -203,11 +247,12 @@ impl Invocations {
         &self,
         attempt: &Attempt<'_>,
         mut event: Event,
+        member: Option<&EventMember<'_>>,
     ) -> Result<(), Failure> {
         let leased = attempt.leased;
         let delivery = &leased.delivery;
         let callee = self.callee(delivery)?;
-        let completed = self.call(attempt, &mut event, &callee).await?;
+        let completed = self.call(attempt, &mut event, &callee, member).await?;
         // A workflow has only started, and notifies of its own end.
         if callee.function.is_durable()
             || !self.has_destination(delivery, callee.version, &event, Status::Succeeded)
@@ -445,16 +490,19 @@ impl Deliver for Invocations {
             self.emitter.event_log().record(&event, delivery, step);
         }
         // A notification for each delivery that overflows would fill the queue in its place.
-        if !matches!(outcome, Outcome::DeadLetter { .. }) || leased.handling.is_overflow {
-            return outcome;
-        }
-        overlap::end_run(&self.emitter, delivery).await;
-        match self.notify_failure(leased, failure).await {
-            Ok(()) => outcome,
+        let given_up = match &outcome {
+            Outcome::DeadLetter { reason, .. } if !leased.handling.is_overflow => {
+                self.give_up(leased, failure, reason).await
+            }
+            _ => return outcome,
+        };
+        match given_up {
+            Ok(true) => outcome,
+            Ok(false) => Outcome::Void,
             Err(error) => {
                 tracing::warn!(
                     delivery = %delivery.id, space = %delivery.space, function = %delivery.function_id, %error,
-                    "cannot queue the onFailure notification of a failed delivery, retrying"
+                    "cannot queue the onFailure notification of a failed delivery, or remove it from its group, retrying"
                 );
                 Outcome::Retry {
                     after: NOTIFY_RETRY_PAUSE,
@@ -477,26 +525,25 @@ impl Deliver for Invocations {
                 Box::pin(self.emitter.workflows()?.deliver(attempt, id, &functions)).await
             }
             Origin::End(_) => self.deliver_end(attempt).await.map(|()| Settled::Delivered),
-            Origin::Subscription(_) => {
-                self.call_and_notify(attempt, read(delivery)?).await?;
-                overlap::end_run(&self.emitter, delivery).await;
-                Ok(Settled::Delivered)
-            }
+            Origin::Subscription(_) => self.deliver_event(attempt).await,
         }
     }
 }
 
-/// Records the start of an event's delivery in its queue.
-struct EventGate<'a>(&'a Attempt<'a>);
+/// Records the start of an event's delivery in its queue, and in its group.
+struct EventGate<'a>(&'a Attempt<'a>, Option<&'a EventMember<'a>>);
 
 #[async_trait]
 impl StartGate for EventGate<'_> {
     async fn start(&self) -> Result<(), Failure> {
+        if let Some(member) = self.1 {
+            member.start().await?;
+        }
         self.0.start().await
     }
 
     fn is_stored(&self) -> bool {
-        self.0.must_store()
+        self.1.is_some() || self.0.must_store()
     }
 
     fn trigger(&self) -> Trigger<'static> {

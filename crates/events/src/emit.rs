@@ -28,6 +28,7 @@ use crate::callee::Callee;
 use crate::destinations::Destinations;
 use crate::event_log::{EventLog, Step, StepKind};
 use crate::executions::Executions;
+use crate::groups::{self, Groups};
 use crate::node::{Node, loaded};
 use crate::plugins::{EventSubject, Plugins};
 
@@ -125,6 +126,11 @@ impl Emitter {
     /// Asynchronous invocations.
     pub fn executions(&self) -> &Executions {
         &self.executions
+    }
+
+    /// The groups of jobs, events and workflows.
+    pub(crate) fn groups(&self) -> &Groups {
+        &self.executions.groups
     }
 
     /// Adds the workflows.
@@ -231,7 +237,7 @@ impl Emitter {
         let count = emissions.len() as u64;
         self.meters.received.increment(count);
         let registry = loaded(self.node())?;
-        let mut deliveries = Vec::new();
+        let (mut deliveries, mut grouped) = (Vec::new(), Vec::new());
         let mut unsubscribed = 0;
         let mut steps = Vec::new();
         for emission in emissions {
@@ -245,10 +251,17 @@ impl Emitter {
                 let space = space.cloned().unwrap_or_else(Space::default_space);
                 steps.push(Step::unmatched(emission.event, space));
             }
+            let members = groups::take_grouped(&registry, emission.event, &mut deliveries, before);
+            grouped.extend(members);
         }
-        if !deliveries.is_empty()
-            && let Err(failure) = self.enqueue(deliveries).await
-        {
+        let queued = if !grouped.is_empty() {
+            Box::pin(self.enqueue_grouped(deliveries, grouped)).await
+        } else if !deliveries.is_empty() {
+            self.enqueue(deliveries).await
+        } else {
+            Ok(())
+        };
+        if let Err(failure) = queued {
             self.meters.dropped.increment(count);
             return Err(failure.into());
         }

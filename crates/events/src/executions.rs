@@ -26,6 +26,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::groups::{Groups, Member};
 use crate::node::Node;
 use crate::parked::ParkedUsage;
 
@@ -34,6 +35,7 @@ mod cancel;
 mod conversion;
 mod delayed;
 pub(crate) mod deliver;
+mod grouped;
 mod index;
 mod list;
 mod maintenance;
@@ -50,9 +52,12 @@ mod synchronous;
 mod tests;
 
 pub use accept::{Accepted, Claim, IdempotencyKey, NewExecution};
+pub(crate) use delayed::AREA as DELAYED_AREA;
+pub(crate) use grouped::Reclaim;
 pub use list::Filter;
 pub use maintenance::Capacity;
 pub use notification::{CompletionNotifier, PendingNotification};
+pub(crate) use release::with_claim;
 pub use retry::retry;
 pub use run::{BeginOutcome, EndOutcome, Run};
 pub use submit::{Options, Start, submit};
@@ -79,6 +84,7 @@ pub struct Executions {
     /// The bytes of payloads that this node has stored since it last removed those beyond the limits.
     untrimmed_bytes: Arc<AtomicU64>,
     delayed_usage: Arc<ParkedUsage>,
+    pub(crate) groups: Arc<Groups>,
     /// Notified when this node has stored a timer that is due soon.
     timer_stored: Arc<Notify>,
     /// The node and its queue, once they belong to an emitter.
@@ -119,6 +125,12 @@ struct Record {
     /// The size of its delivery, while that is parked in the store.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     parked_bytes: Option<usize>,
+    /// Its place in its group, until it ends.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    member: Option<Box<Member>>,
+    /// The name of the workflow that it becomes when its group lets it start.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    workflow_name: Option<String>,
     /// Whether it was read from the delayed executions. Its first change moves it to the others.
     #[serde(skip)]
     is_delayed: bool,
@@ -222,8 +234,12 @@ impl From<&Error> for Failure {
 impl Executions {
     /// Gives a node access to the executions. The metrics recorder must be installed before.
     pub fn new(store: Arc<dyn Store>, settings: ExecutionsSettings, node_name: Arc<str>) -> Self {
+        let commits = GroupCommit::new(Arc::clone(&store));
+        let grouped_bytes_max = settings.grouped_bytes_max.as_u64();
+        let groups = Groups::new(Arc::clone(&store), commits.clone(), grouped_bytes_max);
         Self {
-            commits: GroupCommit::new(Arc::clone(&store)),
+            commits,
+            groups: Arc::new(groups),
             recent: Arc::default(),
             untrimmed_bytes: Arc::default(),
             delayed_usage: Arc::new(ParkedUsage::new(Arc::clone(&store), delayed::AREA)),
@@ -364,7 +380,7 @@ impl Executions {
         Ok(Some((self.recent.keep(&mut recent, current), is_changed)))
     }
 
-    /// Writes a changed record if the store still has it at its revision, with what follows for its index and its parked delivery.
+    /// Writes a changed record if the store still has it at its revision, with what follows for its index, its parked delivery and its group.
     /// Adds it to `unconfirmed` if the store gives no answer.
     async fn write(
         &self,
@@ -390,6 +406,9 @@ impl Executions {
         if !record.is_unstarted() {
             writes.extend(record.unpark());
         }
+        let has_ended = record.execution.status.is_end();
+        let leaving = record.member.take_if(|_| has_ended);
+        let wakeup = leaving.map(|member| member.leave(&mut writes));
         let value = record.write();
         writes.push(Write::Put(key, value.clone()));
         let transaction = Transaction {
@@ -401,6 +420,9 @@ impl Executions {
             unconfirmed.push(value);
         }
         let revision = committed?;
+        if let Some(wakeup) = wakeup {
+            self.groups.wake(wakeup);
+        }
         Ok(VersionedRecord { record, revision })
     }
 }

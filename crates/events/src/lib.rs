@@ -10,6 +10,7 @@ pub mod event_log;
 pub mod executions;
 #[cfg(test)]
 mod fixtures;
+mod groups;
 mod key_retention;
 mod loops;
 mod node;

@@ -3,6 +3,8 @@
 use actors::invoker::{Completed, Request, StartGate};
 use async_trait::async_trait;
 use protocol::destination::QueuedNotification;
+use protocol::event::cloudevents::PARTITION_KEY;
+use protocol::execution::check_group;
 use protocol::workflow::hashed_name;
 use protocol::{Effect, Event, Failure};
 use queue::{Delivery, Leased};
@@ -11,6 +13,7 @@ use workflows::{EndHook, Ended, Error, Head, Notify, Start};
 use crate::callee::{Callee, alias_of};
 use crate::destinations;
 use crate::emit::Emitter;
+use crate::groups::EventMember;
 use crate::node::{Node, admit};
 use crate::scheduler::overlap;
 
@@ -33,15 +36,23 @@ impl workflows::Call for Functions<'_> {
 #[async_trait]
 impl EndHook for Emitter {
     fn is_needed(&self, head: &Head) -> bool {
-        destinations::workflow::is_wanted(self, head)
+        head.notify().member.is_some() || destinations::workflow::is_wanted(self, head)
     }
 
     async fn run(&self, ended: Ended) -> Result<Vec<QueuedNotification>, Failure> {
+        // At the second end of a resumed workflow, the member is gone.
+        if let Some(member) = ended.head.notify().member {
+            let left = self.groups().leave(&member).await;
+            left.map_err(|error| Failure {
+                effect: Effect::Refused,
+                ..Failure::from(&error)
+            })?;
+        }
         destinations::workflow::notify_end(self, ended).await
     }
 }
 
-/// Starts the one workflow of an event, however often that is delivered or emitted.
+/// Starts the one workflow of an event, however often that is delivered or emitted. It takes the event's place in its group.
 ///
 /// # Errors
 /// When it is not known to be started.
@@ -50,6 +61,7 @@ pub(crate) async fn start(
     delivery: &Delivery,
     event: &Event,
     request: &Request,
+    member: Option<&EventMember<'_>>,
 ) -> Result<Completed, Failure> {
     let workflows = emitter.workflows()?;
     // With the data, so that a sender that repeats its ids loses nothing.
@@ -63,6 +75,7 @@ pub(crate) async fn start(
         event.id.as_bytes(),
         &data[..],
     ];
+    let partition_key = event.attributes.extensions.get(PARTITION_KEY);
     let start = Start {
         name: Some(hashed_name("event", &parts)),
         not_before: None,
@@ -70,14 +83,23 @@ pub(crate) async fn start(
             callback: None,
             qualifier: alias_of(delivery),
             depth: destinations::depth_of(event),
+            group: partition_key
+                .filter(|name| check_group(name).is_ok())
+                .cloned(),
+            member: member.map(EventMember::key),
         },
     };
-    let id = match workflows.start(request, start).await {
-        Ok(head) => head.id,
+    let head = match workflows.start(request, start).await {
+        Ok(head) => head,
         // The time of an event can differ between its copies.
-        Err(Error::NameTaken { id, .. }) => id,
+        Err(Error::NameTaken { id, .. }) => workflows.head(&request.space, id).await?,
         Err(error) => return Err(error.into()),
     };
+    let id = head.id;
+    // Otherwise an earlier copy of the event has started the workflow.
+    if let Some(member) = member.filter(|it| head.notify().member == Some(it.key())) {
+        member.hand_over(id).await?;
+    }
     let extended = overlap::extend_run(emitter, delivery, id).await;
     extended.map_err(|error| Failure {
         effect: Effect::Refused,

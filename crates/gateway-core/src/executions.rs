@@ -5,7 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use actors::invoker;
 use events::executions::{self, Options, Start};
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
-use protocol::execution::Status;
+use protocol::execution::{Status, check_group};
 use protocol::{ExecutionId, Qualifier, Space, api, destination};
 use serde::Deserialize;
 use tracing::Instrument;
@@ -44,6 +44,8 @@ struct Fields {
     not_before_ms: Option<u64>,
     #[serde(default)]
     callback: Option<String>,
+    #[serde(default)]
+    group: Option<String>,
 }
 
 impl Wanted {
@@ -64,6 +66,7 @@ impl Wanted {
             delay_seconds,
             not_before_ms,
             callback,
+            group,
         } = serde_json::from_slice(body).map_err(|error| Error::invalid(error.to_string()))?;
         let start = match (delay_seconds, not_before_ms) {
             (None, None) => Start::Now,
@@ -92,6 +95,9 @@ impl Wanted {
         if let Some(url) = &callback {
             destination::check_url("callback", url).map_err(Error::invalid)?;
         }
+        if let Some(name) = &group {
+            check_group(name).map_err(Error::invalid)?;
+        }
         let key = idempotency_key(fields)?;
         Ok(Some(Self {
             is_preferred,
@@ -100,6 +106,7 @@ impl Wanted {
                 key,
                 callback,
                 retry_of: None,
+                group,
             },
         }))
     }

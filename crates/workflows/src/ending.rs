@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Head;
 
-/// What the start of a workflow says about the notifications of its end.
+/// What the start of a workflow says about its end: who is notified, and which group it leaves.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Notify {
@@ -18,6 +18,12 @@ pub struct Notify {
     pub qualifier: Option<Qualifier>,
     /// How many notifications in a row led to it.
     pub depth: u32,
+    /// The name of its group.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub group: Option<String>,
+    /// The key of the place that it holds in that group until its first end.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub member: Option<String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -47,8 +53,10 @@ impl Ending {
     /// The size of its URLs and names.
     pub(crate) fn bytes(&self) -> u64 {
         let told = self.told.iter().map(|it| it.destination.to_string().len());
-        let callback = self.notify.callback.as_ref().map_or(0, String::len);
-        (callback + told.sum::<usize>()) as u64
+        let notify = &self.notify;
+        let texts = [&notify.callback, &notify.group, &notify.member];
+        let of_start = texts.into_iter().flatten().map(String::len);
+        of_start.chain(told).sum::<usize>() as u64
     }
 }
 

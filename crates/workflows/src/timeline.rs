@@ -58,6 +58,7 @@ impl Head {
             space: self.space.clone(),
             function_id: self.function_id.clone(),
             qualifier: None,
+            group: self.notify().group,
             status: self.status.of_execution(),
             accepted_at_ms: self.started_at_ms,
             accepted_by: self.node.clone(),

@@ -96,6 +96,10 @@ pub struct InvokeArgs {
     /// URL to which the outcome of the execution is posted, whether it succeeds or fails
     #[arg(long, value_name = "URL", requires = "is_async")]
     callback: Option<String>,
+
+    /// Group of the invocation, such as a customer, for functions with `delivery.concurrentPerGroup`
+    #[arg(long, value_name = "NAME", requires = "is_async")]
+    group: Option<String>,
 }
 
 /// A function and optionally a version or alias, and the text that the user typed.
@@ -125,6 +129,8 @@ struct Body<'a> {
     delay_seconds: Option<f64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     callback: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    group: Option<&'a str>,
 }
 
 /// The success body of `POST /invoke`.
@@ -151,6 +157,7 @@ pub(crate) async fn run(
         is_async: args.is_async,
         delay_seconds: args.delay.map(|delay| delay.as_secs_f64()),
         callback: args.callback.as_deref(),
+        group: args.group.as_deref(),
     };
     let body = serde_json::to_vec(&body).expect("ids and JSON text have a JSON form");
     let mut call = Call::new(Method::POST, &["invoke"], Some(body)).timeout(INVOKE_TIMEOUT);
@@ -253,6 +260,7 @@ async fn post(
         is_async,
         delay_seconds: None,
         callback: None,
+        group: None,
     };
     let body = serde_json::to_vec(&body).expect("ids and JSON text have a JSON form");
     let call = Call::new(Method::POST, &["invoke"], Some(body)).timeout(INVOKE_TIMEOUT);

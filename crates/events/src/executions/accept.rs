@@ -20,6 +20,7 @@ use support::Backoff;
 use tokio::time::{Duration, Instant};
 
 use super::{Error, Executions, KEYS, Record, VersionedRecord, count, execution_key};
+use crate::groups::Position;
 
 /// The pauses of a call while another one with its key queues the execution.
 const QUEUEING_BACKOFF: Backoff =
@@ -44,6 +45,8 @@ pub struct NewExecution<'a> {
     pub callback: Option<&'a str>,
     /// The failed execution that it repeats.
     pub retry_of: Option<ExecutionId>,
+    /// The name of its group.
+    pub group: Option<&'a str>,
     /// Its idempotency key, if any.
     pub key: Option<IdempotencyKey<'a>>,
 }
@@ -62,14 +65,19 @@ pub struct IdempotencyKey<'a> {
 pub enum Accepted {
     /// The caller must queue it, and then call [`Executions::mark_queued`], or [`Executions::withdraw`] if that failed.
     New(Box<Claim>),
-    /// The execution is delayed and waits in the store, or the key already names it and it was queued before.
+    /// The execution waits in the store, or the key already names it and it was queued before.
     Known(ExecutionId, Status),
     /// The key names this execution, whose record has expired.
     Expired(ExecutionId),
 }
 
-/// Makes the delivery of a delayed execution, which waits in the store.
-pub(super) type MakeDelivery<'a> = &'a (dyn Fn(ExecutionId) -> Delivery + Sync);
+/// How an execution waits in the store, for its time or for its group.
+pub(super) struct Parking<'a> {
+    pub(super) make_delivery: &'a (dyn Fn(ExecutionId) -> Delivery + Sync),
+    /// Its position in its group; `None` if it is delayed.
+    pub(super) position: Option<Position>,
+    pub(super) workflow_name: Option<String>,
+}
 
 /// The right and obligation to queue an execution.
 #[derive(Debug)]
@@ -116,11 +124,11 @@ impl Executions {
         self.accept_with(new, None).await
     }
 
-    /// Like [`Executions::accept`]. With `delayed`, a new execution is stored with its delivery, and is complete after that write.
+    /// Like [`Executions::accept`]. With `parking`, a new execution is stored with its delivery, and is complete after that write.
     pub(super) async fn accept_with(
         &self,
         new: &NewExecution<'_>,
-        delayed: Option<MakeDelivery<'_>>,
+        parking: Option<&Parking<'_>>,
     ) -> Result<Accepted, Error> {
         let claim_at = Instant::now() + self.settings.claim_after;
         let key = new.key.as_ref().map(|key| key_of(new, key));
@@ -145,9 +153,9 @@ impl Executions {
                 KeyLookup::Free(precondition) => {
                     let key = key.as_ref().zip(payload.as_ref());
                     let (record, transaction) = self.new_record(new, key, precondition);
-                    if let Some(make_delivery) = delayed {
+                    if let Some(parking) = parking {
                         let id = record.execution.id;
-                        let stored = self.store_delayed(record, transaction, make_delivery(id));
+                        let stored = self.store_parked(record, transaction, parking);
                         match Box::pin(stored).await {
                             Ok(()) => return Ok(Accepted::Known(id, Status::Queued)),
                             Err(Error::Store(StoreError::Precondition { .. })) => continue,
@@ -300,6 +308,7 @@ impl Executions {
                 space: new.space.clone(),
                 function_id: new.function_id.clone(),
                 qualifier: new.qualifier.cloned(),
+                group: new.group.map(str::to_owned),
                 status: Status::Accepted,
                 accepted_at_ms: unix_ms(new.accepted_at),
                 accepted_by: self.node_name.to_string(),
@@ -321,6 +330,8 @@ impl Executions {
             key: key.map(|(key, _)| key.clone()),
             is_untold: false,
             parked_bytes: None,
+            member: None,
+            workflow_name: None,
             is_delayed: false,
             stored: Bytes::new(),
         };
@@ -359,6 +370,24 @@ impl Executions {
             revision,
             record,
         })
+    }
+
+    /// Like [`Executions::store_new`], with its delivery.
+    async fn store_parked(
+        &self,
+        mut record: Record,
+        transaction: Transaction,
+        parking: &Parking<'_>,
+    ) -> Result<(), Error> {
+        let delivery = (parking.make_delivery)(record.execution.id);
+        record.workflow_name.clone_from(&parking.workflow_name);
+        match parking.position {
+            Some(position) => {
+                self.store_grouped(record, transaction, delivery, position)
+                    .await
+            }
+            None => self.store_delayed(record, transaction, delivery).await,
+        }
     }
 
     /// Takes over an execution that its node did not queue in time.

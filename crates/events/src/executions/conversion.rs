@@ -1,12 +1,12 @@
-//! Converts a job to a workflow, if its function became durable while it waited.
+//! Converts a job to a workflow, if it has waited for its group, or its function became durable while it waited.
 //!
 //! One commit removes the job's record and stores the workflow under the same id, so no attempt or crash starts a second one.
 
 use actors::invoker::Request;
 use config::store::{Error as StoreError, Precondition, Transaction, Write};
-use protocol::{Effect, ExecutionId, Failure};
+use protocol::{Component, Effect, ErrorCode, ExecutionId, Failure};
 use queue::Completion;
-use workflows::Notify;
+use workflows::{Notify, Start};
 
 use super::deliver::changed_meanwhile;
 use super::index::{CHECKS, IndexEntry, LOST_AFTER_MS};
@@ -56,14 +56,26 @@ pub(super) async fn convert(
         callback: record.execution.callback,
         qualifier: record.execution.qualifier,
         depth: 0,
+        group: record.execution.group,
+        member: record.member.map(|member| member.key()),
+    };
+    let start = Start {
+        name: record.workflow_name,
+        not_before: None,
+        notify,
     };
     match emitter
         .workflows()?
-        .replace_job(id, request, notify, removal)
+        .replace_job(id, request, start, removal)
         .await
     {
         Ok(_) => Ok(Completion::Delivered),
         Err(workflows::Error::Store(StoreError::Precondition { .. })) => Err(changed_meanwhile()),
+        Err(workflows::Error::NameTaken { id, .. }) => {
+            let why = format!("its Idempotency-Key has started workflow {id} meanwhile");
+            let (code, queue) = (ErrorCode::InvalidRequest, Component::Queue);
+            Err(Failure::new(code, queue, Effect::Refused, why))
+        }
         Err(error) => Err(refused(error.into())),
     }
 }

@@ -20,21 +20,23 @@ pub(super) const TIMERS: &str = "execution-timers/";
 pub(super) const OVERDUE: &str = "execution-overdue/";
 
 /// The area of the parked deliveries.
-pub(super) const AREA: &str = "delayed";
+pub(crate) const AREA: &str = "delayed";
 
 /// How long storing the parts of a large delivery may take. After that, they are removed as abandoned.
 const UPLOAD_TIMEOUT_MS: u64 = 60_000;
 
-/// What a queue adds to an encoded delivery at most.
-const QUEUE_OVERHEAD_BYTES: usize = 128;
+/// What its release and a queue add to an encoded delivery at most.
+const QUEUE_OVERHEAD_BYTES: usize = 1024;
 
 /// The value of a timer. It also leads to a parked delivery that has no record.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Timer {
     pub(super) space: Space,
-    function_id: FunctionId,
+    pub(super) function_id: FunctionId,
     pub(super) id: ExecutionId,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) has_group: bool,
     due_ms: u64,
     bytes: usize,
 }
@@ -100,21 +102,25 @@ impl Executions {
         }
     }
 
-    /// Checks that the queue will take a delivery of this size, and reserves room for it in the store.
-    async fn admit_delayed(&self, timer: &Timer) -> Result<(), Error> {
-        let Timer { space, bytes, .. } = timer;
-        let refusal = |code, component, why: String| {
-            Error::Failed(Failure::new(code, component, Effect::Refused, why))
-        };
+    /// Checks that the store takes a delivery of this size, and that the queue will.
+    pub(crate) fn check_parked_size(&self, bytes: usize) -> Result<(), Failure> {
         let queue = self.queue.as_ref();
         let batch_max = queue.map_or(usize::MAX, |queue| queue.batch_bytes_max());
         let size_max = parked::BYTES_MAX.min(batch_max.saturating_sub(QUEUE_OVERHEAD_BYTES));
-        if *bytes > size_max {
-            let why = format!(
-                "the delayed invocation has {bytes} bytes, expected at most {size_max}, which the store and the queue accept"
-            );
-            return Err(refusal(ErrorCode::PayloadTooLarge, Component::Queue, why));
+        if bytes <= size_max {
+            return Ok(());
         }
+        let why = format!(
+            "the invocation has {bytes} bytes, expected at most {size_max}, which the store and the queue accept"
+        );
+        let (code, queue) = (ErrorCode::PayloadTooLarge, Component::Queue);
+        Err(Failure::new(code, queue, Effect::Refused, why))
+    }
+
+    /// Checks the size of a delivery, and reserves room for it in the store.
+    async fn admit_delayed(&self, timer: &Timer) -> Result<(), Error> {
+        self.check_parked_size(timer.bytes)?;
+        let space = &timer.space;
         let (parked, bytes_max) = (timer.parked(), self.settings.delayed_bytes_max.as_u64());
         if self
             .delayed_usage
@@ -126,7 +132,13 @@ impl Executions {
         let why = format!(
             "space {space} has used its share of the {bytes_max} bytes for delayed executions (executions.delayed_bytes_max); those without a delay are still accepted"
         );
-        Err(refusal(ErrorCode::Overloaded, Component::Store, why))
+        Err(Failure::new(
+            ErrorCode::Overloaded,
+            Component::Store,
+            Effect::Refused,
+            why,
+        )
+        .into())
     }
 
     /// Stores parts of a delivery before its record. Returns the key of a timer that removes them if this node dies.
@@ -177,6 +189,7 @@ impl Timer {
             space: execution.space.clone(),
             function_id: execution.function_id.clone(),
             id: execution.id,
+            has_group: execution.group.is_some(),
             due_ms: execution.not_before_ms.unwrap_or_default(),
             bytes,
         }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use config::store::{Entry, Error as StoreError, Precondition, Transaction, Write};
 use futures_util::future::join_all;
-use protocol::{Component, Effect, ErrorCode, Failure};
+use protocol::{Component, Effect, ErrorCode, ExecutionId, Failure};
 use queue::Delivery;
 use support::clock;
 use support::failure_log::{FailureLog, FailureSummary};
@@ -48,12 +48,16 @@ enum Release {
 }
 
 impl Emitter {
-    /// Queues delayed executions when they are due, except while `paused` is true. Never returns.
+    /// Queues delayed executions when they are due, except while `paused` is true, and the members of groups in their turn. Never returns.
     ///
     /// # Cancel safety
     /// Safe: another node, or the next start, completes the work.
     pub async fn run_timers(self: Arc<Self>, paused: watch::Receiver<bool>) {
-        tokio::join!(self.follow_due(&paused), self.follow_overdue(&paused));
+        tokio::join!(
+            self.follow_due(&paused),
+            self.follow_overdue(&paused),
+            self.run_groups(&paused)
+        );
     }
 
     async fn follow_due(&self, paused: &watch::Receiver<bool>) {
@@ -84,7 +88,7 @@ impl Emitter {
     }
 
     /// Fires a batch of due timers. Returns the pause until the next look.
-    pub(super) async fn release_due(&self, now_ms: u64) -> Result<Duration, Error> {
+    pub(crate) async fn release_due(&self, now_ms: u64) -> Result<Duration, Error> {
         let end = timer_key(now_ms + POLL_INTERVAL_MS, "");
         let store = self.executions().store();
         let mut timers = store
@@ -172,9 +176,12 @@ impl Emitter {
         }
     }
 
-    /// Moves a due execution from the store into the queue. Every delayed execution passes here, and repeating it is safe.
+    /// Moves a due execution from the store into the queue, or into its group. Every delayed execution passes here, and repeating it is safe.
     async fn release(&self, timer: &Timer) -> Result<Release, Error> {
         let (executions, space, id) = (self.executions(), &timer.space, timer.id);
+        if timer.has_group && Box::pin(self.release_to_group(timer)).await? {
+            return Ok(Release::Done);
+        }
         let parked = timer.parked();
         let claimed = executions.change(space, id, Duration::ZERO, |record| {
             // If an earlier version has started or ended it, the write only removes the parked delivery.
@@ -194,7 +201,7 @@ impl Emitter {
             }
         };
         let stored = parked.load(executions.store()).await?;
-        let failure = match stored.and_then(|stored| with_claim(stored, timer, claim)) {
+        let failure = match stored.and_then(|stored| with_claim(stored, id, claim)) {
             Some(delivery) => match self.enqueue(vec![delivery]).await {
                 Ok(()) => return self.finish_release(timer, claim).await,
                 // The cluster has moved to a queue with a lower limit.
@@ -209,6 +216,14 @@ impl Emitter {
         // No change if it has ended or was claimed meanwhile. The sweep sends its notifications.
         executions.give_up(space, id, claim, &failure, true).await?;
         Ok(Release::Done)
+    }
+
+    /// Adds a due execution to its group; false if its function has no limit for groups, or it is no longer parked.
+    async fn release_to_group(&self, timer: &Timer) -> Result<bool, Error> {
+        // First, so that the timers of a batch keep their order.
+        let position = self.groups().next_position().await?;
+        let limit = self.confirmed_group_limit(&timer.space, &timer.function_id);
+        Ok(limit.await?.is_some() && self.executions().join_group(timer, position).await?)
     }
 
     /// Removes the parked delivery, now that the queue has it.
@@ -226,11 +241,11 @@ impl Emitter {
 }
 
 /// Prepares a parked delivery for the queue. It keeps `not_before`, from which its age counts.
-fn with_claim(parked: Delivery, timer: &Timer, claim: u32) -> Option<Delivery> {
+pub(crate) fn with_claim(parked: Delivery, id: ExecutionId, claim: u32) -> Option<Delivery> {
     let mut submitted: Submitted = rmp_serde::from_slice(&parked.event).ok()?;
     submitted.claim = claim;
     Some(Delivery {
-        id: delivery_id(timer.id, claim),
+        id: delivery_id(id, claim),
         event: submitted.encode(),
         accepted_at: clock::now(),
         ..parked

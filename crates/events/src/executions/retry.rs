@@ -11,7 +11,7 @@ use super::{Error, Options, not_found, submit};
 use crate::emit::Emitter;
 
 /// Submits the payload of an execution that failed or expired once more, to the same function and version or alias, and with the same
-/// callback. An execution is retried once: a repeated call returns the same new one. The result and `age_max` are those of
+/// callback and group. An execution is retried once: a repeated call returns the same new one. The result and `age_max` are those of
 /// [`submit()`].
 ///
 /// # Errors
@@ -52,6 +52,7 @@ pub async fn retry(
         key: Some(format!("retry\n{id}")),
         callback: failed.callback,
         retry_of: Some(id),
+        group: failed.group,
         ..Options::default()
     };
     let (new, status) = submit(emitter, (request, submitted.qualifier), &options, age_max).await?;

@@ -1,18 +1,18 @@
-//! Submits asynchronous invocations: records the execution, queues it, and marks it as queued. A delayed one waits in
-//! the store instead.
+//! Submits asynchronous invocations: records the execution, queues it, and marks it as queued. A delayed one, or one that
+//! waits for its group, is parked in the store instead.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use actors::invoker;
 use bytes::Bytes;
-use protocol::execution::Status;
+use protocol::execution::{Status, check_group};
 use protocol::invocation::TraceContext;
 use protocol::{Component, Effect, ErrorCode, ExecutionId, Failure, Feature, Function, Qualifier};
 use queue::{Delivery, Origin};
 use serde::{Deserialize, Serialize};
 
-use super::accept::MakeDelivery;
+use super::accept::Parking;
 use super::{Accepted, Error, IdempotencyKey, NewExecution, delivery_id};
 use crate::emit::Emitter;
 use crate::loops;
@@ -29,6 +29,8 @@ pub struct Options {
     pub callback: Option<String>,
     /// The failed execution that it repeats.
     pub retry_of: Option<ExecutionId>,
+    /// The name of its group.
+    pub group: Option<String>,
 }
 
 /// When an execution may begin.
@@ -114,7 +116,10 @@ pub async fn submit(
     let not_before = options.start.not_before(accepted_at, delay_max)?;
     let own_age_max = qualified_age_max(emitter, &request, qualifier.as_ref());
     let function_age_max = own_age_max.unwrap_or_else(|| function.delivery.as_ref()?.age_max());
-    let key = options.key.as_deref();
+    let (key, group) = (options.key.as_deref(), options.group.as_deref());
+    if let Some(Err(why)) = group.map(check_group) {
+        return Err(refused(ErrorCode::InvalidRequest, why));
+    }
     let new = NewExecution {
         space: &request.space,
         function_id: &request.function_id,
@@ -124,19 +129,36 @@ pub async fn submit(
         expires_at: not_before.unwrap_or(accepted_at) + function_age_max.unwrap_or(age_max),
         callback: options.callback.as_deref(),
         retry_of: options.retry_of,
+        group,
         key: key.map(|text| IdempotencyKey {
             text,
             payload: &request.payload,
         }),
     };
-    if function.is_durable() {
+    let is_grouped = group.is_some() && emitter.group_limit(new.space, new.function_id).is_some();
+    let position = if is_grouped && not_before.is_none() {
+        Some(Box::pin(emitter.groups().next_position()).await?)
+    } else {
+        None
+    };
+    // A workflow waits for its group as a job.
+    let name = key.filter(|_| function.is_durable());
+    let workflow_name = name.map(protocol::workflow::name_of_key);
+    if function.is_durable()
+        && (!is_grouped || Box::pin(is_taken(emitter, &new, workflow_name.as_deref())).await?)
+    {
         return Box::pin(start_workflow(emitter, &request, &new)).await;
     }
-    let is_parked =
-        not_before.is_some() && emitter.node().cluster_supports(Feature::ExecutionTimers);
+    let is_parked = is_grouped
+        || (not_before.is_some() && emitter.node().cluster_supports(Feature::ExecutionTimers));
     let unclaimed = |id| delivery(&request, &new, id, 0);
-    let delayed: Option<MakeDelivery<'_>> = if is_parked { Some(&unclaimed) } else { None };
-    let accepted = executions.accept_with(&new, delayed).await;
+    let parking = Parking {
+        make_delivery: &unclaimed,
+        position,
+        workflow_name,
+    };
+    let parking = is_parked.then_some(&parking);
+    let accepted = executions.accept_with(&new, parking).await;
     let accepted = accepted.map_err(|error| match error {
         // Whatever the store did: nothing is queued yet, so nothing runs.
         Error::Store(error) if !is_parked => {
@@ -159,6 +181,21 @@ pub async fn submit(
             Ok((id, Some(executions.mark_queued(claim).await?)))
         }
     }
+}
+
+/// Whether a workflow of the function has this name.
+async fn is_taken(
+    emitter: &Emitter,
+    new: &NewExecution<'_>,
+    name: Option<&str>,
+) -> Result<bool, Failure> {
+    let Some(name) = name else {
+        return Ok(false);
+    };
+    let found = emitter
+        .workflows()?
+        .id_of_name(new.space, new.function_id, name);
+    Ok(found.await?.is_some())
 }
 
 /// The execution of a durable function is a workflow, and its idempotency key is the workflow's name.
@@ -187,7 +224,8 @@ async fn start_workflow(
         notify: workflows::Notify {
             callback: new.callback.map(str::to_owned),
             qualifier: new.qualifier.cloned(),
-            depth: 0,
+            group: new.group.map(str::to_owned),
+            ..workflows::Notify::default()
         },
     };
     match emitter.workflows()?.start(&request, start).await {

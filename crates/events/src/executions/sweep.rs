@@ -226,6 +226,8 @@ impl Executions {
                 candidates.ended.insert(ended);
             }
             None if age_ms <= NEW_AGE_MAX_MS => {}
+            // It may wait for any time, and its group finds a lost delivery.
+            None if record.member.is_some() => {}
             None if execution.status == Status::Accepted => {
                 let unheard = VersionedRecord { record, revision };
                 candidates.unheard.push(unheard);

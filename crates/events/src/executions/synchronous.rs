@@ -48,6 +48,7 @@ impl Executions {
                 space: space.clone(),
                 function_id: function_id.clone(),
                 qualifier: None,
+                group: None,
                 status: Status::Accepted,
                 accepted_at_ms: unix_ms(now),
                 accepted_by: self.node_name.to_string(),
@@ -69,6 +70,8 @@ impl Executions {
             key: None,
             is_untold: false,
             parked_bytes: None,
+            member: None,
+            workflow_name: None,
             is_delayed: false,
             stored: Bytes::new(),
         };

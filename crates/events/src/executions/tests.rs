@@ -71,6 +71,7 @@ impl Cluster {
             expires_at: accepted_at + Duration::from_secs(60),
             callback: None,
             retry_of: None,
+            group: None,
             key: key.map(|(text, payload)| IdempotencyKey {
                 text,
                 payload: payload.as_bytes(),

@@ -19,6 +19,7 @@ use workflows::{ErrorObject, Filter, Status, Workflows};
 
 use super::*;
 use crate::executions::{Options, submit};
+use crate::fixtures::until;
 use crate::scheduler::{Fire, Slot, SlotOutcome};
 use crate::testing::Posts;
 use crate::{Destinations, Executions, Invocations};
@@ -130,6 +131,10 @@ impl Shop {
 
     /// Submits the job with the key `A-17` and a callback.
     async fn submit(&self) -> ExecutionId {
+        self.submit_with("A-17", None).await
+    }
+
+    async fn submit_with(&self, key: &str, group: Option<&str>) -> ExecutionId {
         let request = Request {
             id: InvocationId::random(),
             space: Space::default_space(),
@@ -142,7 +147,8 @@ impl Shop {
             begun: None,
         };
         let options = Options {
-            key: Some("A-17".to_owned()),
+            key: Some(key.to_owned()),
+            group: group.map(str::to_owned),
             callback: Some("http://h/back".to_owned()),
             ..Options::default()
         };
@@ -262,4 +268,37 @@ async fn slots_are_skipped_and_nobody_is_notified_until_the_workflow_has_ended()
     workflows.stop(&head.space, head.id, &error).await.unwrap();
     assert!(shop.notifications().await.is_empty());
     assert_eq!(fire(3).await, SlotOutcome::Queued);
+}
+
+#[tokio::test]
+async fn workflow_holds_its_group_until_it_ends() {
+    let shop = Shop::start(true).await;
+    let mut function = order(true);
+    function.delivery.as_mut().unwrap().concurrent_per_group = Some(1);
+    shop.records.catalog.update(function, None).await.unwrap();
+    let (space, emitter) = (Space::default_space(), &shop.emitter);
+    let is_queued = || shop.queue.stats().waiting > 0;
+    let steps = async {
+        let first = shop.submit_with("A-1", Some("ada")).await;
+        let second = shop.submit_with("A-2", Some("ada")).await;
+        until("the first is released", is_queued).await;
+        shop.deliver_twice().await;
+        let workflows = emitter.workflows().unwrap();
+        let head = workflows.head(&space, first).await.unwrap();
+        assert_eq!(head.name(), "A-1");
+        assert_eq!(head.to_execution().group.as_deref(), Some("ada"));
+        // Only its own invocation.
+        assert_eq!(shop.queue.stats().waiting, 1);
+        while workflows.head(&space, second).await.is_err() {
+            until("there is work", is_queued).await;
+            shop.deliver_twice().await;
+        }
+        let head = workflows.head(&space, first).await.unwrap();
+        assert_eq!(head.status, Status::Failed);
+    };
+    let paused = watch::channel(false).1;
+    tokio::select! {
+        () = emitter.run_groups(&paused) => unreachable!(),
+        () = Box::pin(steps) => {}
+    }
 }

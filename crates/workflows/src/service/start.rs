@@ -74,13 +74,10 @@ impl Workflows {
         &self,
         id: ExecutionId,
         request: &Request,
-        notify: Notify,
+        start: Start,
         removal: Transaction,
     ) -> Result<Head, Error> {
-        let start = Start {
-            notify,
-            ..Start::default()
-        };
+        let name = start.name.clone();
         let mut new = self.new_execution(None, request, start)?;
         if new.target.durable.is_none() {
             let (code, why) = (ErrorCode::Overloaded, "the function is no longer durable");
@@ -88,7 +85,14 @@ impl Workflows {
         }
         new.target.id = id;
         self.usage.admit_start(&request.space)?;
-        self.create_with(self.new_state(new), removal).await
+        let created = self.create_with(self.new_state(new), removal).await;
+        if let (Some(name), Err(Error::Store(StoreError::Precondition { .. }))) = (name, &created) {
+            let owner = self.id_of_name(&request.space, &request.function_id, &name);
+            if let Some(id) = owner.await?.filter(|owner| *owner != id) {
+                return Err(Error::NameTaken { name, id });
+            }
+        }
+        created
     }
 
     fn new_execution(
@@ -217,7 +221,11 @@ impl Workflows {
         State::new(new, &self.args.node_name, new_secret(), now_ms())
     }
 
-    pub(super) async fn id_of_name(
+    /// Finds the execution of a function that has this name.
+    ///
+    /// # Errors
+    /// The store's.
+    pub async fn id_of_name(
         &self,
         space: &Space,
         function_id: &FunctionId,

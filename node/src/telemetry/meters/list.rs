@@ -388,6 +388,16 @@ pub const METERS: &[Meter] = &[
         "with `etcd` and `jetstream`: deliveries that this node took over from dead nodes or, with `etcd`, from nodes without free permits",
     ),
     counter(
+        "hearth_deliveries_ungrouped_total",
+        &[],
+        "deliveries of events that were queued out of order, because the store could not add them to their groups",
+    ),
+    counter(
+        "hearth_group_requeues_total",
+        &[],
+        "how often the next member of a group was offered to the queue again, because it was refused, lost, or had not started for 10 minutes",
+    ),
+    counter(
         "hearth_executions_total",
         &[(
             "status",

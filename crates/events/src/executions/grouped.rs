@@ -1,0 +1,115 @@
+//! Jobs in groups. A job joins in the commit that accepts it, or when it is due, and leaves in the commit that ends it. Its record's
+//! claim decides which of its deliveries may run.
+
+use std::time::Duration;
+
+use config::store::{Transaction, Write};
+use protocol::execution::Status;
+use protocol::{ExecutionId, Space};
+use queue::Delivery;
+
+use super::delayed::Timer;
+use super::{Error, Executions, Record, VersionedRecord, count, execution_key};
+use crate::groups::{GroupId, Member, Position};
+
+/// The outcome of [`Executions::reclaim`].
+#[derive(Debug)]
+pub(crate) enum Reclaim {
+    /// The caller must queue it with this claim.
+    Claimed(u32),
+    /// An attempt has started lately.
+    Active,
+    Ended,
+    /// There is no such job. It may have become a workflow.
+    Missing,
+}
+
+impl Executions {
+    /// Stores a new execution as a member of its group, together with the transaction.
+    pub(super) async fn store_grouped(
+        &self,
+        mut record: Record,
+        mut transaction: Transaction,
+        delivery: Delivery,
+        position: Position,
+    ) -> Result<(), Error> {
+        let (id, encoded) = (record.execution.id, delivery.encode());
+        self.check_parked_size(encoded.len())?;
+        let member = member_of(&record, position, encoded.len());
+        let parking = self.groups.park(&member, &encoded).await?;
+        transaction.preconditions.extend(parking.preconditions);
+        transaction.writes.extend(parking.writes);
+        let wakeup = member.join(Some(id), record.claim, &mut transaction.writes);
+        record.execution.status = Status::Queued;
+        record.member = Some(Box::new(member));
+        let key = execution_key(&record.execution.space, id);
+        transaction.writes.push(Write::Put(key, record.write()));
+        let revision = self.commits.commit(transaction).await?;
+        count(Status::Accepted);
+        self.recent
+            .insert(VersionedRecord { record, revision })
+            .await;
+        self.groups.wake(wakeup);
+        Ok(())
+    }
+
+    /// Adds a delayed execution that is due to its group; false if it is no longer parked.
+    pub(super) async fn join_group(
+        &self,
+        timer: &Timer,
+        position: Position,
+    ) -> Result<bool, Error> {
+        let (id, mut wakeup) = (timer.id, None);
+        let changed = self.change(&timer.space, id, Duration::ZERO, |record| {
+            let bytes = record.parked_bytes.filter(|_| record.is_unstarted())?;
+            let member = Member {
+                delayed: Some(id),
+                ..member_of(record, position, bytes)
+            };
+            let mut writes = Vec::new();
+            record.claim += 1;
+            wakeup = Some(member.join(Some(id), record.claim, &mut writes));
+            (record.parked_bytes, record.member) = (None, Some(Box::new(member)));
+            Some(writes)
+        });
+        let has_joined = matches!(changed.await?, Some((_, true)));
+        if let Some(wakeup) = wakeup {
+            self.groups.wake(wakeup);
+        }
+        Ok(has_joined)
+    }
+
+    /// Makes a new claim on a job that has not started an attempt since this time.
+    pub(crate) async fn reclaim(
+        &self,
+        space: &Space,
+        id: ExecutionId,
+        idle_since_ms: u64,
+    ) -> Result<Reclaim, Error> {
+        let changed = self.change(space, id, Duration::ZERO, |record| {
+            let last = record.execution.attempts.last();
+            let is_idle = last.is_none_or(|last| last.started_at_ms < idle_since_ms);
+            (is_idle && !record.execution.status.is_end()).then(|| {
+                record.claim += 1;
+                Vec::new()
+            })
+        });
+        Ok(match changed.await? {
+            None => Reclaim::Missing,
+            Some((record, true)) => Reclaim::Claimed(record.claim),
+            Some((record, false)) if record.execution.status.is_end() => Reclaim::Ended,
+            Some(_) => Reclaim::Active,
+        })
+    }
+}
+
+fn member_of(record: &Record, position: Position, bytes: usize) -> Member {
+    let execution = &record.execution;
+    let name = execution.group.as_deref().unwrap_or_default();
+    Member {
+        group: GroupId::new(&execution.space, &execution.function_id, name),
+        name: position.name(0, execution.id),
+        bytes,
+        delayed: None,
+    }
+}

@@ -1,0 +1,267 @@
+//! Groups: the jobs, events and workflows of one function that run in order, or a few at a time. See docs/adr/0080.
+//!
+//! A member waits in the store with its parked delivery until it ends. The keys of a group are under
+//! `groups/<space>/<function>/<hash>/`: first `!`, which lists the members that were released to a queue, then all members in order.
+//! Joining and leaving write only keys of their own, so they never conflict. Both store a timer, which makes some node advance the group.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use config::store::{Error as StoreError, GroupCommit, Precondition, Transaction, Write};
+use config::{Revision, Store};
+use parking_lot::Mutex;
+use protocol::{Component, Effect, ErrorCode, ExecutionId, Failure, FunctionId, Space};
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+use support::clock::now_ms;
+use support::failure_log::FailureLog;
+
+use crate::executions::{DELAYED_AREA, Error};
+use crate::parked::{Parked, ParkedUsage};
+
+mod advance;
+mod check;
+mod events;
+mod sequence;
+#[cfg(test)]
+mod tests;
+mod timers;
+mod turn;
+mod wakeups;
+
+pub(crate) use events::take_grouped;
+pub(crate) use sequence::Position;
+use sequence::Sequence;
+use timers::Timer;
+pub(crate) use turn::{EventMember, Turn};
+pub(crate) use wakeups::Wakeup;
+use wakeups::Wakeups;
+
+const PREFIX: &str = "groups/";
+
+/// The area of the parked deliveries.
+const AREA: &str = "grouped";
+
+/// How long storing the parts of a large delivery may take. After that, they are removed as abandoned.
+const UPLOAD_TIMEOUT_MS: u64 = 60_000;
+
+/// A node's access to the groups.
+#[derive(Debug)]
+pub(crate) struct Groups {
+    store: Arc<dyn Store>,
+    commits: GroupCommit,
+    usage: ParkedUsage,
+    bytes_max: u64,
+    sequence: Sequence,
+    wakeups: Wakeups,
+    /// Throttles the warning about events that could not join their groups.
+    ungrouped: Mutex<FailureLog>,
+}
+
+/// One group of one function.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct GroupId {
+    space: Space,
+    function_id: FunctionId,
+    /// Of its name, as senders can choose any.
+    hash: String,
+}
+
+/// The place of a job or an event in its group.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Member {
+    pub(crate) group: GroupId,
+    /// Unique, and sorts by the order of acceptance.
+    pub(crate) name: String,
+    /// The size of its parked delivery.
+    pub(crate) bytes: usize,
+    /// The job, if it was delayed. Its delivery stays where it was parked.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) delayed: Option<ExecutionId>,
+}
+
+/// The stored record of a member.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct MemberRecord {
+    member: Member,
+    /// The claim of a job's first delivery, or of an event's current one. Deliveries with an earlier claim are void.
+    claim: u32,
+    /// The job, or the workflow that an event has started.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    execution: Option<ExecutionId>,
+    /// When the last attempt of an event started.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    started_at_ms: Option<u64>,
+}
+
+impl Groups {
+    pub(crate) fn new(store: Arc<dyn Store>, commits: GroupCommit, bytes_max: u64) -> Self {
+        Self {
+            usage: ParkedUsage::new(Arc::clone(&store), AREA),
+            store,
+            commits,
+            bytes_max,
+            sequence: Sequence::default(),
+            wakeups: Wakeups::default(),
+            ungrouped: Mutex::default(),
+        }
+    }
+
+    /// A position after those of all members that any node has stored so far.
+    pub(crate) async fn next_position(&self) -> Result<Position, Error> {
+        self.sequence.next(&*self.store).await
+    }
+
+    /// Reserves room for the encoded delivery of a new member. Returns the transaction that parks it; further parts are stored before.
+    pub(crate) async fn park(
+        &self,
+        member: &Member,
+        encoded: &Bytes,
+    ) -> Result<Transaction, Error> {
+        let (space, parked, bytes_max) = (&member.group.space, member.parked(), self.bytes_max);
+        if !self.usage.reserve(space, &parked, bytes_max).await? {
+            let why = format!(
+                "space {space} has used its share of the {bytes_max} bytes for work in groups (executions.grouped_bytes_max)"
+            );
+            let (code, store) = (ErrorCode::Overloaded, Component::Store);
+            return Err(Failure::new(code, store, Effect::Refused, why).into());
+        }
+        let mut parts = parked.writes(encoded);
+        let mut transaction = Transaction::default();
+        transaction.writes.extend(parts.pop());
+        if parts.is_empty() {
+            return Ok(transaction);
+        }
+        let keys = parts.iter().map(|part| part.key().to_owned()).collect();
+        let guard = timers::key(now_ms() + UPLOAD_TIMEOUT_MS, &member.name);
+        let removal = Timer::Remove(keys).encode();
+        self.store.put(&guard, removal, None).await?;
+        transaction.preconditions = vec![(guard.clone(), Precondition::Present)];
+        for part in parts {
+            let upload = Transaction {
+                preconditions: transaction.preconditions.clone(),
+                writes: vec![part],
+            };
+            self.store.commit(upload).await?;
+        }
+        transaction.writes.push(Write::Delete(guard));
+        Ok(transaction)
+    }
+
+    /// Makes this node advance a group, once the timer of the wakeup is stored.
+    pub(crate) fn wake(&self, wakeup: Wakeup) {
+        self.wakeups.push(wakeup.group, Some(wakeup.timer));
+    }
+
+    /// Removes the member with this key, unless it has left before.
+    pub(crate) async fn leave(&self, key: &str) -> Result<(), StoreError> {
+        let Some((record, _)) = self.read(key).await? else {
+            return Ok(());
+        };
+        let mut transaction = Transaction::default();
+        let wakeup = record.member.leave(&mut transaction.writes);
+        self.commits.commit(transaction).await?;
+        self.wake(wakeup);
+        Ok(())
+    }
+
+    async fn read(&self, key: &str) -> Result<Option<(MemberRecord, Revision)>, StoreError> {
+        let Some(entry) = self.store.get(key).await? else {
+            return Ok(None);
+        };
+        let record = serde_json::from_slice(&entry.value).map_err(|error| {
+            let why = format!("record {key}: {error}");
+            StoreError::Damaged { why }
+        })?;
+        Ok(Some((record, entry.revision)))
+    }
+
+    /// Replaces the record of a member, if the store has it at this revision.
+    async fn replace(
+        &self,
+        record: &MemberRecord,
+        revision: Revision,
+    ) -> Result<Revision, StoreError> {
+        let transaction = Transaction {
+            preconditions: vec![(record.member.key(), Precondition::At(revision))],
+            writes: vec![record.put()],
+        };
+        self.commits.commit(transaction).await
+    }
+}
+
+impl GroupId {
+    pub(crate) fn new(space: &Space, function_id: &FunctionId, name: &str) -> Self {
+        Self {
+            space: space.clone(),
+            function_id: function_id.clone(),
+            hash: hex::encode(&Sha256::digest(name)[..16]),
+        }
+    }
+
+    fn prefix(&self) -> String {
+        let function = function_prefix(&self.space, &self.function_id);
+        format!("{function}{}/", self.hash)
+    }
+
+    fn key(&self, name: &str) -> String {
+        self.prefix() + name
+    }
+}
+
+impl Member {
+    /// The key of its record.
+    pub(crate) fn key(&self) -> String {
+        self.group.key(&self.name)
+    }
+
+    /// Adds the writes that add it to its group. `job` is its execution, unless it is an event.
+    pub(crate) fn join(
+        &self,
+        job: Option<ExecutionId>,
+        claim: u32,
+        writes: &mut Vec<Write>,
+    ) -> Wakeup {
+        let record = MemberRecord {
+            member: self.clone(),
+            claim,
+            execution: job,
+            started_at_ms: None,
+        };
+        writes.push(record.put());
+        Wakeup::store(&self.group, writes)
+    }
+
+    /// Adds the writes that remove it and its parked delivery. Repeating them is harmless.
+    pub(crate) fn leave(&self, writes: &mut Vec<Write>) -> Wakeup {
+        writes.push(Write::Delete(self.key()));
+        writes.extend(self.parked().deletions());
+        Wakeup::store(&self.group, writes)
+    }
+
+    fn parked(&self) -> Parked {
+        let function = (&self.group.space, &self.group.function_id);
+        match self.delayed {
+            Some(id) => Parked::new(DELAYED_AREA, function, id, self.bytes),
+            None => Parked::new(AREA, function, &self.name, self.bytes),
+        }
+    }
+}
+
+impl MemberRecord {
+    fn put(&self) -> Write {
+        Write::Put(self.member.key(), to_json(self))
+    }
+}
+
+/// The prefix of all groups of a function.
+fn function_prefix(space: &Space, function_id: &FunctionId) -> String {
+    format!("{PREFIX}{space}/{function_id}/")
+}
+
+fn to_json(record: &impl Serialize) -> Bytes {
+    let json = serde_json::to_vec(record).expect("a record can be serialized");
+    json.into_boxed_slice().into()
+}

@@ -1,0 +1,248 @@
+//! Advances a group: forgets the released members that have left, and queues the next ones. Any node may do so at any time.
+
+use config::retry_on_conflict;
+use config::store::{Entry, Error as StoreError, Precondition, Transaction, Write};
+use futures_util::future::join_all;
+use protocol::{Component, Effect, ErrorCode, Failure, Function, FunctionId, Record, Space};
+use queue::{Delivery, Origin};
+use serde::{Deserialize, Serialize};
+use support::clock::{self, now_ms};
+
+use super::check::{CHECK_AFTER_MS, Check};
+use super::timers::{self, LEASE_MS, deletion, is_written};
+use super::{GroupId, Groups, MemberRecord, Wakeup, to_json, turn};
+use crate::emit::Emitter;
+use crate::executions::{self, Error};
+
+/// The name of the record that lists the released members. It sorts before their names.
+const HEAD: &str = "!";
+
+/// How many members of a backlog run at once after their function has lost its limit.
+const DRAIN_LIMIT: u32 = 100;
+
+/// Members that one commit releases.
+const RELEASES_MAX: usize = 40;
+
+/// Obsolete timers that one transaction removes.
+const DELETIONS_MAX: usize = 100;
+
+/// A member that was released to a queue.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Released {
+    name: String,
+    at_ms: u64,
+}
+
+/// What a change of a group's head leaves to be done.
+#[derive(Debug, Default)]
+struct Step {
+    /// The members to queue, each with whether another of its group was released before.
+    members: Vec<(MemberRecord, Check, bool)>,
+    obsolete_timers: Vec<String>,
+    /// Set if more members may be released.
+    next: Option<Wakeup>,
+}
+
+impl Emitter {
+    /// The `delivery.concurrentPerGroup` of a function. That of the current record applies to all versions.
+    pub(crate) fn group_limit(&self, space: &Space, function_id: &FunctionId) -> Option<u32> {
+        let registry = self.node().registry();
+        let registered = registry.function(space, function_id)?;
+        registered.function.concurrent_per_group()
+    }
+
+    /// The same for work that another node may have accepted. Only the store can say that there is no limit, as this node may lag.
+    pub(crate) async fn confirmed_group_limit(
+        &self,
+        space: &Space,
+        function_id: &FunctionId,
+    ) -> Result<Option<u32>, StoreError> {
+        if let Some(limit) = self.group_limit(space, function_id) {
+            return Ok(Some(limit));
+        }
+        let key = Function::key_of(space.as_str(), function_id.as_str());
+        let Some(entry) = self.groups().store.get(&key).await? else {
+            return Ok(None);
+        };
+        let function = serde_json::from_slice::<Function>(&entry.value);
+        Ok(function.map_or(Some(1), |function| function.concurrent_per_group()))
+    }
+
+    /// Advances a group, and then removes the timers that would have done so.
+    pub(super) async fn advance(&self, group: &GroupId, timers: Vec<String>) -> Result<(), Error> {
+        let groups = self.groups();
+        let limit = self.confirmed_group_limit(&group.space, &group.function_id);
+        let limit = limit.await?.unwrap_or(DRAIN_LIMIT);
+        let mut step = groups.release_next(group, limit as usize).await?;
+        if let Some(wakeup) = step.next {
+            groups.wake(wakeup);
+        }
+        step.obsolete_timers.extend(timers);
+        let (mut queueing, mut removals) = (Vec::new(), Vec::new());
+        for (record, check, is_further) in step.members {
+            queueing.push(self.queue_released(record, check, is_further));
+        }
+        for keys in step.obsolete_timers.chunks(DELETIONS_MAX) {
+            removals.push(groups.commits.commit(deletion(keys.to_vec())));
+        }
+        let (queued, removed) = tokio::join!(join_all(queueing), join_all(removals));
+        for outcome in removed {
+            outcome?;
+        }
+        queued.into_iter().collect()
+    }
+
+    /// Queues a member that has just been released, and postpones its check.
+    async fn queue_released(
+        &self,
+        record: MemberRecord,
+        check: Check,
+        is_further: bool,
+    ) -> Result<(), Error> {
+        if Box::pin(self.queue_member(&record, record.claim, is_further)).await? {
+            let at_ms = check.released_at_ms;
+            let first = timers::key(at_ms + LEASE_MS, &check.name);
+            let queued = Check {
+                is_queued: true,
+                ..check
+            };
+            let postponed = queued.replacing(first, at_ms + CHECK_AFTER_MS);
+            is_written(self.groups().commits.commit(postponed).await)?;
+        }
+        Ok(())
+    }
+
+    /// Queues the delivery of a released member for a claim; false if the queue refused it. Its age counts from now.
+    pub(super) async fn queue_member(
+        &self,
+        record: &MemberRecord,
+        claim: u32,
+        is_further: bool,
+    ) -> Result<bool, Error> {
+        let (groups, member, key) = (self.groups(), &record.member, record.member.key());
+        let parked = member.parked().load(&*groups.store).await?;
+        let claimed = parked.and_then(|parked| match parked.origin {
+            Origin::Execution(id) => executions::with_claim(parked, id, claim),
+            _ => Some(turn::with_ticket(parked, &key, claim)),
+        });
+        let failure = if let Some(mut delivery) = claimed {
+            (delivery.accepted_at, delivery.not_before) = (clock::now(), None);
+            if is_further {
+                delivery.ordinal |= Delivery::FURTHER_IN_GROUP;
+            }
+            match self.enqueue(vec![delivery]).await {
+                Ok(()) => return Ok(true),
+                // The cluster has moved to a queue with a lower limit.
+                Err(failure) if failure.code == ErrorCode::PayloadTooLarge => failure,
+                Err(_) => return Ok(false),
+            }
+        } else {
+            let why = "its payload is missing from the store, or damaged";
+            Failure::new(ErrorCode::Internal, Component::Store, Effect::Refused, why)
+        };
+        let space = &member.group.space;
+        if let Some(id) = record.execution {
+            // No change if it has ended meanwhile. The sweep sends its notifications.
+            let given_up = self.executions().give_up(space, id, claim, &failure, true);
+            given_up.await?;
+        } else if groups.read(&key).await?.is_some() {
+            tracing::error!(%space, function = %member.group.function_id, error = %failure, "event of a group lost");
+            groups.leave(&key).await?;
+        }
+        Ok(true)
+    }
+}
+
+impl Groups {
+    /// Brings the head of a group up to date, and adds as many members as the limit allows. Each gets a timer, which queues it if this
+    /// node does not.
+    async fn release_next(&self, group: &GroupId, limit: usize) -> Result<Step, Error> {
+        let (prefix, head_key) = (group.prefix(), group.key(HEAD));
+        retry_on_conflict!("a group", {
+            let mut page = self.store.list_page(&prefix, None, limit + 1).await?;
+            let is_whole = page.len() <= limit;
+            let has_head = page.first().is_some_and(|first| first.key == head_key);
+            let head = has_head.then(|| page.remove(0));
+            let before: Vec<Released> = match &head {
+                Some(head) => parse(head)?,
+                None => Vec::new(),
+            };
+            let (mut step, mut released) = (Step::default(), Vec::new());
+            let last_key = page.last().filter(|_| !is_whole).map(|it| it.key.clone());
+            for member in before {
+                let key = group.key(&member.name);
+                let is_present = match page.binary_search_by(|entry| entry.key.cmp(&key)) {
+                    Ok(index) => {
+                        page.remove(index);
+                        true
+                    }
+                    Err(_) if last_key.as_ref().is_none_or(|last| key < *last) => false,
+                    // It is beyond the page, which matters only if there may be room.
+                    Err(_) => released.len() >= limit || self.store.get(&key).await?.is_some(),
+                };
+                if is_present {
+                    released.push(member);
+                } else {
+                    let check = timers::key(member.at_ms + CHECK_AFTER_MS, &member.name);
+                    step.obsolete_timers.push(check);
+                }
+            }
+            page.truncate(limit.saturating_sub(released.len()).min(RELEASES_MAX));
+            if page.is_empty() && step.obsolete_timers.is_empty() {
+                return Ok(step);
+            }
+            let mut transaction = step.release(group, page, &mut released)?;
+            let unchanged = head.map_or(Precondition::Absent, |it| Precondition::At(it.revision));
+            transaction
+                .preconditions
+                .push((head_key.clone(), unchanged));
+            transaction.writes.push(if released.is_empty() {
+                Write::Delete(head_key.clone())
+            } else {
+                Write::Put(head_key.clone(), to_json(&released))
+            });
+            if is_written(self.commits.commit(transaction).await)? {
+                return Ok(step);
+            }
+        })
+    }
+}
+
+impl Step {
+    /// Adds waiting members to the released ones. Returns the transaction with their timers.
+    fn release(
+        &mut self,
+        group: &GroupId,
+        waiting: Vec<Entry>,
+        released: &mut Vec<Released>,
+    ) -> Result<Transaction, StoreError> {
+        let (mut transaction, at_ms) = (Transaction::default(), now_ms());
+        if waiting.len() == RELEASES_MAX {
+            self.next = Some(Wakeup::store(group, &mut transaction.writes));
+        }
+        for entry in waiting {
+            let record: MemberRecord = parse(&entry)?;
+            let name = record.member.name.clone();
+            let check = Check {
+                group: group.clone(),
+                name: name.clone(),
+                released_at_ms: at_ms,
+                is_queued: false,
+            };
+            transaction.writes.push(check.put(at_ms + LEASE_MS));
+            let unchanged = (entry.key, Precondition::At(entry.revision));
+            transaction.preconditions.push(unchanged);
+            self.members.push((record, check, !released.is_empty()));
+            released.push(Released { name, at_ms });
+        }
+        Ok(transaction)
+    }
+}
+
+fn parse<T: serde::de::DeserializeOwned>(entry: &Entry) -> Result<T, StoreError> {
+    serde_json::from_slice(&entry.value).map_err(|error| {
+        let why = format!("record {}: {error}", entry.key);
+        StoreError::Damaged { why }
+    })
+}

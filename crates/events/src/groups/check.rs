@@ -1,0 +1,148 @@
+//! Keeps a lost delivery from blocking its group: a released member that shows no progress is queued again, under a new claim that
+//! voids the earlier delivery. The pauses between checks double, so a member that only waits in a long queue still gets its turn.
+
+use config::Revision;
+use config::store::{Precondition, Transaction, Write};
+use protocol::time::duration_ms;
+use protocol::{ExecutionId, Failure, Space};
+use serde::{Deserialize, Serialize};
+
+use super::timers::{self, LEASE_MS, Timer, is_written};
+use super::{GroupId, MemberRecord};
+use crate::emit::Emitter;
+use crate::executions::{Error, Reclaim};
+
+/// The time from the release of a member to its first check, once it is in a queue.
+pub(super) const CHECK_AFTER_MS: u64 = 600_000;
+
+/// The longest pause between two offers of a member to a full queue.
+const OFFER_PAUSE_MAX_MS: u64 = 60_000;
+
+/// How long after the timeout of its last attempt a member counts as lost.
+const IDLE_MAX_MS: u64 = 3_600_000;
+
+/// The timer of a released member.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Check {
+    pub(super) group: GroupId,
+    pub(super) name: String,
+    pub(super) released_at_ms: u64,
+    /// Whether a queue is known to have accepted it.
+    pub(super) is_queued: bool,
+}
+
+/// What a check has found.
+enum Finding {
+    /// The member has left its group.
+    Gone,
+    /// It runs, or waits for a known reason.
+    Active,
+    /// It needs a delivery with this claim.
+    Lost(u32),
+}
+
+impl Check {
+    pub(super) fn put(&self, at_ms: u64) -> Write {
+        let timer = Timer::Check(self.clone());
+        Write::Put(timers::key(at_ms, &self.name), timer.encode())
+    }
+
+    /// The transaction that stores it in place of another timer, unless a node has leased that one.
+    pub(super) fn replacing(&self, timer: String, at_ms: u64) -> Transaction {
+        Transaction {
+            preconditions: vec![(timer.clone(), Precondition::Present)],
+            writes: vec![Write::Delete(timer), self.put(at_ms)],
+        }
+    }
+}
+
+impl Emitter {
+    /// Checks a released member, and replaces its leased timer.
+    pub(super) async fn check_member(
+        &self,
+        leased: String,
+        mut check: Check,
+        now_ms: u64,
+    ) -> Result<(), Error> {
+        let groups = self.groups();
+        let Some((record, revision)) = groups.read(&check.group.key(&check.name)).await? else {
+            groups.wakeups.push(check.group, Some(leased));
+            return Ok(());
+        };
+        let finding = self.examine(&record, revision, check.is_queued, now_ms);
+        check.is_queued = match Box::pin(finding).await? {
+            Finding::Gone => {
+                groups.leave(&record.member.key()).await?;
+                groups.wakeups.push(check.group, Some(leased));
+                return Ok(());
+            }
+            Finding::Active => true,
+            Finding::Lost(claim) => {
+                metrics::counter!("hearth_group_requeues_total").increment(1);
+                Box::pin(self.queue_member(&record, claim, false)).await?
+            }
+        };
+        let age_ms = now_ms.saturating_sub(check.released_at_ms);
+        let pause_ms = if check.is_queued {
+            age_ms.max(CHECK_AFTER_MS)
+        } else {
+            age_ms.clamp(LEASE_MS, OFFER_PAUSE_MAX_MS)
+        };
+        let next = check.replacing(leased, now_ms + pause_ms);
+        is_written(groups.commits.commit(next).await)?;
+        Ok(())
+    }
+
+    /// Makes a new claim on a member that has not started, or not for a long time.
+    async fn examine(
+        &self,
+        record: &MemberRecord,
+        revision: Revision,
+        is_queued: bool,
+        now_ms: u64,
+    ) -> Result<Finding, Error> {
+        let (space, function_id) = (&record.member.group.space, &record.member.group.function_id);
+        let registry = self.node().registry();
+        if is_queued && registry.is_paused(space, function_id) {
+            return Ok(Finding::Active);
+        }
+        let registered = registry.function(space, function_id);
+        let timeout_ms = registered.map_or(0, |it| duration_ms(it.function.limits().timeout));
+        let idle_since_ms = now_ms.saturating_sub(timeout_ms + IDLE_MAX_MS);
+        if let Some(id) = record.execution {
+            let reclaimed = self.executions().reclaim(space, id, idle_since_ms).await?;
+            return Ok(match reclaimed {
+                Reclaim::Claimed(claim) => Finding::Lost(claim),
+                Reclaim::Active => Finding::Active,
+                Reclaim::Ended => Finding::Gone,
+                Reclaim::Missing => self.examine_workflow(space, id).await?,
+            });
+        }
+        if record.started_at_ms >= Some(idle_since_ms) {
+            return Ok(Finding::Active);
+        }
+        let claimed = MemberRecord {
+            claim: record.claim + 1,
+            ..record.clone()
+        };
+        let is_claimed = is_written(self.groups().replace(&claimed, revision).await)?;
+        Ok(if is_claimed {
+            Finding::Lost(claimed.claim)
+        } else {
+            Finding::Active
+        })
+    }
+
+    /// A workflow has its own timers. One that was removed with its space has not run its end hook.
+    async fn examine_workflow(&self, space: &Space, id: ExecutionId) -> Result<Finding, Failure> {
+        let Ok(service) = self.workflows() else {
+            return Ok(Finding::Gone);
+        };
+        match service.head(space, id).await {
+            Ok(head) if head.status == workflows::Status::Running => Ok(Finding::Active),
+            Ok(_) | Err(workflows::Error::NotFound(_)) => Ok(Finding::Gone),
+            Err(error) => Err(error.into()),
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! Accepts events with a `partitionkey`. A delivery that cannot join its group is queued without it, since the key must never be the
+//! reason for a refusal.
+
+use std::collections::HashSet;
+
+use catalog::Registry;
+use config::store::Transaction;
+use futures_util::future::join_all;
+use protocol::event::cloudevents::PARTITION_KEY;
+use protocol::{Effect, Event, Failure};
+use queue::Delivery;
+use support::failure_log::FailureSummary;
+use tokio::time::Instant;
+
+use super::{GroupId, Member, Wakeup};
+use crate::emit::Emitter;
+use crate::executions::Error;
+
+/// Takes the deliveries of an event, which begin at `first`, that belong to a group.
+pub(crate) fn take_grouped(
+    registry: &Registry,
+    event: &Event,
+    deliveries: &mut Vec<Delivery>,
+    first: usize,
+) -> Vec<(GroupId, Delivery)> {
+    let attributes = &event.attributes;
+    let json = attributes.json_extensions.get(PARTITION_KEY);
+    let json = json.filter(|json| *json != "null");
+    let name = attributes.extensions.get(PARTITION_KEY).or(json);
+    let Some(name) = name.filter(|name| !name.is_empty()) else {
+        return Vec::new();
+    };
+    let mut grouped = Vec::new();
+    for delivery in deliveries.split_off(first) {
+        let (space, function_id) = (&delivery.space, &delivery.function_id);
+        let registered = registry.function(space, function_id);
+        if registered.is_some_and(|it| it.function.concurrent_per_group().is_some()) {
+            grouped.push((GroupId::new(space, function_id, name), delivery));
+        } else {
+            deliveries.push(delivery);
+        }
+    }
+    grouped
+}
+
+impl Emitter {
+    /// Queues the deliveries without a group, and then adds the others to their groups.
+    ///
+    /// # Errors
+    /// The queue's. Its effect says whether some may have been accepted.
+    pub(crate) async fn enqueue_grouped(
+        &self,
+        plain: Vec<Delivery>,
+        grouped: Vec<(GroupId, Delivery)>,
+    ) -> Result<(), Failure> {
+        let mut is_any_accepted = !plain.is_empty();
+        if is_any_accepted {
+            self.enqueue(plain).await?;
+        }
+        let groups = self.groups();
+        let (mut commits, mut joining, mut left) = (Vec::new(), Vec::new(), Vec::new());
+        let position = groups.next_position().await;
+        let position = position
+            .inspect_err(|error| self.warn_ungrouped(error))
+            .ok();
+        // Each refusal takes time, and those that follow would overtake it.
+        let mut refused_spaces = HashSet::new();
+        for (index, (group, delivery)) in grouped.into_iter().enumerate() {
+            let Some(position) = position.filter(|_| !refused_spaces.contains(&group.space)) else {
+                left.push(delivery);
+                continue;
+            };
+            let name = position.name(index, delivery.id);
+            match self.park_event(group, name, &delivery).await {
+                Ok((transaction, wakeup)) => {
+                    commits.push(groups.commits.commit(transaction));
+                    joining.push((delivery, wakeup));
+                }
+                Err(error) => {
+                    self.warn_ungrouped(&error);
+                    refused_spaces.insert(delivery.space.clone());
+                    left.push(delivery);
+                }
+            }
+        }
+        let outcomes = join_all(commits).await;
+        for (outcome, (delivery, wakeup)) in outcomes.into_iter().zip(joining) {
+            match outcome {
+                Ok(_) => {
+                    is_any_accepted = true;
+                    groups.wake(wakeup);
+                }
+                Err(error) => {
+                    is_any_accepted |= error.effect() != Effect::Refused;
+                    self.warn_ungrouped(&error.into());
+                    left.push(delivery);
+                }
+            }
+        }
+        let len = left.len() as u64;
+        if len == 0 {
+            return Ok(());
+        }
+        if let Err(mut failure) = self.enqueue(left).await {
+            if is_any_accepted {
+                failure.effect = Effect::Interrupted;
+                failure.message += "; some subscribers may still get the event";
+            }
+            return Err(failure);
+        }
+        metrics::counter!("hearth_deliveries_ungrouped_total").increment(len);
+        Ok(())
+    }
+
+    /// The transaction that adds a delivery to its group.
+    async fn park_event(
+        &self,
+        group: GroupId,
+        name: String,
+        delivery: &Delivery,
+    ) -> Result<(Transaction, Wakeup), Error> {
+        let encoded = delivery.encode();
+        self.executions().check_parked_size(encoded.len())?;
+        let member = Member {
+            group,
+            name,
+            bytes: encoded.len(),
+            delayed: None,
+        };
+        let mut transaction = self.groups().park(&member, &encoded).await?;
+        let wakeup = member.join(None, 1, &mut transaction.writes);
+        Ok((transaction, wakeup))
+    }
+
+    fn warn_ungrouped(&self, error: &Error) {
+        let due = self.groups().ungrouped.lock().record(Instant::now());
+        if let Some(FailureSummary { times, seconds }) = due {
+            tracing::warn!(%error, times, seconds, "event cannot join its group, queueing it out of order");
+        }
+    }
+}

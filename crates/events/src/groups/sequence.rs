@@ -1,0 +1,118 @@
+//! Orders the members of groups without a counter that nodes would compete for, and without their clocks.
+//!
+//! A position is the store's revision, read before the member is written. Work that is sent after another's 202 thus gets a greater
+//! one. Revisions begin anew when the records are copied to another store, so an epoch precedes them. Its record names the revision
+//! of an anchor, which a copy does not keep.
+
+use std::fmt::Display;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use config::store::retry::STORE_TIMEOUT;
+use config::store::{Error as StoreError, Precondition};
+use config::{Revision, Store, retry_on_conflict};
+use protocol::Effect;
+use serde::{Deserialize, Serialize};
+use support::clock::now_ms;
+use tokio::sync::Mutex;
+use tokio::time::timeout;
+
+use super::to_json;
+use crate::executions::Error;
+
+const PREFIX: &str = "group-epoch/";
+const ANCHOR: &str = "group-epoch/anchor";
+const EPOCH: &str = "group-epoch/number";
+
+/// How long a request waits for reads, its own and those of others.
+const READ_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A place in the order of all members.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Position {
+    epoch: u64,
+    revision: u64,
+    /// Orders those of one node that share a revision.
+    number: u64,
+}
+
+/// Gives out positions, in the order of the calls. Concurrent calls share a read.
+#[derive(Debug, Default)]
+pub(super) struct Sequence {
+    reads_begun: AtomicU64,
+    /// The number of the last read that succeeded, and the last position.
+    last: Mutex<(u64, Position)>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Epoch {
+    number: u64,
+    anchor: Revision,
+}
+
+impl Position {
+    /// The name of a member. `index` orders those that share this position.
+    pub(crate) fn name(self, index: usize, id: impl Display) -> String {
+        let Self {
+            epoch,
+            revision,
+            number,
+        } = self;
+        format!("{epoch:012x}{revision:012x}{number:012x}{index:06x}-{id}")
+    }
+}
+
+impl Sequence {
+    pub(super) async fn next(&self, store: &dyn Store) -> Result<Position, Error> {
+        let next = timeout(READ_TIMEOUT, self.next_in_turn(store)).await;
+        next.unwrap_or_else(|_| {
+            Err(Error::Store(StoreError::Unavailable {
+                why: "reading the order of groups timed out".to_owned(),
+                effect: Effect::Refused,
+            }))
+        })
+    }
+
+    async fn next_in_turn(&self, store: &dyn Store) -> Result<Position, Error> {
+        // A read that began before this call may miss a member.
+        let begun_before = self.reads_begun.load(Ordering::SeqCst);
+        let mut last = self.last.lock().await;
+        let (last_read, position) = &mut *last;
+        if *last_read <= begun_before {
+            let number = self.reads_begun.fetch_add(1, Ordering::SeqCst) + 1;
+            (position.epoch, position.revision) = read(store).await?;
+            *last_read = number;
+        }
+        position.number += 1;
+        Ok(*position)
+    }
+}
+
+/// Reads the epoch and the revision of the store. Begins an epoch if the store is new.
+async fn read(store: &dyn Store) -> Result<(u64, u64), Error> {
+    retry_on_conflict!("the epoch of groups", {
+        let listing = store.list_within(PREFIX, STORE_TIMEOUT).await?;
+        let anchor = listing.entries.iter().find(|entry| entry.key == ANCHOR);
+        let stored = listing.entries.iter().find(|entry| entry.key == EPOCH);
+        let epoch = stored.and_then(|entry| serde_json::from_slice::<Epoch>(&entry.value).ok());
+        let (key, value, previous) = match (anchor, epoch) {
+            (None, _) => (ANCHOR, Bytes::from_static(b"1"), None),
+            (Some(anchor), Some(epoch)) if epoch.anchor == anchor.revision => {
+                return Ok((epoch.number, listing.revision.0));
+            }
+            (Some(anchor), epoch) => {
+                let next = Epoch {
+                    number: now_ms().max(epoch.map_or(0, |epoch| epoch.number + 1)),
+                    anchor: anchor.revision,
+                };
+                (EPOCH, to_json(&next), stored.map(|entry| entry.revision))
+            }
+        };
+        let unchanged = previous.map_or(Precondition::Absent, Precondition::At);
+        match store.put(key, value, Some(unchanged)).await {
+            Ok(_) | Err(StoreError::Precondition { .. }) => {}
+            Err(error) => return Err(error.into()),
+        }
+    })
+}

@@ -1,0 +1,346 @@
+//! Two nodes on one store. The tests take each step themselves, so they can leave one out as a crash would.
+
+use std::time::Duration;
+
+use actors::invoker::Request;
+use config::Settings;
+use config::store::FaultyStore;
+use protocol::event::cloudevents::PARTITION_KEY;
+use protocol::invocation::TraceContext;
+use protocol::{Event, Function, InvocationId, Subscription};
+use queue::backend::memory;
+use queue::{Attempt, Completion, Deliver, Leased, MemoryQueue, Outcome, Permits};
+use serde_json::json;
+use tokio::sync::watch;
+
+use super::check::CHECK_AFTER_MS;
+use super::timers::LEASE_MS;
+use super::*;
+use crate::emit::{Emission, Emitter};
+use crate::executions::{Options, Start, submit};
+use crate::fixtures::{TestNode, until};
+use crate::testing::Posts;
+use crate::{Destinations, Executions, Invocations};
+
+const DAY: Duration = Duration::from_secs(86_400);
+
+struct Cluster {
+    store: Arc<FaultyStore>,
+    functions: Arc<TestNode>,
+    nodes: [Arc<Emitter>; 2],
+}
+
+fn node(store: Arc<dyn Store>, functions: Arc<TestNode>) -> Arc<Emitter> {
+    let mut settings = Settings::default();
+    settings.executions.grouped_bytes_max.0 = 2 << 20;
+    let new_queue = || {
+        let limits = memory::Limits {
+            len_max: 100,
+            bytes_max: 64 << 20,
+            function_share: 1.0,
+            space_share: 1.0,
+            lease_timeout: DAY,
+        };
+        Arc::new(MemoryQueue::new(limits, memory::Meters::none()))
+    };
+    let destinations = Destinations {
+        settings: settings.destinations,
+        post: Arc::new(Posts::default()),
+        messages: Arc::new(Posts::default()),
+    };
+    let executions = Executions::new(store, settings.executions, "n1".into());
+    let emitter = Emitter::new(
+        functions,
+        executions,
+        new_queue(),
+        new_queue(),
+        destinations,
+    );
+    Arc::new(emitter)
+}
+
+impl Cluster {
+    fn new(limit: u32) -> Self {
+        let (store, functions) = (Arc::<FaultyStore>::default(), Arc::<TestNode>::default());
+        let nodes = [(); 2].map(|()| node(Arc::clone(&store) as _, Arc::clone(&functions)));
+        let cluster = Self {
+            store,
+            functions,
+            nodes,
+        };
+        cluster.set_limit(Some(limit));
+        cluster
+    }
+
+    fn set_limit(&self, limit: Option<u32>) {
+        let body = json!({"type": "http", "provider": {"url": "http://a.example/"}, "delivery": {"concurrentPerGroup": limit}});
+        let function = Function::parse("default", Some("f"), body.to_string().as_bytes()).unwrap();
+        let subscription = Subscription::parse("default", br#"{"event":"a","functionId":"f"}"#);
+        let registry = catalog::testing::registry([function], [subscription.unwrap()]);
+        *self.functions.registry.lock() = Arc::new(registry);
+    }
+
+    /// The marks of the work that has run, in order.
+    fn runs(&self) -> String {
+        let requests = self.functions.requests.lock();
+        let mark = |request: &Request| {
+            let payload = String::from_utf8_lossy(&request.payload);
+            payload.split_once("mark-").unwrap().1.chars().next()
+        };
+        requests.iter().filter_map(mark).collect()
+    }
+
+    /// Lets both nodes work until nothing is left to do.
+    async fn work(&self) {
+        let mut is_busy = true;
+        while std::mem::take(&mut is_busy) {
+            for node in &self.nodes {
+                for leased in release(node).await {
+                    deliver(node, &leased).await.unwrap();
+                    is_busy = true;
+                }
+            }
+        }
+    }
+
+    /// The keys that groups have in the store, after all their timers have fired.
+    async fn leftovers(&self) -> usize {
+        fire(&self.nodes[0], 86_400_000).await;
+        self.work().await;
+        let mut len = 0;
+        for prefix in [PREFIX, "parked/", "group-timers/", "group-failures/"] {
+            len += self.store.count(prefix).await.unwrap();
+        }
+        len
+    }
+}
+
+async fn send_with(
+    node: &Emitter,
+    group: &str,
+    payload: String,
+    start: Start,
+) -> Result<ExecutionId, Error> {
+    let request = Request {
+        id: InvocationId::random(),
+        space: Space::default_space(),
+        function_id: "f".parse().unwrap(),
+        version: None,
+        payload: json!(payload).to_string().into(),
+        content_type: "application/json".to_owned(),
+        call: None,
+        trace: TraceContext::default(),
+        begun: None,
+    };
+    let options = Options {
+        start,
+        group: Some(group.to_owned()),
+        ..Options::default()
+    };
+    let submitted = Box::pin(submit(node, (request, None), &options, DAY));
+    Ok(submitted.await?.0)
+}
+
+async fn send(node: &Emitter, group: &str, mark: char) -> ExecutionId {
+    let sent = send_with(node, group, format!("mark-{mark}"), Start::Now);
+    sent.await.unwrap()
+}
+
+async fn emit(node: &Emitter, group: &str, mark: char) {
+    let mut event = Event::of_json("a", "/", &format!("mark-{mark}"), 0);
+    let extensions = &mut event.attributes.extensions;
+    extensions.insert(PARTITION_KEY.to_owned(), group.to_owned());
+    let emissions = [Emission {
+        event: &event,
+        typed: Vec::new(),
+        is_custom: true,
+        is_unreadable: false,
+    }];
+    node.emit(&emissions, None, "/").await.unwrap();
+}
+
+/// Advances the groups that a node has changed, and leases all of its queue.
+async fn release(node: &Emitter) -> Vec<Leased> {
+    while let Some((group, timers)) = node.groups().wakeups.take() {
+        Box::pin(node.advance(&group, timers)).await.unwrap();
+        node.groups().wakeups.finish(group);
+    }
+    let (free, total) = (1_000, 1_000);
+    node.queue().lease(Permits { free, total }).await.unwrap()
+}
+
+/// Fires the timers that are due within this time.
+async fn fire(node: &Emitter, after_ms: u64) {
+    let at_ms = now_ms() + after_ms + 1_000;
+    while Box::pin(node.fire_group_timers(at_ms)).await.unwrap() {}
+}
+
+/// Makes an attempt, and keeps the lease.
+async fn deliver(node: &Arc<Emitter>, leased: &Leased) -> Result<Completion, Failure> {
+    let invocations = Invocations::new(Arc::clone(node), node.queue().guarantee());
+    let attempt = Attempt::new(node.queue(), leased, 9, watch::channel(false).1);
+    invocations.deliver(&attempt).await
+}
+
+#[tokio::test]
+async fn jobs_and_events_of_two_nodes_run_one_at_a_time_in_order() {
+    let cluster = Cluster::new(1);
+    let [first, second] = &cluster.nodes;
+    send(first, "a", '1').await;
+    emit(second, "a", '2').await;
+    send(second, "a", '3').await;
+    emit(first, "a", '4').await;
+    send(first, "a", '5').await;
+    let running = release(second).await;
+    assert_eq!((running.len(), release(first).await.len()), (1, 0));
+    deliver(second, &running[0]).await.unwrap();
+    cluster.work().await;
+    assert_eq!(cluster.runs(), "12345");
+    assert_eq!(cluster.leftovers().await, 0);
+}
+
+#[tokio::test]
+async fn cancellation_lets_the_next_job_run() {
+    let cluster = Cluster::new(1);
+    let ([first, second], space) = (&cluster.nodes, Space::default_space());
+    let ids = [send(first, "a", '1').await, send(first, "a", '2').await];
+    send(first, "a", '3').await;
+    assert_eq!(release(first).await.len(), 1);
+    for id in ids {
+        let (execution, _) = second.executions().cancel(&space, id).await.unwrap();
+        assert_eq!(execution.group.as_deref(), Some("a"));
+    }
+    cluster.work().await;
+    assert_eq!(cluster.runs(), "3");
+    assert_eq!(cluster.leftovers().await, 0);
+}
+
+#[tokio::test]
+async fn another_node_replaces_a_missed_release_and_a_lost_delivery() {
+    for is_event in [false, true] {
+        let cluster = Cluster::new(1);
+        let [dead, alive] = &cluster.nodes;
+        if is_event {
+            emit(dead, "a", '1').await;
+        } else {
+            send(dead, "a", '1').await;
+        }
+        send(dead, "a", '2').await;
+        fire(alive, LEASE_MS).await;
+        let lost = release(alive).await.remove(0);
+        fire(alive, CHECK_AFTER_MS).await;
+        let again = release(alive).await.remove(0);
+        assert_eq!(deliver(alive, &lost).await, Ok(Completion::Void));
+        assert_eq!(deliver(alive, &again).await, Ok(Completion::Delivered));
+        cluster.work().await;
+        assert_eq!(deliver(alive, &again).await, Ok(Completion::Void));
+        assert_eq!(cluster.runs(), "12");
+    }
+}
+
+#[tokio::test]
+async fn dead_letter_lets_the_next_event_run_and_survives_a_crash() {
+    let cluster = Cluster::new(1);
+    let node = &cluster.nodes[0];
+    emit(node, "a", '1').await;
+    emit(node, "a", '2').await;
+    let mut leased = release(node).await.remove(0);
+    leased.age = Duration::from_secs(60);
+    let (code, function) = (ErrorCode::FunctionFailed, Component::Function);
+    let reason = Failure::new(code, function, Effect::Finished, "no stock");
+    let outcome = Outcome::DeadLetter {
+        reason: reason.clone(),
+        answer: Bytes::new(),
+    };
+    let invocations = Invocations::new(Arc::clone(node), node.queue().guarantee());
+    let settled = invocations.failed(&leased, &reason, outcome.clone()).await;
+    assert_eq!(settled, outcome);
+    cluster.work().await;
+    let repeated = deliver(node, &leased).await.unwrap_err();
+    assert!(repeated.is_last && repeated.message == "no stock");
+    assert_eq!(cluster.runs(), "2");
+    assert_eq!(cluster.leftovers().await, 0);
+}
+
+#[tokio::test]
+async fn first_job_of_a_group_does_not_wait_behind_a_large_group() {
+    let cluster = Cluster::new(50);
+    let node = &cluster.nodes[0];
+    for _ in 0..60 {
+        send(node, "large", 'a').await;
+    }
+    send(node, "small", 'b').await;
+    let leased = release(node).await;
+    assert_eq!(leased.len(), 51);
+    for leased in &leased[..3] {
+        deliver(node, leased).await.unwrap();
+    }
+    assert_eq!(cluster.runs(), "aab");
+}
+
+#[tokio::test(start_paused = true)]
+async fn backlog_drains_when_the_limit_is_removed() {
+    let cluster = Cluster::new(1);
+    let node = &cluster.nodes[0];
+    for mark in ['1', '2', '3'] {
+        send(node, "a", mark).await;
+    }
+    assert_eq!(release(node).await.len(), 1);
+    let paused = watch::channel(false).1;
+    let removal = async {
+        cluster.set_limit(None);
+        until("all are queued", || node.queue().stats().waiting == 2).await;
+    };
+    tokio::select! {
+        biased;
+        () = node.run_groups(&paused) => unreachable!(),
+        () = removal => {}
+    }
+}
+
+#[tokio::test]
+async fn delayed_job_joins_its_group_when_it_is_due() {
+    let cluster = Cluster::new(1);
+    let node = &cluster.nodes[0];
+    let delayed = send_with(node, "a", "mark-2".to_owned(), Start::After(DAY));
+    delayed.await.unwrap();
+    send(node, "a", '1').await;
+    let due = Box::pin(node.release_due(now_ms() + 86_400_000));
+    due.await.unwrap();
+    send(node, "a", '3').await;
+    cluster.work().await;
+    assert_eq!(cluster.runs(), "123");
+    assert_eq!(cluster.leftovers().await, 0);
+}
+
+#[tokio::test]
+async fn job_is_refused_without_room_and_event_is_accepted_without_the_store() {
+    let cluster = Cluster::new(1);
+    let node = &cluster.nodes[0];
+    let large = || format!("mark-1{}", "x".repeat(1_000_000));
+    send_with(node, "a", large(), Start::Now).await.unwrap();
+    let refused = send_with(node, "a", large(), Start::Now).await.unwrap_err();
+    assert!(refused.to_string().contains("executions.grouped_bytes_max"));
+    cluster.work().await;
+    assert_eq!(cluster.leftovers().await, 0);
+
+    let is_down = &cluster.store.is_down;
+    is_down.store(true, std::sync::atomic::Ordering::Relaxed);
+    emit(node, "a", '2').await;
+    cluster.work().await;
+    assert_eq!(cluster.runs(), "12");
+}
+
+#[tokio::test]
+async fn positions_keep_growing_in_a_copy_of_the_store() {
+    let (old, new) = (FaultyStore::default(), FaultyStore::default());
+    for _ in 0..9 {
+        old.put("other", Bytes::new(), None).await.unwrap();
+    }
+    let before = Sequence::default().next(&old).await.unwrap();
+    for entry in old.list("group-epoch/").await.unwrap().entries {
+        new.put(&entry.key, entry.value, None).await.unwrap();
+    }
+    let after = Sequence::default().next(&new).await.unwrap();
+    assert!(before.name(0, "") < after.name(0, ""));
+}

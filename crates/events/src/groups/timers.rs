@@ -1,0 +1,252 @@
+//! The background work of each node for groups: advancing those that it has changed, firing the timers `group-timers/<time>/<name>`
+//! that other nodes left, and applying raised limits.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use catalog::Registry;
+use config::store::{Error as StoreError, Precondition, Transaction, Write};
+use futures_util::StreamExt;
+use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
+use protocol::{FunctionId, Space};
+use serde::{Deserialize, Serialize};
+use support::clock::{self, now_ms};
+use support::failure_log::{FailureLog, FailureSummary};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use super::check::Check;
+use super::{GroupId, function_prefix, to_json};
+use crate::emit::Emitter;
+use crate::executions::Error;
+
+const TIMERS: &str = "group-timers/";
+
+/// How long a node has for a step, before another repeats it.
+pub(super) const LEASE_MS: u64 = 10_000;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Timers that one transaction leases. etcd accepts 128 operations, and each needs two.
+const BATCH_LEN: usize = 40;
+
+/// Groups that a node advances at once.
+const ADVANCES_MAX: usize = 256;
+
+/// Keys per page, when the groups of a function are listed.
+const PAGE_LEN: usize = 1_000;
+
+/// The `delivery.concurrentPerGroup` of the functions that have one.
+type Limits = HashMap<(Space, FunctionId), u32>;
+
+/// What is to be done when a timer fires.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) enum Timer {
+    /// A member has joined or left the group.
+    Advance(GroupId),
+    /// A released member may have lost its delivery.
+    Check(Check),
+    /// These keys are no longer needed.
+    Remove(Vec<String>),
+}
+
+impl Timer {
+    pub(super) fn encode(&self) -> Bytes {
+        to_json(self)
+    }
+}
+
+impl Emitter {
+    /// Advances groups. Fires no timers while `paused` is true. Never returns.
+    pub(crate) async fn run_groups(&self, paused: &watch::Receiver<bool>) {
+        tokio::join!(
+            Box::pin(self.follow_wakeups()),
+            Box::pin(self.follow_group_timers(paused)),
+            Box::pin(self.follow_limits()),
+        );
+    }
+
+    async fn follow_wakeups(&self) {
+        let wakeups = &self.groups().wakeups;
+        let (mut advances, mut failures) = (FuturesUnordered::new(), FailureLog::default());
+        loop {
+            while advances.len() < ADVANCES_MAX
+                && let Some((group, timers)) = wakeups.take()
+            {
+                advances.push(async move {
+                    let outcome = Box::pin(self.advance(&group, timers)).await;
+                    wakeups.finish(group);
+                    outcome
+                });
+            }
+            tokio::select! {
+                () = wakeups.pushed.notified() => {}
+                Some(outcome) = advances.next() => {
+                    if let Err(error) = outcome {
+                        report(&error, &mut failures);
+                    }
+                }
+            }
+        }
+    }
+
+    async fn follow_group_timers(&self, paused: &watch::Receiver<bool>) {
+        let mut failures = FailureLog::default();
+        loop {
+            let is_active = !*paused.borrow() && clock::is_known();
+            if is_active {
+                match self.fire_group_timers(now_ms()).await {
+                    Ok(true) => continue,
+                    Ok(false) => {}
+                    Err(error) => report(&error, &mut failures),
+                }
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Leases a batch of due timers by moving them ahead, and fires them; true if more may be due.
+    pub(super) async fn fire_group_timers(&self, now_ms: u64) -> Result<bool, Error> {
+        let (store, end) = (&self.groups().store, key(now_ms, ""));
+        let due = store.list_range(TIMERS, (None, end.as_str()), BATCH_LEN);
+        let due = due.await?;
+        if due.is_empty() {
+            return Ok(false);
+        }
+        let (mut lease, mut firing) = (Transaction::default(), Vec::new());
+        for entry in due {
+            let leased = key(
+                now_ms + LEASE_MS,
+                &format!("{:016x}", rand::random::<u64>()),
+            );
+            match serde_json::from_slice::<Timer>(&entry.value) {
+                Ok(timer) => firing.push(self.fire_group_timer(leased.clone(), timer, now_ms)),
+                Err(error) => tracing::warn!(key = entry.key, %error, "malformed group timer"),
+            }
+            let unchanged = (entry.key.clone(), Precondition::At(entry.revision));
+            lease.preconditions.push(unchanged);
+            let moved = [Write::Delete(entry.key), Write::Put(leased, entry.value)];
+            lease.writes.extend(moved);
+        }
+        // Not through the shared commits, which would pay for each conflict between nodes.
+        if is_written(store.commit(lease).await)? {
+            for outcome in join_all(firing).await {
+                outcome?;
+            }
+        }
+        Ok(true)
+    }
+
+    async fn fire_group_timer(
+        &self,
+        leased: String,
+        timer: Timer,
+        now_ms: u64,
+    ) -> Result<(), Error> {
+        let groups = self.groups();
+        match timer {
+            Timer::Advance(group) => groups.wakeups.push(group, Some(leased)),
+            Timer::Check(check) => Box::pin(self.check_member(leased, check, now_ms)).await?,
+            Timer::Remove(mut keys) => {
+                keys.push(leased);
+                groups.commits.commit(deletion(keys)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Advances all groups of a function whose limit was raised or removed, or that was deleted.
+    async fn follow_limits(&self) {
+        let mut registry = self.node().registry();
+        let (mut known, mut failures) = (limits_of(&registry), FailureLog::default());
+        loop {
+            sleep(POLL_INTERVAL).await;
+            let current = self.node().registry();
+            if Arc::ptr_eq(&current, &registry) {
+                continue;
+            }
+            let limits = limits_of(&current);
+            match self.wake_raised(&known, &limits).await {
+                Ok(()) => (registry, known) = (current, limits),
+                Err(error) => report(&error, &mut failures),
+            }
+        }
+    }
+
+    async fn wake_raised(&self, before: &Limits, now: &Limits) -> Result<(), Error> {
+        for (function, limit) in before {
+            if now.get(function).is_none_or(|new| new > limit) {
+                self.wake_function(&function.0, &function.1).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn wake_function(&self, space: &Space, function_id: &FunctionId) -> Result<(), Error> {
+        let (groups, prefix) = (self.groups(), function_prefix(space, function_id));
+        let mut after = None::<String>;
+        loop {
+            let page = groups.store.list_page(&prefix, after.as_deref(), PAGE_LEN);
+            let page = page.await?;
+            if page.is_empty() {
+                return Ok(());
+            }
+            for entry in &page {
+                let hash = entry.key[prefix.len()..].split('/').next();
+                let group = GroupId {
+                    space: space.clone(),
+                    function_id: function_id.clone(),
+                    hash: hash.unwrap_or_default().to_owned(),
+                };
+                after = Some(group.key("~").max(entry.key.clone()));
+                groups.wakeups.push(group, None);
+            }
+        }
+    }
+}
+
+/// The key of a timer. With an empty name, it sorts before all timers of this time.
+pub(super) fn key(at_ms: u64, name: &str) -> String {
+    format!("{TIMERS}{at_ms:016}/{name}")
+}
+
+pub(super) fn deletion(keys: Vec<String>) -> Transaction {
+    Transaction {
+        preconditions: Vec::new(),
+        writes: keys.into_iter().map(Write::Delete).collect(),
+    }
+}
+
+/// Whether a write succeeded; false after a concurrent change.
+pub(super) fn is_written<T>(written: Result<T, StoreError>) -> Result<bool, StoreError> {
+    match written {
+        Ok(_) => Ok(true),
+        Err(StoreError::Precondition { .. }) => Ok(false),
+        Err(error) => Err(error),
+    }
+}
+
+fn limits_of(registry: &Registry) -> Limits {
+    let limits = registry.iter().filter_map(|registered| {
+        let function = &registered.function;
+        let limit = function.concurrent_per_group()?;
+        Some((
+            (function.space.clone(), function.function_id.clone()),
+            limit,
+        ))
+    });
+    limits.collect()
+}
+
+fn report(error: &Error, failures: &mut FailureLog) {
+    // The store reports its own outage.
+    if !matches!(error, Error::Store(StoreError::Unavailable { .. }))
+        && let Some(FailureSummary { times, seconds }) = failures.record(Instant::now())
+    {
+        tracing::warn!(%error, times, seconds, "advancing a group failed, retrying");
+    }
+}

@@ -1,0 +1,244 @@
+//! The turn of an event in its group, from its release to its end.
+//!
+//! Its delivery has a ticket after the encoded event, which other readers ignore: the key of its member, and its claim. An attempt
+//! starts only while that member has the claim, so a repeated delivery cannot run after its successor.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use config::Revision;
+use config::store::retry::OUTAGE_BACKOFF;
+use config::store::{Error as StoreError, Precondition, Transaction, Write};
+use parking_lot::Mutex;
+use protocol::time::{duration_ms, unix_ms};
+use protocol::{Component, Effect, ErrorCode, ExecutionId, Failure};
+use queue::{Delivery, DeliveryId, Leased};
+use serde::de::IgnoredAny;
+use serde::{Deserialize, Serialize};
+use support::clock::now_ms;
+use tokio::time::{Instant, sleep};
+
+use super::timers::{self, Timer, is_written};
+use super::{Groups, MemberRecord, to_json};
+
+/// The last element of a ticket. Most events can be told from those with a ticket by their last bytes.
+const TICKET_END: &str = "#group";
+
+/// The prefix of the [`Tombstone`]s, which are named like their members.
+const TOMBSTONES: &str = "group-failures/";
+const TOMBSTONE_AGE_MS: u64 = 3_600_000;
+
+/// What the group of an event allows its delivery.
+#[derive(Debug)]
+pub(crate) enum Turn<'a> {
+    /// It has no group, or is a redriven dead letter, which has left its group.
+    Ungrouped,
+    /// It may run.
+    Held(Box<EventMember<'a>>),
+    /// The event has succeeded, or belongs to another delivery.
+    Over,
+    /// The event was given up for this reason, but its node died before it became a dead letter.
+    Failed(Box<Failure>),
+}
+
+/// The member of an event whose turn it is.
+#[derive(Debug)]
+pub(crate) struct EventMember<'a> {
+    groups: &'a Groups,
+    record: MemberRecord,
+    /// That of the record, as this attempt has last read or written it.
+    revision: Mutex<Revision>,
+    /// Whether a workflow has taken its place.
+    is_handed_over: AtomicBool,
+}
+
+/// Says for a while that an event has left its group by failing.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Tombstone {
+    claim: u32,
+    at_ms: u64,
+    reason: Failure,
+}
+
+impl Groups {
+    /// Finds out whether the delivery of an event may run.
+    ///
+    /// # Errors
+    /// A refusal that returns it to its queue.
+    pub(crate) async fn turn(&self, leased: &Leased) -> Result<Turn<'_>, Failure> {
+        match ticket(&leased.delivery) {
+            Some((key, claim)) => Box::pin(self.read_turn(leased, &key, claim))
+                .await
+                .map_err(|error| refusal(&error)),
+            None => Ok(Turn::Ungrouped),
+        }
+    }
+
+    async fn read_turn(
+        &self,
+        leased: &Leased,
+        key: &str,
+        claim: u32,
+    ) -> Result<Turn<'_>, StoreError> {
+        // A redrive resets the age.
+        let queued_at_ms = now_ms().saturating_sub(duration_ms(leased.age));
+        if let Some((record, revision)) = self.read(key).await? {
+            if record.claim != claim {
+                return Ok(Turn::Over);
+            }
+            return Ok(Turn::Held(Box::new(EventMember {
+                groups: self,
+                record,
+                revision: Mutex::new(revision),
+                is_handed_over: AtomicBool::new(false),
+            })));
+        }
+        let entry = self.store.get(&tombstone_key(key)).await?;
+        let tombstone = entry.and_then(|it| serde_json::from_slice::<Tombstone>(&it.value).ok());
+        let released_at_ms = unix_ms(leased.delivery.accepted_at);
+        Ok(match tombstone {
+            Some(tombstone) if tombstone.claim != claim => Turn::Over,
+            Some(tombstone) if queued_at_ms > tombstone.at_ms => Turn::Ungrouped,
+            Some(tombstone) => Turn::Failed(Box::new(Failure {
+                is_last: true,
+                ..tombstone.reason
+            })),
+            None if queued_at_ms > released_at_ms + TOMBSTONE_AGE_MS / 2 => Turn::Ungrouped,
+            None => Turn::Over,
+        })
+    }
+}
+
+impl EventMember<'_> {
+    /// The key of its record.
+    pub(crate) fn key(&self) -> String {
+        self.record.member.key()
+    }
+
+    /// Records that an attempt starts.
+    ///
+    /// # Errors
+    /// A refusal; the function must not be called.
+    pub(crate) async fn start(&self) -> Result<(), Failure> {
+        let started = MemberRecord {
+            started_at_ms: Some(now_ms()),
+            ..self.record.clone()
+        };
+        let written = self.groups.replace(&started, self.revision()).await;
+        *self.revision.lock() = written.map_err(|error| refusal(&error))?;
+        Ok(())
+    }
+
+    /// Leaves its place to the workflow that it has started, whose end frees it.
+    ///
+    /// # Errors
+    /// A refusal.
+    pub(crate) async fn hand_over(&self, workflow: ExecutionId) -> Result<(), Failure> {
+        self.is_handed_over.store(true, Ordering::Relaxed);
+        let linked = MemberRecord {
+            execution: Some(workflow),
+            ..self.record.clone()
+        };
+        // After a concurrent change, the workflow has ended, or another delivery finds it.
+        let written = is_written(self.groups.replace(&linked, self.revision()).await);
+        written.map(drop).map_err(|error| refusal(&error))
+    }
+
+    /// Leaves the group after a success, unless a workflow has its place. Retries for `retry_for` while the store is unreachable.
+    ///
+    /// # Errors
+    /// When that is not stored, or another attempt has started since. The delivery must stay in its queue.
+    pub(crate) async fn succeed(&self, retry_for: Duration) -> Result<(), Failure> {
+        let (until, mut backoff) = (Instant::now() + retry_for, OUTAGE_BACKOFF);
+        if self.is_handed_over.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        loop {
+            match self.leave(Vec::new()).await {
+                Ok(()) => return Ok(()),
+                Err(StoreError::Unavailable { .. }) if Instant::now() < until => {}
+                Err(error @ StoreError::Precondition { .. }) => return Err(refusal(&error)),
+                Err(error) => {
+                    // The function has run, so the attempt counts.
+                    return Err(Failure {
+                        effect: Effect::Interrupted,
+                        ..refusal(&error)
+                    });
+                }
+            }
+            sleep(backoff.next_pause()).await;
+        }
+    }
+
+    /// Leaves the group, as its delivery is about to become a dead letter.
+    ///
+    /// # Errors
+    /// When that is not stored. The delivery must stay in its queue.
+    pub(crate) async fn fail(&self, reason: &Failure) -> Result<(), Failure> {
+        let (key, at_ms) = (tombstone_key(&self.key()), now_ms());
+        let tombstone = Tombstone {
+            claim: self.record.claim,
+            at_ms,
+            reason: reason.clone(),
+        };
+        let name = format!("{}.failure", self.record.member.name);
+        let timer = timers::key(at_ms + TOMBSTONE_AGE_MS, &name);
+        let writes = vec![
+            Write::Put(key.clone(), to_json(&tombstone)),
+            Write::Put(timer, Timer::Remove(vec![key]).encode()),
+        ];
+        self.leave(writes).await.map_err(|error| refusal(&error))
+    }
+
+    async fn leave(&self, mut writes: Vec<Write>) -> Result<(), StoreError> {
+        let wakeup = self.record.member.leave(&mut writes);
+        let transaction = Transaction {
+            preconditions: vec![(self.key(), Precondition::At(self.revision()))],
+            writes,
+        };
+        self.groups.commits.commit(transaction).await?;
+        self.groups.wake(wakeup);
+        Ok(())
+    }
+
+    fn revision(&self) -> Revision {
+        *self.revision.lock()
+    }
+}
+
+/// Prepares the parked delivery of an event for the queue. Each claim has its own id.
+pub(super) fn with_ticket(parked: Delivery, key: &str, claim: u32) -> Delivery {
+    let ticket = rmp_serde::to_vec(&(key, claim, TICKET_END)).expect("a ticket can be serialized");
+    let id = u128::from_be_bytes(parked.id.into_bytes()) ^ u128::from(claim.saturating_sub(1));
+    Delivery {
+        id: DeliveryId::from_bytes(id.to_be_bytes()),
+        event: [&parked.event[..], &ticket[..]].concat().into(),
+        ..parked
+    }
+}
+
+fn ticket(delivery: &Delivery) -> Option<(String, u32)> {
+    let mut rest = &delivery.event[..];
+    if !rest.ends_with(TICKET_END.as_bytes()) {
+        return None;
+    }
+    // A sender can choose the last bytes of an event, but not what follows it.
+    rmp_serde::from_read::<_, IgnoredAny>(&mut rest).ok()?;
+    let (key, claim, _): (String, u32, IgnoredAny) = rmp_serde::from_slice(rest).ok()?;
+    Some((key, claim))
+}
+
+fn tombstone_key(member_key: &str) -> String {
+    let (_, name) = member_key.rsplit_once('/').unwrap_or_default();
+    format!("{TOMBSTONES}{name}")
+}
+
+/// Returns a delivery to its queue without costing an attempt. Its next lease finds out what is left to do.
+fn refusal(error: &StoreError) -> Failure {
+    let code = match error {
+        StoreError::Precondition { .. } => ErrorCode::Overloaded,
+        _ => ErrorCode::StoreUnavailable,
+    };
+    Failure::new(code, Component::Store, Effect::Refused, error.to_string())
+}

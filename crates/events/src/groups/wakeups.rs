@@ -1,0 +1,85 @@
+//! The groups that this node is to advance. They take turns, and one advance serves all changes of its group so far.
+
+use std::collections::{HashMap, HashSet, VecDeque};
+
+use config::store::Write;
+use parking_lot::Mutex;
+use support::clock::now_ms;
+use tokio::sync::Notify;
+
+use super::GroupId;
+use super::timers::{self, LEASE_MS, Timer};
+
+/// The most groups that wait, and the most timers of one. Timers that are left out fire.
+const GROUPS_MAX: usize = 100_000;
+const TIMERS_MAX: usize = 10_000;
+
+/// A group that has changed, and the key of the timer that advances it if this node does not.
+#[derive(Debug)]
+#[must_use]
+pub(crate) struct Wakeup {
+    pub(super) group: GroupId,
+    pub(super) timer: String,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Wakeups {
+    state: Mutex<State>,
+    pub(super) pushed: Notify,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// The groups that wait, with the timers that their advance makes obsolete.
+    waiting: HashMap<GroupId, Vec<String>>,
+    /// Those of them that are not being advanced.
+    order: VecDeque<GroupId>,
+    advancing: HashSet<GroupId>,
+}
+
+impl Wakeup {
+    /// Adds the write of its timer.
+    pub(super) fn store(group: &GroupId, writes: &mut Vec<Write>) -> Self {
+        let name = format!("{:016x}", rand::random::<u64>());
+        let (group, timer) = (group.clone(), timers::key(now_ms() + LEASE_MS, &name));
+        let value = Timer::Advance(group.clone()).encode();
+        writes.push(Write::Put(timer.clone(), value));
+        Self { group, timer }
+    }
+}
+
+impl Wakeups {
+    pub(super) fn push(&self, group: GroupId, timer: Option<String>) {
+        let mut state = self.state.lock();
+        if !state.waiting.contains_key(&group) {
+            if state.waiting.len() >= GROUPS_MAX {
+                return;
+            }
+            if !state.advancing.contains(&group) {
+                state.order.push_back(group.clone());
+            }
+        }
+        let timers = state.waiting.entry(group).or_default();
+        if timers.len() < TIMERS_MAX {
+            timers.extend(timer);
+        }
+        self.pushed.notify_one();
+    }
+
+    /// Takes the next group with its timers. It is not returned again before [`Wakeups::finish`].
+    pub(super) fn take(&self) -> Option<(GroupId, Vec<String>)> {
+        let mut state = self.state.lock();
+        let group = state.order.pop_front()?;
+        let timers = state.waiting.remove(&group).unwrap_or_default();
+        state.advancing.insert(group.clone());
+        Some((group, timers))
+    }
+
+    pub(super) fn finish(&self, group: GroupId) {
+        let mut state = self.state.lock();
+        state.advancing.remove(&group);
+        if state.waiting.contains_key(&group) {
+            state.order.push_back(group);
+        }
+    }
+}

@@ -1,24 +1,33 @@
-// HTTP requests on persistent connections. `node:http` takes much less processor time than `fetch`.
-const http = require('node:http');
+// HTTP requests on persistent connections. `dispatch` of undici takes less processor time than `node:http` and `fetch`.
+const { Pool } = require('undici');
 
-const agent = new http.Agent({ keepAlive: true });
+const HEADERS = { 'content-type': 'application/json' };
+const pools = new Map();
 
-/** Sends a request to a port on loopback, and returns the body of its response, which must have the status `expected`. */
-function request(port, method, path, body, expected) {
+/** Sends a request to a port on loopback, and returns the body of its response, which must have one of the `expected` statuses. */
+function request(port, method, path, body, ...expected) {
+  if (!pools.has(port)) pools.set(port, new Pool(`http://127.0.0.1:${port}`));
   return new Promise((resolve, reject) => {
-    const headers = { 'content-type': 'application/json' };
-    const sent = http.request({ host: '127.0.0.1', port, method, path, headers, agent }, (response) => {
-      let text = '';
-      response.setEncoding('utf8');
-      response.on('data', (chunk) => (text += chunk));
-      response.on('error', reject);
-      response.on('end', () => {
-        if (response.statusCode === expected) resolve(text);
-        else reject(new Error(`${method} ${path}: ${response.statusCode} ${text}`));
-      });
-    });
-    sent.on('error', reject);
-    sent.end(body);
+    const chunks = [];
+    let status;
+    const handler = {
+      onConnect() {},
+      onError: reject,
+      onHeaders(statusCode) {
+        status = statusCode;
+        return true;
+      },
+      onData(chunk) {
+        chunks.push(chunk);
+        return true;
+      },
+      onComplete() {
+        const text = Buffer.concat(chunks).toString();
+        if (expected.includes(status)) resolve(text);
+        else reject(new Error(`${method} ${path}: ${status} ${text}`));
+      },
+    };
+    pools.get(port).dispatch({ method, path, headers: HEADERS, body }, handler);
   });
 }
 

@@ -1,20 +1,34 @@
-// Submits jobs from concurrent producers, one for each request. Reads a number of jobs from each line of stdin, and prints the
-// seconds from the first submission until all their results are stored.
+// Submits jobs from concurrent producers, singly, in batches or in groups. Reads a number of jobs from each line of stdin, and
+// prints the seconds from the first submission until all their results are stored.
 //
-// usage: node producers.js PRODUCERS hearth FUNCTIONS_PORT CONFIG_PORT
-//        node producers.js PRODUCERS bullmq REDIS_PORT
+// usage: node producers.js PRODUCERS single|batches|groups hearth FUNCTIONS_PORT CONFIG_PORT
+//        node producers.js PRODUCERS single|batches bullmq REDIS_PORT
 const { createInterface } = require('node:readline');
 const { setTimeout: sleep } = require('node:timers/promises');
 const { request } = require('./http.js');
 
 const POLL_INTERVAL_MS = 10;
+const BATCH_JOBS = 1000;
+const GROUPS = 1000;
 const TEXT = 'x'.repeat(100);
 
 function hearth(functionsPort, configPort) {
   return {
-    submit(payload) {
-      const body = JSON.stringify({ function_name: 'job', payload, async: true });
+    submit(payload, group) {
+      const body = JSON.stringify({ function_name: 'job', payload, group, async: true });
       return request(functionsPort, 'POST', '/invoke', body, 202);
+    },
+    async submitBatch(payloads) {
+      let items = payloads.map((payload) => ({ payload }));
+      while (items.length > 0) {
+        const body = JSON.stringify({ function_name: 'job', items });
+        const { results } = JSON.parse(await request(functionsPort, 'POST', '/invoke/batch', body, 202, 207));
+        // A long run fills the queue.
+        const failed = results.find(({ error }) => error && error.code !== 'overloaded');
+        if (failed) throw new Error(failed.error.message);
+        items = items.filter((_, index) => results[index].error);
+        if (items.length > 0) await sleep(POLL_INTERVAL_MS);
+      }
     },
     async countResults() {
       const metrics = await request(configPort, 'GET', '/metrics', undefined, 200);
@@ -26,17 +40,27 @@ function hearth(functionsPort, configPort) {
 function bullmq(port) {
   const { Queue } = require('bullmq');
   const queue = new Queue('jobs', { connection: { host: '127.0.0.1', port } });
-  return { submit: (payload) => queue.add('job', payload), countResults: () => queue.getCompletedCount() };
+  return {
+    submit: (payload) => queue.add('job', payload),
+    submitBatch: (payloads) => queue.addBulk(payloads.map((data) => ({ name: 'job', data }))),
+    countResults: () => queue.getCompletedCount(),
+  };
 }
 
 async function main() {
-  const [producers, name, ...ports] = process.argv.slice(2);
+  const [producers, mode, name, ...ports] = process.argv.slice(2);
   const system = { hearth, bullmq }[name](...ports.map(Number));
   let submitted = 0;
+  const nextPayload = () => ({ number: submitted++, text: TEXT });
+  const submit = {
+    single: () => system.submit(nextPayload()),
+    batches: (left) => system.submitBatch(Array.from({ length: Math.min(left, BATCH_JOBS) }, nextPayload)),
+    groups: () => system.submit(nextPayload(), `group-${submitted % GROUPS}`),
+  }[mode];
   for await (const line of createInterface({ input: process.stdin })) {
     const total = submitted + Number(line);
     const produce = async () => {
-      while (submitted < total) await system.submit({ number: submitted++, text: TEXT });
+      while (submitted < total) await submit(total - submitted);
     };
     const begun = performance.now();
     await Promise.all(Array.from({ length: Number(producers) }, produce));

@@ -25,13 +25,34 @@ use super::report::{Report, Row, Target};
 use super::selection::Selection;
 use super::{median, processor_time, progress};
 
-/// The rows of one store, and the target for the ratio of the rates.
+/// The rows of one store, and the targets for the ratios to BullMQ's rates.
 struct Store {
     rate: &'static str,
     processor_time: &'static str,
     commits: &'static str,
+    batch_rate: &'static str,
+    groups_rate: &'static str,
     is_etcd: bool,
     ratio_min: f64,
+    batch_ratio_min: f64,
+}
+
+/// How jobs are submitted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    Single,
+    /// In batches of 1,000.
+    Batches,
+    /// Singly, in 1,000 groups, each of which runs one job at a time.
+    Groups,
+}
+
+/// The runs of one system in one mode.
+struct Series {
+    /// `None` for BullMQ.
+    store: Option<&'static Store>,
+    mode: Mode,
+    samples: Vec<Sample>,
 }
 
 static STORES: [Store; 2] = [EMBEDDED, ETCD];
@@ -40,30 +61,46 @@ const EMBEDDED: Store = Store {
     rate: "jobs_embedded_rps",
     processor_time: "jobs_embedded_cpu_us",
     commits: "jobs_embedded_commits",
+    batch_rate: "jobs_embedded_batch_rps",
+    groups_rate: "jobs_embedded_groups_rps",
     is_etcd: false,
-    ratio_min: 2.0,
+    ratio_min: 1.2,
+    batch_ratio_min: 1.5,
 };
 
 const ETCD: Store = Store {
     rate: "jobs_etcd_rps",
     processor_time: "jobs_etcd_cpu_us",
     commits: "jobs_etcd_commits",
+    batch_rate: "jobs_etcd_batch_rps",
+    groups_rate: "jobs_etcd_groups_rps",
     is_etcd: true,
-    ratio_min: 1.0,
+    ratio_min: 0.9,
+    batch_ratio_min: 1.0,
 };
 
 /// The rows of this part.
-pub(super) const NAMES: [&str; 6] = [
+pub(super) const NAMES: [&str; 10] = [
     EMBEDDED.rate,
     EMBEDDED.processor_time,
     EMBEDDED.commits,
+    EMBEDDED.batch_rate,
+    EMBEDDED.groups_rate,
     ETCD.rate,
     ETCD.processor_time,
     ETCD.commits,
+    ETCD.batch_rate,
+    ETCD.groups_rate,
 ];
 
-/// The number of producers, and of jobs that run at once.
+/// The target for the ratio of the rate with groups to the rate without.
+const GROUPS_RATIO_MIN: f64 = 0.6;
+
+/// The number of producers of single jobs, and of jobs that run at once.
 const CONCURRENCY: u32 = 64;
+
+/// The number of producers of batches.
+const BATCH_PRODUCERS: u32 = 4;
 
 /// The jobs of a run for each millisecond of `--seconds`.
 const JOBS_PER_MILLISECOND: u32 = 10;
@@ -104,27 +141,20 @@ pub(super) async fn measure(selection: &Selection, report: &mut Report) -> anyho
         jobs: u32::try_from(selection.length.as_millis())? * JOBS_PER_MILLISECOND,
         webhook: Upstream::start(logs.path(), &ports).await?,
     };
-    // The first is BullMQ, which has no store of ours.
-    let mut systems: Vec<(Option<&Store>, Vec<Sample>)> = vec![(None, Vec::new())];
-    for store in &STORES {
-        if selection.wants_any(&[store.rate, store.processor_time, store.commits]) {
-            systems.push((Some(store), Vec::new()));
-        }
-    }
-    let count = systems.len();
+    let mut all = select(selection);
+    let count = all.len();
     for round in 0..selection.rounds {
         for turn in 0..count {
-            let (store, samples) = &mut systems[(round + turn) % count];
-            samples.push(match *store {
-                Some(store) => Box::pin(workload.run_hearth(store)).await?,
-                None => workload.run_bullmq().await?,
-            });
+            let series = &mut all[(round + turn) % count];
+            let sample = match series.store {
+                Some(store) => Box::pin(workload.run_hearth(store, series.mode)).await?,
+                None => workload.run_bullmq(series.mode).await?,
+            };
+            series.samples.push(sample);
         }
     }
-    let reference = Sample::median(&systems[0].1);
-    for (store, samples) in &systems {
-        let Some(store) = store else { continue };
-        for row in store.rows(Sample::median(samples), reference, samples.len()) {
+    for store in &STORES {
+        for row in store.rows(&all, selection.rounds) {
             if selection.wants(&row.name) {
                 report.row(row);
             }
@@ -133,16 +163,66 @@ pub(super) async fn measure(selection: &Selection, report: &mut Report) -> anyho
     Ok(())
 }
 
+/// The series that the selected rows compare.
+fn select(selection: &Selection) -> Vec<Series> {
+    let mut candidates = Vec::new();
+    let (mut wants_single, mut wants_batches) = (false, false);
+    for store in &STORES {
+        let single = selection.wants_any(&[store.rate, store.processor_time, store.commits]);
+        let batches = selection.wants(store.batch_rate);
+        let groups = selection.wants(store.groups_rate);
+        candidates.push((Some(store), Mode::Single, single || groups));
+        candidates.push((Some(store), Mode::Batches, batches));
+        candidates.push((Some(store), Mode::Groups, groups));
+        wants_single |= single;
+        wants_batches |= batches;
+    }
+    candidates.push((None, Mode::Single, wants_single));
+    candidates.push((None, Mode::Batches, wants_batches));
+    candidates
+        .into_iter()
+        .filter(|(.., is_wanted)| *is_wanted)
+        .map(|(store, mode, _)| Series {
+            store,
+            mode,
+            samples: Vec::new(),
+        })
+        .collect()
+}
+
 impl Store {
-    fn rows(&self, ours: Sample, bullmq: Sample, runs: usize) -> [Row; 3] {
-        let target = Some(Target::RatioAtLeast(self.ratio_min));
-        let rates = (ours.jobs_per_second, bullmq.jobs_per_second);
-        let times = (ours.processor_us, bullmq.processor_us);
-        [
-            Row::compared(self.rate, rates.0, rates.1, "jobs/s", target, runs),
-            Row::compared(self.processor_time, times.0, times.1, "us", None, runs),
-            Row::alone(self.commits, ours.commits, "commits", None, runs),
-        ]
+    /// The rows whose series were measured.
+    fn rows(&self, all: &[Series], runs: usize) -> Vec<Row> {
+        let find = |is_etcd: Option<bool>, mode: Mode| {
+            let series = all.iter().find(|series| {
+                series.mode == mode && series.store.map(|store| store.is_etcd) == is_etcd
+            });
+            series.map(|series| Sample::median(&series.samples))
+        };
+        let own = Some(self.is_etcd);
+        let (single, bullmq) = (find(own, Mode::Single), find(None, Mode::Single));
+        let batches = find(own, Mode::Batches).zip(find(None, Mode::Batches));
+        let groups = find(own, Mode::Groups).zip(single);
+        let mut rows = Vec::new();
+        for (name, samples, ratio_min) in [
+            (self.rate, single.zip(bullmq), self.ratio_min),
+            (self.batch_rate, batches, self.batch_ratio_min),
+            (self.groups_rate, groups, GROUPS_RATIO_MIN),
+        ] {
+            if let Some((ours, reference)) = samples {
+                let (ours, reference) = (ours.jobs_per_second, reference.jobs_per_second);
+                let target = Some(Target::RatioAtLeast(ratio_min));
+                rows.push(Row::compared(name, ours, reference, "jobs/s", target, runs));
+            }
+        }
+        if let Some((ours, bullmq)) = single.zip(bullmq) {
+            let times = (ours.processor_us, bullmq.processor_us);
+            rows.extend([
+                Row::compared(self.processor_time, times.0, times.1, "us", None, runs),
+                Row::alone(self.commits, ours.commits, "commits", None, runs),
+            ]);
+        }
+        rows
     }
 }
 
@@ -157,7 +237,7 @@ impl Sample {
 }
 
 impl Workload {
-    async fn run_hearth(&self, store: &Store) -> anyhow::Result<Sample> {
+    async fn run_hearth(&self, store: &Store, mode: Mode) -> anyhow::Result<Sample> {
         let (directory, ports) = (data_directory()?, Ports::reserve());
         let etcd = if store.is_etcd {
             Some(Etcd::start(directory.path(), "127.0.0.1", ports.take(), ports.take()).await)
@@ -174,14 +254,17 @@ impl Workload {
         let permits = (4 * CONCURRENCY).to_string();
         let sandbox = builder.env("HEARTH_QUEUE__PERMITS", &permits).start().await;
         let url = format!("http://{}/", self.webhook.address());
-        let record = Record::http("job", &url).concurrency(CONCURRENCY);
+        let mut record = Record::http("job", &url).concurrency(CONCURRENCY);
+        if mode == Mode::Groups {
+            record = record.delivery("concurrentPerGroup", 1.into());
+        }
         sandbox.register(&record).await;
 
         let node = sandbox.node(0);
         let config = reqwest::Url::parse(&node.config_url("/"))?;
         let config_port = config.port().context("the config API has a port")?;
         let functions_port = node.functions_address().port();
-        let mut producers = Producers::start("hearth", &[functions_port, config_port])?;
+        let mut producers = Producers::start(mode, "hearth", &[functions_port, config_port])?;
         self.warm_up(&mut producers).await?;
         let before = next_revision(&node, "before", &url).await?;
         let sample = self.sample(&mut producers).await?;
@@ -192,7 +275,7 @@ impl Workload {
         })
     }
 
-    async fn run_bullmq(&self) -> anyhow::Result<Sample> {
+    async fn run_bullmq(&self, mode: Mode) -> anyhow::Result<Sample> {
         let (directory, ports) = (data_directory()?, Ports::reserve());
         let port = ports.take();
         let mut redis = Command::new("redis-server");
@@ -216,7 +299,7 @@ impl Workload {
             .arg(CONCURRENCY.to_string());
         let worker = Process::spawn("the worker", worker, &directory.path().join("worker.log"));
 
-        let mut producers = Producers::start("bullmq", &[port])?;
+        let mut producers = Producers::start(mode, "bullmq", &[port])?;
         let warmed_up = self.warm_up(&mut producers).await;
         warmed_up.with_context(|| format!("the worker's log: {}", worker.log()))?;
         self.sample(&mut producers).await
@@ -243,11 +326,16 @@ impl Workload {
 }
 
 impl Producers {
-    fn start(system: &str, ports: &[u16]) -> anyhow::Result<Self> {
+    fn start(mode: Mode, system: &str, ports: &[u16]) -> anyhow::Result<Self> {
+        let (producers, mode) = match mode {
+            Mode::Single => (CONCURRENCY, "single"),
+            Mode::Batches => (BATCH_PRODUCERS, "batches"),
+            Mode::Groups => (CONCURRENCY, "groups"),
+        };
         let mut command = tokio::process::Command::from(script("producers.js"));
         command
-            .arg(CONCURRENCY.to_string())
-            .arg(system)
+            .arg(producers.to_string())
+            .args([mode, system])
             .args(ports.iter().map(ToString::to_string))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())

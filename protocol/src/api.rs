@@ -18,6 +18,7 @@ use crate::version::{Alias, PublishedVersion, Target};
 
 mod addresses;
 mod backups;
+mod batch;
 mod capabilities;
 mod drain;
 mod findings;
@@ -29,6 +30,7 @@ mod scaling;
 
 pub use addresses::{ClusterAddresses, NodeAddresses};
 pub use backups::{BackupReport, BackupSchedule, BackupStatus};
+pub use batch::{BATCH_ITEMS_MAX, BatchError, BatchItem, BatchRequest, BatchResult, BatchResults};
 pub use capabilities::Capabilities;
 pub use drain::{DrainProgress, DrainRequested};
 pub use findings::{Finding, Findings, Severity};

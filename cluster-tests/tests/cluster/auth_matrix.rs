@@ -83,6 +83,9 @@ impl Operation {
     fn body(&self, other: &Other) -> Value {
         match self.name.as_str() {
             "invoke" => json!({"function_name": other.function, "space": other.space}),
+            "invoke_batch" => {
+                json!({"function_name": other.function, "space": other.space, "items": [{}]})
+            }
             _ => json!({}),
         }
     }
@@ -109,7 +112,7 @@ impl Operation {
                 _ => Some(403),
             },
             "users" if self.path.contains("/functions") && self.path.contains("{id}") => Some(404),
-            "functions" if self.name == "invoke" => Some(403),
+            "functions" if matches!(&*self.name, "invoke" | "invoke_batch") => Some(403),
             _ => None,
         }
     }

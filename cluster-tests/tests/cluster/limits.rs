@@ -503,6 +503,37 @@ async fn rate_limit_of_user_does_not_affect_others() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn each_item_of_a_batch_counts_against_the_rate_of_its_user() {
+    let sandbox = Sandbox::builder().nodes(1).auth_required().start().await;
+    let (node, client) = (sandbox.node(0), sandbox.client());
+    let hook = Webhook::start(Does::Answer("{}")).await;
+    sandbox.register(&Record::http("job", hook.url())).await;
+    let (token, id) = user(client, &node, "ada@example.com").await;
+    let body = json!({ "function_name": "job", "items": vec![json!({}); 100] });
+    let send = || {
+        let request = client.post(node.functions_url("/invoke/batch"));
+        request.bearer_auth(&token).json(&body).send()
+    };
+    assert_eq!(send().await.expect("the node answers").status(), 403);
+    let member = format!("/v1/spaces/default/members/{id}");
+    assert_eq!(node.config(Method::PUT, &member, None).await.status, 200);
+    let set = json!({ "limits": { "rate": { "perSecond": 1, "burst": 20 }, "concurrent": 2 } });
+    let path = format!("/v1/users/{id}");
+    let changed = node.config(Method::PATCH, &path, Some(&set)).await;
+    assert_eq!(changed.status, 200, "{changed:?}");
+    until("the node knows", WAIT_MAX, || async {
+        let answer = me(client, &node, &token).await;
+        answer.headers().contains_key("ratelimit-limit")
+    })
+    .await;
+    let answer = send().await.expect("the node answers");
+    assert_eq!(answer.status(), 207);
+    let answer: Value = answer.json().await.expect("JSON");
+    assert!(answer["results"][2]["execution"].is_string(), "{answer}");
+    assert_eq!(answer["results"][99]["error"]["code"], "rate_limited");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn invalid_limit_is_refused_by_name() {
     let sandbox = Sandbox::processes(1).await;
     let node = sandbox.node(0);

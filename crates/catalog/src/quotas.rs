@@ -72,6 +72,15 @@ impl ApplicableLimits {
         self.0.iter().all(Option::is_none)
     }
 
+    /// The rate limits alone, for a part of a request that has its permits already.
+    #[must_use]
+    pub fn without_concurrency(self) -> Self {
+        Self(self.0.map(|limits| {
+            let SubjectLimits { subject, rate, .. } = limits?;
+            SubjectLimits::new(|| subject, rate, None)
+        }))
+    }
+
     /// The limit that a step checks, and its subject.
     fn step(&self, step: usize) -> Option<(&Subject, LimitCheck)> {
         let count = self.0.len();

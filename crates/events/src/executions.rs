@@ -60,7 +60,7 @@ pub use notification::{CompletionNotifier, PendingNotification};
 pub(crate) use release::with_claim;
 pub use retry::retry;
 pub use run::{BeginOutcome, EndOutcome, Run};
-pub use submit::{Options, Start, submit};
+pub use submit::{Options, Start, check, submit};
 pub use synchronous::SynchronousRunEnd;
 
 const EXECUTIONS: &str = "executions/";

@@ -14,6 +14,7 @@ use crate::headers;
 mod access;
 mod answer;
 mod aws;
+mod batch;
 mod lambda_proxy;
 mod other_service;
 mod records;

@@ -62,12 +62,45 @@ impl Wanted {
         if !is_async && !is_preferred {
             return Ok(None);
         }
+        let given =
+            serde_json::from_slice(body).map_err(|error| Error::invalid(error.to_string()))?;
+        let mut wanted = Self::of_fields(given)?;
+        wanted.is_preferred = is_preferred;
+        wanted.options.key = idempotency_key(fields)?;
+        Ok(Some(wanted))
+    }
+
+    /// Reads the options of an item of a batch.
+    ///
+    /// # Errors
+    /// When an option is invalid.
+    pub(crate) fn of_item(item: &api::BatchItem) -> Result<Self, Error> {
+        let mut wanted = Self::of_fields(Fields {
+            delay_seconds: item.delay_seconds,
+            not_before_ms: item.not_before_ms,
+            callback: item.callback.clone(),
+            group: item.group.clone(),
+        })?;
+        if let Some(key) = &item.idempotency_key {
+            let is_visible = key.bytes().all(|byte| (b' '..=b'~').contains(&byte));
+            if !is_visible || !(1..=KEY_LEN_MAX).contains(&key.len()) {
+                let shown: String = key.chars().take(KEY_LEN_MAX + 1).collect();
+                return Err(Error::invalid(format!(
+                    "idempotency_key is {shown:?}, expected 1 to {KEY_LEN_MAX} visible ASCII characters"
+                )));
+            }
+            wanted.options.key = Some(key.clone());
+        }
+        Ok(wanted)
+    }
+
+    fn of_fields(given: Fields) -> Result<Self, Error> {
         let Fields {
             delay_seconds,
             not_before_ms,
             callback,
             group,
-        } = serde_json::from_slice(body).map_err(|error| Error::invalid(error.to_string()))?;
+        } = given;
         let start = match (delay_seconds, not_before_ms) {
             (None, None) => Start::Now,
             (Some(seconds), None) => match Duration::try_from_secs_f64(seconds) {
@@ -98,17 +131,16 @@ impl Wanted {
         if let Some(name) = &group {
             check_group(name).map_err(Error::invalid)?;
         }
-        let key = idempotency_key(fields)?;
-        Ok(Some(Self {
-            is_preferred,
+        Ok(Self {
+            is_preferred: false,
             options: Options {
                 start,
-                key,
+                key: None,
                 callback,
                 retry_of: None,
                 group,
             },
-        }))
+        })
     }
 }
 
@@ -126,6 +158,15 @@ pub(crate) async fn answer(
         Ok((execution, status)) => accepted(&space, execution, status, wanted.is_preferred),
         Err(error) => error.answer(Shape::Functions, &id, shared.node.name()),
     }
+}
+
+/// Checks an asynchronous invocation against its function and the settings, and stores nothing.
+pub(crate) fn check(
+    shared: &Shared,
+    request: &invoker::Request,
+    wanted: &Wanted,
+) -> Result<(), Error> {
+    executions::check(&shared.emitter, request, wanted.options.start).map_err(Error::from)
 }
 
 /// Queues an asynchronous invocation. Returns its execution, with the status if that is known.

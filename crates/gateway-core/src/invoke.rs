@@ -26,6 +26,8 @@ use crate::shared::Shared;
 use crate::spans::{note_failure, open_span};
 use crate::{access, body, headers, qualified};
 
+pub mod batch;
+
 /// The HTTP path of the warm path.
 pub const PATH: &str = "/invoke";
 
@@ -113,19 +115,29 @@ fn prepare(
     }
     let wanted = Wanted::read(fields, &body, parsed.is_async)?;
     if let Some(qualifier) = &parsed.qualifier {
-        let (space, id) = (&request.space, &request.function_id);
-        request.version =
-            qualified::resolve(&shared.node.registry(), space, id, qualifier, fields)?;
-        if let Some(chain) = request
-            .trace
-            .chain
-            .as_mut()
-            .filter(|_| request.version.is_none())
-        {
-            Arc::make_mut(chain).release = None;
-        }
+        resolve_version(shared, request, qualifier, fields)?;
     }
     Ok((parsed, wanted.map(Box::new)))
+}
+
+/// Sets the version that a qualifier selects. A call of `$LATEST` leaves the release of its caller.
+fn resolve_version(
+    shared: &Shared,
+    request: &mut invoker::Request,
+    qualifier: &Qualifier,
+    fields: &HeaderMap,
+) -> Result<(), Error> {
+    let (space, id) = (&request.space, &request.function_id);
+    request.version = qualified::resolve(&shared.node.registry(), space, id, qualifier, fields)?;
+    if let Some(chain) = request
+        .trace
+        .chain
+        .as_mut()
+        .filter(|_| request.version.is_none())
+    {
+        Arc::make_mut(chain).release = None;
+    }
+    Ok(())
 }
 
 impl CallerIdentity {

@@ -19,7 +19,7 @@ use accounts::{Accounts, Caller};
 use bytes::Bytes;
 use catalog::quotas::Admitted;
 use config::settings::Secret;
-use gateway_core::invoke::{self, CallerIdentity};
+use gateway_core::invoke::{self, CallerIdentity, batch};
 use gateway_core::shares::{Holder, SharePermit};
 use gateway_core::{AnswerBody, Error, InFlight, Shared, body, headers};
 use gateway_events::{DomainLookup, Target, UrlCall, UrlLookup};
@@ -79,6 +79,7 @@ pub(crate) enum Destination<'a> {
     /// The preflight of an allowed origin.
     Preflight,
     Invoke(CallerIdentity),
+    Batch(CallerIdentity),
     /// The events API. A request that is not trusted may run no function.
     Events {
         is_trusted: bool,
@@ -228,6 +229,11 @@ impl Guard {
             Destination::Preflight
         } else if is_invoke {
             Destination::Invoke(CallerIdentity::Client(caller))
+        } else if listener == Listener::Functions
+            && parts.method == Method::POST
+            && parts.uri.path() == batch::PATH
+        {
+            Destination::Batch(CallerIdentity::Client(caller))
         } else {
             Destination::Router(caller)
         })
@@ -260,6 +266,9 @@ impl Guard {
         let chain = chain.map(Arc::new);
         if api == InnerApi::Functions && parts.uri.path() == invoke::PATH {
             return Ok(Destination::Invoke(CallerIdentity::Function(space, chain)));
+        }
+        if api == InnerApi::Functions && parts.uri.path() == batch::PATH {
+            return Ok(Destination::Batch(CallerIdentity::Function(space, chain)));
         }
         // The other handlers find the chain in the request's extensions.
         if let Some(chain) = chain {

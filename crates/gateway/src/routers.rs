@@ -10,12 +10,16 @@ use http::{Method, Uri};
 
 use crate::{console, openapi};
 
-/// The router of the functions listener and of the inner one. `POST /invoke` does not pass it.
+/// The router of the functions listener and of the inner one. `POST /invoke` and its batches do not pass it.
 pub(crate) fn functions() -> Router<Arc<Shared>> {
     let (router, _) = openapi::functions_routes().split_for_parts();
     router
         .route(
             invoke::PATH,
+            any(async || Error::method_not_allowed("POST")),
+        )
+        .route(
+            invoke::batch::PATH,
             any(async || Error::method_not_allowed("POST")),
         )
         .method_not_allowed_fallback(async |method: Method| Error::method_not_taken(&method))

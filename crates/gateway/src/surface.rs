@@ -137,6 +137,13 @@ impl Surface {
             Ok(Destination::Invoke(caller)) => {
                 invoke::answer(shared, &id, &parts.headers, &mut body, caller).await
             }
+            Ok(Destination::Batch(caller)) => {
+                let fields = &parts.headers;
+                Box::pin(invoke::batch::answer(
+                    shared, &id, fields, &mut body, caller,
+                ))
+                .await
+            }
             Ok(Destination::Events { is_trusted }) => {
                 sender.forward_client(&mut parts);
                 gateway_events::answer(shared, &id, parts, body, is_trusted).await

@@ -16,6 +16,8 @@ use crate::console::{Console, shown};
 use crate::failure::Failure;
 use crate::options::{self, Options};
 
+mod batch;
+
 /// A record allows a run of at most 24 h, and the node ends the invocation soon after. No response can come later.
 pub(crate) const INVOKE_TIMEOUT: Duration = Duration::from_secs(25 * 60 * 60);
 
@@ -47,6 +49,8 @@ Examples:
   hearth function invoke report --async --idempotency-key 2026-11 --delay 10m
   # Post the result of the execution to a URL.
   hearth function invoke report --async --callback https://example.com/ended
+  # Queue up to 1,000 invocations, with lines such as {\"payload\": 7, \"idempotency_key\": \"order-7\"}.
+  hearth function invoke report --async --batch orders.jsonl
 
 A string result is printed without quotes, any other result as JSON.
 
@@ -100,6 +104,16 @@ pub struct InvokeArgs {
     /// Group of the invocation, such as a customer, for functions with `delivery.concurrentPerGroup`
     #[arg(long, value_name = "NAME", requires = "is_async")]
     group: Option<String>,
+
+    /// File with up to 1,000 invocations, `-` for standard input. Each line is a JSON object with any of `payload`,
+    /// `idempotency_key`, `delay_seconds`, `not_before_ms`, `callback` and `group`
+    #[arg(
+        long,
+        value_name = "FILE",
+        requires = "is_async",
+        conflicts_with_all = ["payload", "payload_file", "idempotency_key", "delay", "callback", "group", "verbose"]
+    )]
+    batch: Option<PathBuf>,
 }
 
 /// A function and optionally a version or alias, and the text that the user typed.
@@ -149,6 +163,9 @@ pub(crate) async fn run(
     args: &InvokeArgs,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
+    if let Some(path) = &args.batch {
+        return Box::pin(batch::run(options, &args.function, path, console)).await;
+    }
     let payload = payload(args, console)?;
     let body = Body {
         function_name: &args.function.text,

@@ -97,6 +97,17 @@ impl Start {
     }
 }
 
+/// Checks the function, the payload and the delay of a request as [`submit`] does, and stores nothing.
+///
+/// # Errors
+/// When [`submit`] would refuse it for one of these.
+pub fn check(emitter: &Emitter, request: &invoker::Request, start: Start) -> Result<(), Error> {
+    function(emitter, request)?;
+    let delay_max = emitter.executions().settings().delay_max;
+    start.not_before(support::clock::now(), delay_max)?;
+    Ok(())
+}
+
 /// Records an execution and queues it, or finds the one that its key names. The qualifier selects the version at delivery. An
 /// execution that does not begin within its function's maximum age, or else `age_max`, is given up. Returns the status of its
 /// record, unless that has expired.

@@ -86,10 +86,10 @@ pub(crate) enum InnerApi {
 }
 
 impl InnerApi {
-    /// The functions API has `POST /invoke` unless it is an event, executions, and all below `/api/v1/`; the events API has the
-    /// rest.
+    /// The functions API has `POST /invoke` and its batches unless they are events, executions, and all below `/api/v1/`; the
+    /// events API has the rest.
     pub(super) fn of(method: &Method, path: &str, fields: &HeaderMap) -> Self {
-        let is_invoke = path == invoke::PATH
+        let is_invoke = matches!(path, invoke::PATH | invoke::batch::PATH)
             && method == Method::POST
             && !gateway_events::is_named(method, fields);
         let is_execution = space_of_executions(path).is_some();

@@ -56,7 +56,7 @@ fn functions_api_access(method: &Method, path: &str) -> RequiredAccess {
     match path {
         "/docs" | "/openapi.json" => RequiredAccess::Nothing,
         "/" => RequiredAccess::Credential,
-        invoke::PATH => RequiredAccess::Any(Scope::Invoke),
+        invoke::PATH | invoke::batch::PATH => RequiredAccess::Any(Scope::Invoke),
         _ if path.starts_with("/docs/") => RequiredAccess::Nothing,
         _ if is_under(path, console::PAGE) => RequiredAccess::Nothing,
         _ if gateway_lambda::is_path(path) => aws_access(method, path),
@@ -194,6 +194,7 @@ mod tests {
         let requires = |line: &str, expected| check(Listener::Functions, line, expected);
         requires("GET /", RequiredAccess::Credential);
         requires("POST /invoke", RequiredAccess::Any(Scope::Invoke));
+        requires("POST /invoke/batch", RequiredAccess::Any(Scope::Invoke));
         requires("GET /docs", RequiredAccess::Nothing);
         requires("GET /docs/app.js", RequiredAccess::Nothing);
         requires("GET /docsx", RequiredAccess::Credential);

@@ -1,12 +1,12 @@
 //! Describes the operations that pass no router, and are answered elsewhere.
 
-use protocol::api::{Accepted, Errors, InvokeError, InvokeRequest};
+use protocol::api::{Accepted, BatchRequest, BatchResults, Errors, InvokeError, InvokeRequest};
 use serde_json::Value;
 use utoipa::{OpenApi, ToSchema};
 
-/// The functions API's warm path.
+/// The invocations of the functions API.
 #[derive(OpenApi)]
-#[openapi(paths(invoke))]
+#[openapi(paths(invoke, invoke_batch))]
 pub(super) struct Functions;
 
 /// The events API.
@@ -53,6 +53,24 @@ struct Invoked {
 )]
 #[expect(dead_code, reason = "it carries the description")]
 fn invoke() {}
+
+/// Queue up to 1,000 invocations of a function.
+///
+/// If an item is invalid, the whole batch is refused. Otherwise each item is accepted or refused by itself.
+#[utoipa::path(
+    post,
+    path = "/invoke/batch",
+    operation_id = "invoke_batch",
+    tag = "functions",
+    request_body = BatchRequest,
+    responses(
+        (status = 202, description = "All items are queued", body = BatchResults),
+        (status = 207, description = "Some or all items have an `error`", body = BatchResults),
+        (status = 404, description = "There is no such function", body = InvokeError),
+    ),
+)]
+#[expect(dead_code, reason = "it carries the description")]
+fn invoke_batch() {}
 
 /// Emit an event, or call the function that subscribed to this path.
 ///

@@ -14,6 +14,7 @@ mod applications;
 mod aws;
 mod aws_destinations;
 mod aws_records;
+mod batches;
 mod client;
 mod cors;
 mod destinations;

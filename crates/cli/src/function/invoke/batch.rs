@@ -1,0 +1,163 @@
+//! `hearth function invoke --async --batch`: queues the invocations of a file with JSON lines.
+
+use std::path::Path;
+
+use protocol::api::{BATCH_ITEMS_MAX, BatchItem, BatchRequest, BatchResults};
+use reqwest::Method;
+
+use super::{Named, failure};
+use crate::api::{Api, Call};
+use crate::console::{Console, shown};
+use crate::failure::{Exit, Failure};
+use crate::options::Options;
+
+/// Queues the invocations, and prints the ID of each execution.
+///
+/// # Errors
+/// When the file is invalid, no response came, or an invocation was not accepted.
+pub(super) async fn run(
+    options: &Options,
+    function: &Named,
+    path: &Path,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    let file = shown(path);
+    let (lines, items) = parse(&console.read(path)?, &file)?;
+    let body = BatchRequest {
+        function_name: function.text.clone(),
+        space: Some(options.space.clone()),
+        items,
+    };
+    let body = serde_json::to_vec(&body).expect("ids and JSON text have a JSON form");
+    let call = Call::new(Method::POST, &["invoke", "batch"], Some(body));
+    let api = Api::functions(options)?;
+    let answer = Box::pin(api.call(call)).await?;
+    if !answer.status.is_success() {
+        let mut refusal = failure(options, &function.id, &answer);
+        refusal.message = with_line(&refusal.message, &lines);
+        return Err(refusal);
+    }
+    let BatchResults { results } = answer.json()?;
+    if options.json {
+        console.json(&answer.text())?;
+    }
+    let mut refused = 0;
+    for (line, result) in lines.iter().zip(&results) {
+        if let Some(error) = &result.error {
+            refused += 1;
+            let message = with_line(&error.message, &lines);
+            writeln!(console.err, "line {line}: {message}")?;
+        } else if let Some(execution) = result.execution.filter(|_| !options.json) {
+            console.text(&execution.to_string())?;
+        }
+    }
+    if refused == 0 {
+        return Ok(());
+    }
+    let message = format!("{refused} of {} invocations were not accepted", lines.len());
+    Err(Failure::new(Exit::Failed, message)
+        .hint("send only these lines again, or the whole file if each line has an idempotency_key"))
+}
+
+/// The items of a file, and the number of each one's line.
+fn parse(text: &[u8], file: &str) -> Result<(Vec<usize>, Vec<BatchItem>), Failure> {
+    let (mut lines, mut items) = (Vec::new(), Vec::new());
+    for (number, line) in (1..).zip(text.split(|byte| *byte == b'\n')) {
+        // Files that were joined have a byte order mark in the middle.
+        let line = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(line);
+        let line = line.trim_ascii();
+        if line.is_empty() {
+            continue;
+        }
+        if items.len() == BATCH_ITEMS_MAX {
+            let why = format!("{file} has more than {BATCH_ITEMS_MAX} invocations");
+            let hint = format!("send it in parts, as `split -l {BATCH_ITEMS_MAX}` makes them");
+            return Err(Failure::usage(why).hint(hint));
+        }
+        let item = parse_line(line).map_err(|why| {
+            Failure::usage(format!("line {number} of {file}: {why}"))
+                .hint(r#"each line is one object, such as {"payload": {"order": 7}}"#)
+        })?;
+        lines.push(number);
+        items.push(item);
+    }
+    if items.is_empty() {
+        let why = format!("{file} is empty, expected one invocation in each line");
+        return Err(Failure::usage(why));
+    }
+    Ok((lines, items))
+}
+
+fn parse_line(line: &[u8]) -> Result<BatchItem, String> {
+    if line.contains(&0) {
+        let why = "it has NUL bytes, as UTF-16 has, expected one encoding in the whole file";
+        return Err(why.to_owned());
+    }
+    let Ok(line) = std::str::from_utf8(line) else {
+        return Err("it is not UTF-8; save the file as UTF-8 instead of ANSI".to_owned());
+    };
+    if !line.starts_with('{') {
+        return Err("it is not a JSON object".to_owned());
+    }
+    serde_json::from_str(line)
+        .map_err(|error| error.to_string().replace(" at line 1 column", " at column"))
+}
+
+/// Replaces the first `items[N]` in a message of the API with the line of that item.
+fn with_line(message: &str, lines: &[usize]) -> String {
+    let replaced = message.split_once("items[").and_then(|(before, rest)| {
+        let (index, after) = rest.split_once(']')?;
+        let line = lines.get(index.parse::<usize>().ok()?)?;
+        Some(format!("{before}line {line}{after}"))
+    });
+    replaced.unwrap_or_else(|| message.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{Server, check_ok, run_against};
+
+    const COMMAND: &str = "function invoke f --async --batch -";
+    const ID: &str = "01a21f43-703a-7de3-bff6-b2553d68ccdc";
+
+    #[test]
+    fn file_from_windows_is_sent_as_one_batch() {
+        let answer = format!(r#"{{"results":[{{"execution":"{ID}"}},{{"execution":"{ID}"}}]}}"#);
+        let server = Server::new(&[("202 Accepted", &[], &answer)]);
+        let input = "\u{feff}{\"payload\":1.50}\r\n\r\n\u{feff}{\"group\":\"a\"}\r\n";
+        let outcome = run_against(&server.url, COMMAND, input, false);
+        check_ok(&outcome, &format!("{ID}\n{ID}\n"));
+        let request = server.request();
+        assert_eq!(request.line, "POST /invoke/batch");
+        assert_eq!(
+            request.body,
+            r#"{"function_name":"f","space":"default","items":[{"payload":1.50},{"group":"a"}]}"#
+        );
+    }
+
+    #[test]
+    fn refused_item_is_reported_with_its_line() {
+        let error = r#"{"error":{"status":503,"code":"overloaded","message":"full"}}"#;
+        let answer = format!(r#"{{"results":[{{"execution":"{ID}"}},{error}]}}"#);
+        let server = Server::new(&[("207 Multi-Status", &[], &answer)]);
+        let outcome = run_against(&server.url, COMMAND, "{}\n\n{}\n", false);
+        assert_eq!((outcome.code, outcome.out.trim()), (1, ID));
+        assert!(outcome.err.contains("line 3: full"), "{}", outcome.err);
+        assert_eq!(with_line("items[1]: too long", &[1, 3]), "line 3: too long");
+    }
+
+    #[test]
+    fn invalid_file_is_refused_with_line_and_cause() {
+        let refuses = |text: &[u8], expected: &str| {
+            let message = parse(text, "jobs").unwrap_err().message;
+            assert!(message.contains(expected), "{message}");
+        };
+        refuses(b"\r\n", "jobs is empty");
+        refuses(b"{}\n[1]", "line 2 of jobs: it is not a JSON object");
+        refuses(br#"{"order":7}"#, "line 1 of jobs: unknown field `order`");
+        refuses(b"{\"payload\":\"M\xE4rz\"}", "it is not UTF-8");
+        refuses(b"{}\n{\0}\0", "line 2 of jobs: it has NUL bytes");
+        refuses("{}\n".repeat(1_001).as_bytes(), "more than 1000");
+    }
+}

@@ -1,0 +1,54 @@
+//! The errors of a batch of asynchronous invocations, and of its items.
+
+use std::time::Duration;
+
+use http::StatusCode;
+use protocol::{Effect, ErrorCode, api};
+
+use super::Error;
+
+impl Error {
+    /// Names the item of a batch, if the error is a fault of that item.
+    pub(crate) fn in_item(mut self, index: usize) -> Self {
+        if matches!(
+            self.failure.code,
+            ErrorCode::InvalidRequest | ErrorCode::PayloadTooLarge
+        ) {
+            self.failure.message = format!("items[{index}]: {}", self.failure.message);
+        }
+        self
+    }
+
+    /// Whether the same request may be accepted later.
+    pub(crate) fn is_temporary(&self) -> bool {
+        self.status == StatusCode::TOO_MANY_REQUESTS || self.status.is_server_error()
+    }
+
+    /// The error of the items that follow the one with this error in its group.
+    pub(crate) fn for_rest_of_group(&self, index: usize) -> Self {
+        let mut error = self.clone();
+        error.failure.effect = Effect::Refused;
+        error.failure.message =
+            format!("not submitted, because items[{index}] of the same group was not accepted");
+        error
+    }
+
+    /// The time of a batch ended before the turn of an item.
+    pub(crate) fn batch_timed_out(timeout: Duration) -> Self {
+        Self::refused(
+            StatusCode::SERVICE_UNAVAILABLE,
+            ErrorCode::Overloaded,
+            format!("not submitted, because the batch has taken {timeout:?}"),
+        )
+    }
+
+    /// The error as the result of an item shows it.
+    pub(crate) fn item_body(&self) -> api::BatchError {
+        api::BatchError {
+            status: self.status.as_u16(),
+            code: self.failure.code.to_string(),
+            message: self.functions_message(),
+            retry_after_seconds: self.retry_after_seconds(),
+        }
+    }
+}

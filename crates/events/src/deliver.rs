@@ -512,6 +512,12 @@ impl Deliver for Invocations {
         }
     }
 
+    async fn dead_letter_stored(&self, delivery: &Delivery) {
+        if let Err(error) = self.emitter.groups().expire_tombstone(delivery).await {
+            tracing::debug!(delivery = %delivery.id, %error, "the tombstone of a dead letter stays for its longest time");
+        }
+    }
+
     async fn deliver(&self, attempt: &Attempt<'_>) -> Result<Settled, Failure> {
         let delivery = &attempt.leased.delivery;
         match delivery.origin {

@@ -85,6 +85,9 @@ pub trait Deliver: Send + Sync + fmt::Debug + 'static {
     async fn failed(&self, _leased: &Leased, _failure: &Failure, outcome: Outcome) -> Outcome {
         outcome
     }
+
+    /// Runs after the queue has stored a delivery as a dead letter, unless the node dies first.
+    async fn dead_letter_stored(&self, _delivery: &Delivery) {}
 }
 
 /// The parameters of a [`DeliveryLoop`].
@@ -267,18 +270,27 @@ async fn lease_deliveries(
 
 /// Makes one attempt, and settles the delivery.
 async fn attempt(shared: Arc<Shared>, leased: Leased, permit: Permit) {
-    let Args { queue, meters, .. } = &shared.args;
+    let Args {
+        queue,
+        deliver,
+        meters,
+        ..
+    } = &shared.args;
     let Some(AttemptEnd { outcome, settled }) = shared.deliver_under_lease(&leased).await else {
         shared.count_lost(1);
         return;
     };
     meters.count_first_attempt(&leased, &outcome);
     let counter = meters.ended(&outcome).clone();
+    let is_dead_letter = matches!(settled, Outcome::DeadLetter { .. });
     fault_point!("loop.ended");
     match queue.settle(&leased.lease, settled).await {
         Ok(()) => {
             fault_point!("loop.settled");
             counter.increment(1);
+            if is_dead_letter {
+                deliver.dead_letter_stored(&leased.delivery).await;
+            }
         }
         Err(error) => {
             shared.count_lost(1);

@@ -26,7 +26,12 @@ const TICKET_END: &str = "#group";
 
 /// The prefix of the [`Tombstone`]s, which are named like their members.
 const TOMBSTONES: &str = "group-failures/";
-const TOMBSTONE_AGE_MS: u64 = 3_600_000;
+
+/// How long a tombstone stays if its dead letter is stored. It tells an early redrive from a repeated delivery, and counts for no quota.
+const TOMBSTONE_AGE_MS: u64 = 600_000;
+
+/// How long it stays otherwise, for a node that returns with its embedded queue.
+const TOMBSTONE_AGE_MAX_MS: u64 = 30 * 86_400_000;
 
 /// What the group of an event allows its delivery.
 #[derive(Debug)]
@@ -75,6 +80,31 @@ impl Groups {
         }
     }
 
+    /// Shortens the life of an event's tombstone, now that its dead letter is stored.
+    pub(crate) async fn expire_tombstone(&self, delivery: &Delivery) -> Result<(), StoreError> {
+        let Some((key, claim)) = ticket(delivery) else {
+            return Ok(());
+        };
+        let tombstone = self.read_tombstone(&key).await?;
+        let Some(Tombstone { at_ms, .. }) = tombstone.filter(|it| it.claim == claim) else {
+            return Ok(());
+        };
+        let late = tombstone_removal(&key, at_ms + TOMBSTONE_AGE_MAX_MS);
+        let transaction = Transaction {
+            preconditions: Vec::new(),
+            writes: vec![
+                Write::Delete(late.key().to_owned()),
+                tombstone_removal(&key, at_ms + TOMBSTONE_AGE_MS),
+            ],
+        };
+        self.commits.commit(transaction).await.map(drop)
+    }
+
+    async fn read_tombstone(&self, member_key: &str) -> Result<Option<Tombstone>, StoreError> {
+        let entry = self.store.get(&tombstone_key(member_key)).await?;
+        Ok(entry.and_then(|entry| serde_json::from_slice(&entry.value).ok()))
+    }
+
     async fn read_turn(
         &self,
         leased: &Leased,
@@ -94,8 +124,7 @@ impl Groups {
                 is_handed_over: AtomicBool::new(false),
             })));
         }
-        let entry = self.store.get(&tombstone_key(key)).await?;
-        let tombstone = entry.and_then(|it| serde_json::from_slice::<Tombstone>(&it.value).ok());
+        let tombstone = self.read_tombstone(key).await?;
         let released_at_ms = unix_ms(leased.delivery.accepted_at);
         Ok(match tombstone {
             Some(tombstone) if tombstone.claim != claim => Turn::Over,
@@ -176,17 +205,15 @@ impl EventMember<'_> {
     /// # Errors
     /// When that is not stored. The delivery must stay in its queue.
     pub(crate) async fn fail(&self, reason: &Failure) -> Result<(), Failure> {
-        let (key, at_ms) = (tombstone_key(&self.key()), now_ms());
+        let (key, at_ms) = (self.key(), now_ms());
         let tombstone = Tombstone {
             claim: self.record.claim,
             at_ms,
             reason: reason.clone(),
         };
-        let name = format!("{}.failure", self.record.member.name);
-        let timer = timers::key(at_ms + TOMBSTONE_AGE_MS, &name);
         let writes = vec![
-            Write::Put(key.clone(), to_json(&tombstone)),
-            Write::Put(timer, Timer::Remove(vec![key]).encode()),
+            Write::Put(tombstone_key(&key), to_json(&tombstone)),
+            tombstone_removal(&key, at_ms + TOMBSTONE_AGE_MAX_MS),
         ];
         self.leave(writes).await.map_err(|error| refusal(&error))
     }
@@ -232,6 +259,14 @@ fn ticket(delivery: &Delivery) -> Option<(String, u32)> {
 fn tombstone_key(member_key: &str) -> String {
     let (_, name) = member_key.rsplit_once('/').unwrap_or_default();
     format!("{TOMBSTONES}{name}")
+}
+
+/// The write of the timer that removes the tombstone of a member at this time.
+fn tombstone_removal(member_key: &str, at_ms: u64) -> Write {
+    let (_, name) = member_key.rsplit_once('/').unwrap_or_default();
+    let removal = Timer::Remove(vec![tombstone_key(member_key)]);
+    let timer = timers::key(at_ms, &format!("{name}.failure"));
+    Write::Put(timer, removal.encode())
 }
 
 /// Returns a delivery to its queue without costing an attempt. Its next lease finds out what is left to do.

@@ -12,6 +12,7 @@ struct Failing {
     is_ready: std::sync::atomic::AtomicBool,
     calls: Mutex<Vec<String>>,
     failed: Mutex<Vec<(String, ErrorCode, bool)>>,
+    dead_letters: AtomicUsize,
 }
 
 #[async_trait]
@@ -73,6 +74,10 @@ impl Deliver for Failing {
             },
             _ => outcome,
         }
+    }
+
+    async fn dead_letter_stored(&self, _: &Delivery) {
+        self.dead_letters.fetch_add(1, Ordering::Relaxed);
     }
 }
 
@@ -136,6 +141,7 @@ async fn function_retry_settings_replace_the_defaults() {
         failures_of("thrice"),
         [(code, false), (code, false), (code, true)]
     );
-    running.drain(Instant::now()).await;
+    running.drain(Instant::now() + PATIENCE).await;
     assert_eq!(queue.stats().waiting + queue.stats().leased, 0);
+    assert_eq!(failing.dead_letters.load(Ordering::Relaxed), 6);
 }

@@ -179,6 +179,9 @@ impl Invocations {
             Turn::Over => return Ok(Settled::Void),
             Turn::Failed(reason) => return Err(*reason),
         };
+        if let Some(member) = &member {
+            member.check_attempts(attempt)?;
+        }
         self.call_and_notify(attempt, read(delivery)?, member.as_deref())
             .await?;
         overlap::end_run(&self.emitter, delivery).await;
@@ -542,10 +545,12 @@ struct EventGate<'a>(&'a Attempt<'a>, Option<&'a EventMember<'a>>);
 #[async_trait]
 impl StartGate for EventGate<'_> {
     async fn start(&self) -> Result<(), Failure> {
+        // First, so that the group records no attempt that a pause or a drain refuses.
+        self.0.start().await?;
         if let Some(member) = self.1 {
             member.start().await?;
         }
-        self.0.start().await
+        Ok(())
     }
 
     fn is_stored(&self) -> bool {

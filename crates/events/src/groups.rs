@@ -91,9 +91,12 @@ struct MemberRecord {
     /// The job, or the workflow that an event has started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     execution: Option<ExecutionId>,
-    /// When the last attempt of an event started.
+    /// When the last attempt of an event's current delivery started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     started_at_ms: Option<u64>,
+    /// How many earlier deliveries of an event were lost after they had started. Each has used an attempt at least.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    lost_attempts: Option<u32>,
 }
 
 impl Groups {
@@ -229,6 +232,7 @@ impl Member {
             claim,
             execution: job,
             started_at_ms: None,
+            lost_attempts: None,
         };
         writes.push(record.put());
         Wakeup::store(&self.group, writes)

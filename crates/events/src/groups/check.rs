@@ -122,8 +122,12 @@ impl Emitter {
         if record.started_at_ms >= Some(idle_since_ms) {
             return Ok(Finding::Active);
         }
+        let lost_before = record.lost_attempts.unwrap_or_default();
+        let lost_now = record.started_at_ms.map(|_| lost_before + 1);
         let claimed = MemberRecord {
             claim: record.claim + 1,
+            started_at_ms: None,
+            lost_attempts: lost_now.or(record.lost_attempts),
             ..record.clone()
         };
         let is_claimed = is_written(self.groups().replace(&claimed, revision).await)?;

@@ -238,6 +238,33 @@ async fn another_node_replaces_a_missed_release_and_a_lost_delivery() {
     }
 }
 
+/// Lets the first event of a group start an attempt that never ends.
+async fn start_event(node: &Emitter) {
+    emit(node, "a", '1').await;
+    let leased = release(node).await.remove(0);
+    let Turn::Held(member) = node.groups().turn(&leased).await.unwrap() else {
+        panic!("it is the first of its group");
+    };
+    member.start().await.unwrap();
+}
+
+#[tokio::test]
+async fn lost_attempt_of_an_event_counts() {
+    let cluster = Cluster::new(1);
+    let [dead, alive] = &cluster.nodes;
+    start_event(dead).await;
+    fire(alive, 2 * 3_600_000).await;
+    let again = release(alive).await.remove(0);
+    let invocations = Invocations::new(Arc::clone(alive), alive.queue().guarantee());
+    let mut attempt = Attempt::new(alive.queue(), &again, 1, watch::channel(false).1);
+    attempt.attempts_max = Some(1);
+    assert!(invocations.deliver(&attempt).await.unwrap_err().is_last);
+    assert_eq!(cluster.runs(), "");
+    attempt.attempts_max = Some(3);
+    invocations.deliver(&attempt).await.unwrap();
+    assert_eq!(cluster.runs(), "1");
+}
+
 #[tokio::test]
 async fn dead_letter_lets_the_next_event_run_and_survives_a_crash() {
     let cluster = Cluster::new(1);

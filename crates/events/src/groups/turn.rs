@@ -12,7 +12,8 @@ use config::store::{Error as StoreError, Precondition, Transaction, Write};
 use parking_lot::Mutex;
 use protocol::time::{duration_ms, unix_ms};
 use protocol::{Component, Effect, ErrorCode, ExecutionId, Failure};
-use queue::{Delivery, DeliveryId, Leased};
+use queue::delivery::attempts_exhausted;
+use queue::{Attempt, Delivery, DeliveryId, Leased};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use support::clock::now_ms;
@@ -143,6 +144,18 @@ impl EventMember<'_> {
     /// The key of its record.
     pub(crate) fn key(&self) -> String {
         self.record.member.key()
+    }
+
+    /// Checks that the event has an attempt left. Its queue does not know those of lost deliveries.
+    ///
+    /// # Errors
+    /// The reason to give it up.
+    pub(crate) fn check_attempts(&self, attempt: &Attempt<'_>) -> Result<(), Failure> {
+        let used = attempt.leased.attempts + self.record.lost_attempts.unwrap_or_default();
+        match attempt.attempts_max {
+            Some(max) if used >= max => Err(attempts_exhausted(used, max)),
+            _ => Ok(()),
+        }
     }
 
     /// Records that an attempt starts.

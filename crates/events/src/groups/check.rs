@@ -1,10 +1,12 @@
 //! Keeps a lost delivery from blocking its group: a released member that shows no progress is queued again, under a new claim that
 //! voids the earlier delivery. The pauses between checks double, so a member that only waits in a long queue still gets its turn.
 
+use std::time::Duration;
+
 use config::Revision;
 use config::store::{Precondition, Transaction, Write};
 use protocol::time::duration_ms;
-use protocol::{ExecutionId, Failure, Space};
+use protocol::{ExecutionId, Failure, Function, Space};
 use serde::{Deserialize, Serialize};
 
 use super::timers::{self, LEASE_MS, Timer, is_written};
@@ -15,10 +17,13 @@ use crate::executions::{Error, Reclaim};
 /// The time from the release of a member to its first check, once it is in a queue.
 pub(super) const CHECK_AFTER_MS: u64 = 600_000;
 
+/// The longest pause between two checks of a member that is in a queue.
+const CHECK_PAUSE_MAX_MS: u64 = 24 * 3_600_000;
+
 /// The longest pause between two offers of a member to a full queue.
 const OFFER_PAUSE_MAX_MS: u64 = 60_000;
 
-/// How long after the timeout of its last attempt a member counts as lost.
+/// How long after the timeout of its last attempt, and the function's own backoff, a member counts as lost.
 const IDLE_MAX_MS: u64 = 3_600_000;
 
 /// The timer of a released member.
@@ -85,7 +90,7 @@ impl Emitter {
         };
         let age_ms = now_ms.saturating_sub(check.released_at_ms);
         let pause_ms = if check.is_queued {
-            age_ms.max(CHECK_AFTER_MS)
+            age_ms.clamp(CHECK_AFTER_MS, CHECK_PAUSE_MAX_MS)
         } else {
             age_ms.clamp(LEASE_MS, OFFER_PAUSE_MAX_MS)
         };
@@ -108,8 +113,8 @@ impl Emitter {
             return Ok(Finding::Active);
         }
         let registered = registry.function(space, function_id);
-        let timeout_ms = registered.map_or(0, |it| duration_ms(it.function.limits().timeout));
-        let idle_since_ms = now_ms.saturating_sub(timeout_ms + IDLE_MAX_MS);
+        let gap_ms = registered.map_or(0, |it| duration_ms(attempt_gap_max(&it.function)));
+        let idle_since_ms = now_ms.saturating_sub(gap_ms + IDLE_MAX_MS);
         if let Some(id) = record.execution {
             let reclaimed = self.executions().reclaim(space, id, idle_since_ms).await?;
             return Ok(match reclaimed {
@@ -149,4 +154,13 @@ impl Emitter {
             Err(error) => Err(error.into()),
         }
     }
+}
+
+/// The longest time between the starts of two attempts, by a function's own settings. Jitter lengthens a pause by up to a half.
+fn attempt_gap_max(function: &Function) -> Duration {
+    let backoff = function.delivery.as_ref().and_then(|spec| spec.backoff);
+    let (_, pause_max) = backoff
+        .unwrap_or_default()
+        .pauses((Duration::ZERO, Duration::ZERO));
+    function.limits().timeout + pause_max * 3 / 2
 }

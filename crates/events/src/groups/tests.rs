@@ -73,7 +73,12 @@ impl Cluster {
     }
 
     fn set_limit(&self, limit: Option<u32>) {
-        let body = json!({"type": "http", "provider": {"url": "http://a.example/"}, "delivery": {"concurrentPerGroup": limit}});
+        self.set_delivery(&json!({"concurrentPerGroup": limit}));
+    }
+
+    fn set_delivery(&self, delivery: &serde_json::Value) {
+        let body =
+            json!({"type": "http", "provider": {"url": "http://a.example/"}, "delivery": delivery});
         let function = Function::parse("default", Some("f"), body.to_string().as_bytes()).unwrap();
         let subscription = Subscription::parse("default", br#"{"event":"a","functionId":"f"}"#);
         let registry = catalog::testing::registry([function], [subscription.unwrap()]);
@@ -263,6 +268,18 @@ async fn lost_attempt_of_an_event_counts() {
     attempt.attempts_max = Some(3);
     invocations.deliver(&attempt).await.unwrap();
     assert_eq!(cluster.runs(), "1");
+}
+
+#[tokio::test]
+async fn member_is_not_taken_for_lost_during_its_backoff() {
+    let cluster = Cluster::new(1);
+    cluster.set_delivery(&json!({"concurrentPerGroup": 1, "backoff": {"initialSeconds": 21_600}}));
+    let [first, second] = &cluster.nodes;
+    start_event(first).await;
+    for (hours, queued) in [(9, 0), (24, 1)] {
+        fire(second, hours * 3_600_000).await;
+        assert_eq!(release(second).await.len(), queued);
+    }
 }
 
 #[tokio::test]

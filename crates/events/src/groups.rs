@@ -153,6 +153,11 @@ impl Groups {
         Ok(transaction)
     }
 
+    /// The part of `executions.grouped_bytes_max` that is used.
+    pub(crate) async fn used_percent(&self) -> Result<u64, StoreError> {
+        Ok(self.usage.total().await? * 100 / self.bytes_max)
+    }
+
     /// Makes this node advance a group, once the timer of the wakeup is stored.
     pub(crate) fn wake(&self, wakeup: Wakeup) {
         self.wakeups.push(wakeup.group, Some(wakeup.timer));

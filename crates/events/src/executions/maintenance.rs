@@ -9,11 +9,13 @@ use tokio::time::{Instant, MissedTickBehavior};
 use super::{CompletionNotifier, Error, Executions};
 use crate::key_retention::{self, KeyEviction};
 
-/// How the limits of delayed executions and idempotency keys hold, for `hearth doctor`.
+/// How the limits of delayed executions, groups and idempotency keys hold, for `hearth doctor`.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Capacity {
     /// The part of `executions.delayed_bytes_max` that is used. Below 80, no space is refused.
     pub delayed_percent: u64,
+    /// The same for `executions.grouped_bytes_max`.
+    pub grouped_percent: u64,
     /// The removals of keys that may still be within their window.
     pub evictions: Vec<KeyEviction>,
 }
@@ -38,6 +40,7 @@ impl Executions {
         let evictions = key_retention::evictions(self.store(), &self.settings).await?;
         Ok(Capacity {
             delayed_percent: used * 100 / self.settings.delayed_bytes_max.as_u64(),
+            grouped_percent: self.groups.used_percent().await?,
             evictions,
         })
     }

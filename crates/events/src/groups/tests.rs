@@ -368,6 +368,11 @@ async fn job_is_refused_without_room_and_event_is_accepted_without_the_store() {
     send_with(node, "a", large(), Start::Now).await.unwrap();
     let refused = send_with(node, "a", large(), Start::Now).await.unwrap_err();
     assert!(refused.to_string().contains("executions.grouped_bytes_max"));
+    let capacity = node.executions().capacity().await.unwrap();
+    assert_eq!(
+        (capacity.grouped_percent, capacity.delayed_percent),
+        (50, 0)
+    );
     cluster.work().await;
     assert_eq!(cluster.leftovers().await, 0);
 

@@ -1,4 +1,4 @@
-//! The rules about the room of delayed executions and idempotency keys in the store.
+//! The rules about the room of delayed executions, groups and idempotency keys in the store.
 
 use protocol::api::Severity::Warning;
 
@@ -15,6 +15,18 @@ pub(super) fn delayed(facts: &Facts<'_>) -> Outcome {
             "delayed executions use over {WARNING_PERCENT}% of their room in the store; from 80%, the largest spaces cannot add more"
         );
         let remedy = "raise executions.delayed_bytes_max, or cancel executions of `hearth execution list --status queued`";
+        Problem::new(Warning, text, remedy)
+    });
+    Some(problem.into_iter().collect())
+}
+
+pub(super) fn groups(facts: &Facts<'_>) -> Outcome {
+    let is_tight = facts.executions.as_ref()?.grouped_percent >= WARNING_PERCENT;
+    let problem = is_tight.then(|| {
+        let text = format!(
+            "work in groups uses over {WARNING_PERCENT}% of its room in the store; from 80%, jobs of the largest spaces are refused, and their events lose their order"
+        );
+        let remedy = "raise executions.grouped_bytes_max, or find what holds up the groups with `hearth execution list --status queued`";
         Problem::new(Warning, text, remedy)
     });
     Some(problem.into_iter().collect())

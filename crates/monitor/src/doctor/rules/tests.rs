@@ -168,10 +168,11 @@ fn spaces_without_room_for_workflows_are_reported_once() {
 }
 
 #[test]
-fn tight_room_for_delays_and_evicted_keys_are_warnings() {
+fn tight_room_for_waiting_work_and_evicted_keys_are_warnings() {
     let fill = |facts: &mut Facts<'_>| {
         facts.executions = Some(events::executions::Capacity {
             delayed_percent: 70,
+            grouped_percent: 70,
             evictions: vec![events::KeyEviction {
                 kind: "events",
                 at_ms: NOW_MS,
@@ -179,8 +180,13 @@ fn tight_room_for_delays_and_evicted_keys_are_warnings() {
             }],
         });
     };
-    let expected = "warning delayed_executions -, warning idempotency_keys -";
-    for text in ["executions.delayed_bytes_max", "keys of events", "in: shop"] {
+    let expected = "warning delayed_executions -, warning groups -, warning idempotency_keys -";
+    for text in [
+        "executions.delayed_bytes_max",
+        "executions.grouped_bytes_max",
+        "keys of events",
+        "in: shop",
+    ] {
         check(&by_hand(), fill, expected, text);
     }
 }

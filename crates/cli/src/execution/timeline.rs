@@ -139,6 +139,13 @@ fn summary(execution: &Execution, answered: &Answered) -> String {
         ("function", Some(execution.function_id.to_string())),
         ("version", version.map(|it| it.to_string())),
         ("name", workflow.map(|it| it.name.clone())),
+        (
+            "group",
+            execution
+                .group
+                .as_deref()
+                .map(|it| cut(it, ERROR_CHARS_MAX)),
+        ),
         ("status", Some(shown_status(execution).to_owned())),
         ("accepted", Some(format_time(execution.accepted_at_ms))),
         ("ended", execution.ended_at_ms.map(format_time)),

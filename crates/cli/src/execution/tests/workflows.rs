@@ -64,6 +64,14 @@ fn show_prints_all_pages_of_the_timeline() {
 }
 
 #[test]
+fn show_prints_the_group() {
+    let job = execution("queued", r#","group":"customer-7""#);
+    let server = Server::new(&[("200 OK", &[], &job)]);
+    let outcome = server.run(&format!("execution show {ID}"));
+    assert!(outcome.out.contains("\ngroup: customer-7\n"), "{outcome:?}");
+}
+
+#[test]
 fn logs_prints_the_output_of_each_invocation() {
     let line = |id: &str| {
         json!({"at_ms": 0, "node": "n1", "stream": "stdout", "instance": "p", "invocations": [id], "text": id}).to_string()

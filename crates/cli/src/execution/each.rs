@@ -12,8 +12,8 @@ use crate::failure::{Exit, Failure};
 use crate::options::Options;
 
 const HELP: &str = "\
-With --all, the command selects the executions first, so it takes none twice. It goes on after one that is refused, and then exits \
-with 1. Any other error and Ctrl-C stop it after the requests in flight. It always prints how many executions it has changed, and shows \
+With --all, the command selects the executions first, so it takes none twice. It goes on after one that is refused; cancel and \
+resume then exit with 1. Any other error and Ctrl-C stop it after the requests in flight. It always prints how many executions it has changed, and shows \
 a progress bar for more than 500 if standard error is a terminal.
 
 Exit codes:
@@ -61,6 +61,8 @@ pub(super) struct Report {
     refused: Vec<Refused>,
     pending: Vec<ExecutionId>,
     pub(super) skipped: usize,
+    /// Whether a refused execution fails the command.
+    pub(super) fails_on_refusal: bool,
     /// Why the command stopped before it had an answer for all.
     failure: Option<Failure>,
 }
@@ -91,6 +93,7 @@ where
         refused: Vec::new(),
         pending: Vec::new(),
         skipped: 0,
+        fails_on_refusal: true,
         failure: stop_reason(tally.failure, count - tally.outcomes.len(), count),
     };
     for outcome in tally.outcomes {
@@ -138,7 +141,7 @@ impl Report {
         if let Some(failure) = self.failure {
             return Err(failure);
         }
-        if self.refused.is_empty() {
+        if self.refused.is_empty() || !self.fails_on_refusal {
             return Ok(());
         }
         let (refused, count, done) = (self.refused.len(), self.count, self.terms.done);

@@ -13,7 +13,7 @@ use crate::options::Options;
 
 pub(super) const HELP: &str = "\
 It applies to the statuses failed and expired, while the payload is kept. An execution is retried only once, so it is safe to repeat \
-the command. For workflows, use `hearth execution resume`.";
+the command. One that cannot be retried is a failure only if its ID was given. For workflows, use `hearth execution resume`.";
 
 const TERMS: Terms = Terms {
     done: "retried",
@@ -34,7 +34,7 @@ pub struct RetryArgs {
 /// Retries the executions that the arguments select.
 ///
 /// # Errors
-/// When a request failed, an execution cannot be retried, or the user stopped the command. The report is printed before.
+/// When a request failed, a named execution cannot be retried, or the user stopped the command. The report is printed before.
 pub(super) async fn run(
     api: &Api,
     options: &Options,
@@ -61,6 +61,7 @@ pub(super) async fn run(
     let request = move |id| retry(api, &options.space, id);
     let mut report = each::send_all(TERMS, &ids, request, console.is_watched).await;
     report.skipped = already_retried;
+    report.fails_on_refusal = !args.named.is_empty();
     if !args.named.is_empty() && !options.json {
         for Done { id, retried_as } in &report.done {
             if let Some(retried_as) = retried_as {

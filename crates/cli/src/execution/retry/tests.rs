@@ -100,8 +100,8 @@ fn all_goes_on_after_a_refusal() {
         ("202 Accepted", &[], &accepted()),
     ]);
     let outcome = server.run("execution retry --all --status failed --since 1h");
-    assert_eq!((outcome.code, outcome.out.as_str()), (1, "retried: 29\n"));
-    let end = ": its payload is not kept\nrefused: 1\nhearth: 1 of 30 could not be retried\n";
+    check_ok(&outcome, "retried: 29\n");
+    let end = ": its payload is not kept\nrefused: 1\n";
     assert!(outcome.err.ends_with(end), "{outcome:?}");
     let lines = request_lines(&server);
     assert!(lines[0].contains("&status=failed&since="), "{lines:?}");

@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 use async_trait::async_trait;
 use protocol::destination::QueuedNotification;
 use protocol::invocation::TraceContext;
-use protocol::{Component, Effect, ErrorCode, ExecutionId, Failure, Space};
+use protocol::{Component, Effect, ErrorCode, ExecutionId, Failure, Feature, Space};
 use support::clock::now_ms;
 
 use super::Workflows;
@@ -112,6 +112,15 @@ impl Workflows {
         head.durable.is_some()
             && !self.is_of_check(head)
             && self.end_hook.get().is_some_and(is_needed)
+            && (self.supports_hook() || head.notify().member.is_some())
+    }
+
+    /// An earlier node removes an ended execution as soon as its timer is due, as that of a pending hook is.
+    fn supports_hook(&self) -> bool {
+        let catalog = &self.args.catalog;
+        catalog
+            .require_features([Feature::WorkflowDestinations])
+            .is_ok()
     }
 
     async fn call_hook(&self, ended: Ended) -> Result<Vec<QueuedNotification>, Failure> {

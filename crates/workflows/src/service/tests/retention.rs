@@ -72,7 +72,7 @@ fn echo(result: &str) -> Value {
 
 /// A cluster that may have a node of an earlier version.
 #[derive(Debug)]
-struct Mixed(AtomicBool);
+pub(super) struct Mixed(pub(super) AtomicBool);
 
 #[async_trait]
 impl Capabilities for Mixed {

@@ -52,6 +52,8 @@ enum Work {
     Report(Caller),
     /// Starts the call at this position, unless it has failed already.
     StartCall(usize, Option<Box<NewExecution>>),
+    /// Goes on with the call at this position, which a resumption has reopened, and its execution.
+    RejoinCall(usize, ExecutionId),
     Invoke(Box<Prepared>),
 }
 
@@ -198,6 +200,13 @@ impl Run<'_> {
                     workflows.admit_progress(space, self.key.1).await?;
                     self.start_call(position, new).await?;
                 }
+                Work::RejoinCall(operation, called) => {
+                    let id = self.key.1;
+                    workflows.admit_progress(space, id).await?;
+                    let caller = Caller { id, operation };
+                    Box::pin(workflows.rejoin_call((space, called), caller)).await?;
+                    self.start_call(operation, None).await?;
+                }
                 Work::Invoke(prepared) => {
                     workflows.admit_progress(space, self.key.1).await?;
                     return self.invoke(*prepared, functions).await;
@@ -227,6 +236,12 @@ impl Run<'_> {
         }
         if let Some((operation, call)) = state.next_call() {
             let is_open = !state.operations[operation].status.is_end();
+            if let Some(target) = &call.target
+                && is_open
+                && state.has_started_call(operation)
+            {
+                return Work::RejoinCall(operation, target.id);
+            }
             let new = call
                 .target
                 .clone()

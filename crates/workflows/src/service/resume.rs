@@ -66,7 +66,16 @@ impl Workflows {
         let Some((resumed_at_ms, options)) = last.await? else {
             return Ok(());
         };
-        let head = self.head(space, id).await?;
+        let head = match self.head(space, id).await {
+            Err(Error::NotFound(_)) => {
+                let failed = self.change((space, caller.id), Read::First, |state, now_ms| {
+                    state.fail_removed_call(caller.operation, id, now_ms);
+                    Ok(())
+                });
+                return failed.await;
+            }
+            found => found?,
+        };
         if is_failed_workflow(&head) && head.ended_at_ms <= Some(resumed_at_ms) {
             let resumed = Box::pin(async {
                 let (resumption, _) = self.prepare_resumption((space, id), options).await?;

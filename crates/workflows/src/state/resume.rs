@@ -11,7 +11,7 @@ use super::{Answer, Rules, State, after};
 use crate::event::{EventKind, Options};
 use crate::head::Invocation;
 use crate::resumption::{Code, Resumption, Trial};
-use crate::{Refusal, Status};
+use crate::{ErrorObject, Outcome, Refusal, Status};
 
 /// How long a trial is told to wait for a step that is held back. No invocation lasts as long.
 const HOLD_SECONDS: u32 = 3600;
@@ -84,6 +84,22 @@ impl State {
         };
         let reopened = self.rewind_for(resumption).reopened;
         reopened.into_iter().filter_map(called).collect()
+    }
+
+    /// Whether the call at this position has had an execution before, which must not be started anew.
+    pub(crate) fn has_started_call(&self, position: usize) -> bool {
+        let started = self.calls.get(..self.head.calls_started);
+        started.is_some_and(|started| started.contains(&position))
+    }
+
+    /// Fails a reopened call whose execution has been removed.
+    pub(crate) fn fail_removed_call(&mut self, position: usize, id: ExecutionId, now_ms: u64) {
+        let operation = self.operations.get(position);
+        if self.head.status == Status::Running && operation.is_some_and(|it| !it.status.is_end()) {
+            let why = format!("execution {id} was removed before its caller went on");
+            let outcome = Outcome::error(ErrorObject::new("Execution.Removed", why));
+            self.complete(position, OperationStatus::Failed, outcome, now_ms);
+        }
     }
 
     /// The time and the options of its last resumption.

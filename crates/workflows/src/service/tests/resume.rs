@@ -168,3 +168,16 @@ async fn held_workflow_of_a_paused_function_outlasts_its_deadline_and_retention(
         assert_eq!(head.is_ok(), is_paused);
     }
 }
+
+#[tokio::test]
+async fn called_workflow_that_is_removed_after_the_resumption_does_not_start_anew() {
+    let (shop, id) = Shop::with_failed(json!(true)).await;
+    let called = shop.node.timeline(id).await[0].execution.unwrap();
+    shop.resume(id, Resume::default()).await.unwrap();
+    let key = keys::head(&shop.node.space, called);
+    shop.node.store().delete(&key, None).await.unwrap();
+    assert_eq!(shop.work_on(id).await.status, Status::Failed);
+    assert_eq!(*shop.steps.lock(), ["order", "charge", "ship"]);
+    let refused = shop.resume(id, Resume::default()).await.unwrap_err();
+    assert!(refused.to_string().contains("--force"), "{refused}");
+}

@@ -534,8 +534,12 @@ fn answer_of(completed: &Completed, is_durable: bool) -> Answer {
 
 fn answer_of_failure(failure: &Failure, id: &InvocationId) -> Answer {
     let is_lost = failure.effect == Effect::Interrupted && failure.component != Component::Function;
-    if (is_lost && failure.code != ErrorCode::DeadlineExceeded) || is_capacity_refusal(failure) {
-        return Answer::Interrupted(ErrorObject::new("Invocation.Interrupted", &failure.message));
+    let interrupted = || ErrorObject::new("Invocation.Interrupted", &failure.message);
+    if is_capacity_refusal(failure) {
+        return Answer::Refused(interrupted());
+    }
+    if is_lost && failure.code != ErrorCode::DeadlineExceeded {
+        return Answer::Interrupted(interrupted());
     }
     Answer::Crashed(match lambda_error::to_object(&failure.into(), id) {
         Some(object) => error_of(object.as_bytes()),

@@ -40,6 +40,8 @@ pub(crate) enum Answer {
     Crashed(ErrorObject),
     /// Its node or instance was lost.
     Interrupted(ErrorObject),
+    /// It lost its slot before the function saw it.
+    Refused(ErrorObject),
 }
 
 impl Answer {
@@ -94,6 +96,16 @@ impl State {
             Answer::Succeeded(outcome) => (Status::Succeeded, outcome),
             Answer::Failed(outcome) => (Status::Failed, outcome),
             Answer::Pending => return self.suspend(now_ms),
+            Answer::Refused(error) if self.head.retry.is_some() => {
+                // It uses no attempt of the call.
+                let refusals = self.head.invocations.saturating_sub(self.head.failures);
+                if refusals < rules.attempts_max {
+                    let pause = RETRY_BACKOFF.exact_pause_at(refusals.saturating_sub(1));
+                    self.head.invoke_at_ms = Some(now_ms + duration_ms(pause));
+                    return self.complete_invocation(Some(&error), now_ms);
+                }
+                (Status::Failed, Outcome::error(error))
+            }
             Answer::Crashed(error) | Answer::Interrupted(error) if self.head.retry.is_some() => {
                 if let Some(pause) = self.pause_of_call() {
                     return self.retry(&error, u32::MAX, pause, now_ms);
@@ -111,7 +123,7 @@ impl State {
                 };
                 return self.retry(&error, attempts_max, pause, now_ms);
             }
-            Answer::Interrupted(error) => {
+            Answer::Interrupted(error) | Answer::Refused(error) => {
                 let earlier = self.head.failures.checked_sub(1);
                 let pause = earlier.map_or(Duration::ZERO, |it| RETRY_BACKOFF.exact_pause_at(it));
                 return self.retry(&error, rules.attempts_max, pause, now_ms);

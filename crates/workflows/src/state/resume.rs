@@ -188,7 +188,9 @@ impl State {
                 return Some(format!("ends without waiting for {awaited}"));
             }
             Answer::Failed(outcome) => outcome.error.as_deref().cloned().unwrap_or_default(),
-            Answer::Crashed(error) | Answer::Interrupted(error) => error.clone(),
+            Answer::Crashed(error) | Answer::Interrupted(error) | Answer::Refused(error) => {
+                error.clone()
+            }
         };
         let error = error.shortened(TRIAL_ERROR_BYTES_MAX).to_string();
         // The SDKs name an operation by its id.

@@ -468,3 +468,22 @@ fn call_is_tried_by_the_attempts_and_pauses_of_its_function() {
     assert_eq!((head.status, head.invocations), (Status::Failed, 3));
     assert_eq!(head.error, Some(ErrorObject::new("Busy", "try again")));
 }
+
+#[test]
+fn refused_call_uses_no_attempt_and_is_not_repeated_for_ever() {
+    let mut machine = Machine::of(Target {
+        durable: None,
+        retry: Some(CallRetry {
+            attempts: 1,
+            backoff: BackoffSpec::default(),
+        }),
+        ..target()
+    });
+    for _ in 0..RULES.attempts_max {
+        assert!(machine.begin());
+        machine.finish(Answer::Refused(ErrorObject::new("Busy", "no slot")));
+        assert!(!machine.begin());
+        machine.pass(300);
+    }
+    assert_eq!(machine.state.head.status, Status::Failed);
+}

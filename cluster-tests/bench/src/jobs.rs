@@ -251,6 +251,8 @@ impl Workload {
         };
         // The sandbox starts no etcd of its own. One function gets a quarter of the permits.
         let builder = Sandbox::builder().embedded().node(options);
+        // All jobs of a run may wait in groups.
+        let builder = builder.env("HEARTH_EXECUTIONS__GROUPED_BYTES_MAX", "256MiB");
         let permits = (4 * CONCURRENCY).to_string();
         let sandbox = builder.env("HEARTH_QUEUE__PERMITS", &permits).start().await;
         let url = format!("http://{}/", self.webhook.address());

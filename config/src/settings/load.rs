@@ -377,6 +377,12 @@ impl Layers {
             Error::new(error.path.join("."), shown, expected)
                 .given_by(value.map(|value| self.origin(value)).unwrap_or_default())
         })?;
+        if settings.store.etcd.is_used() {
+            let given = under(&tree, "executions");
+            let is_given = |name: &str| given.and_then(|it| under(it, name)).is_some();
+            let quota = settings.queue.storage_max;
+            settings.executions.fit_defaults(quota, is_given);
+        }
         settings
             .derive()
             .and_then(|()| settings.validate())

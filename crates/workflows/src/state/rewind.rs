@@ -1,4 +1,4 @@
-//! Finds the operations that a resumption takes back. See docs/adr/0080.
+//! Finds the operations that a resumption takes back. See docs/adr/0081.
 //!
 //! The SDKs number operations by their order, and replay a stored error. So the failed operation must go, and all that followed it.
 

@@ -3,10 +3,11 @@
 use std::path::Path;
 use std::time::Duration;
 
+use cluster_tests::api::send;
 use cluster_tests::node::hearth;
 use cluster_tests::{Builder, Does, Node, NodeOptions, Record, Sandbox, Webhook, archive, until};
 use reqwest::Method;
-use serde_json::json;
+use serde_json::{Value, json};
 
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
@@ -34,6 +35,21 @@ fn back_up(node: &Node, words: &[&str]) {
 fn recover(from: &str, dir: &Path, words: &[&str]) -> (bool, String) {
     let dir = dir.to_str().expect("the path is text");
     run(&[&["cluster", "recover", "--from", from, "--dir", dir], words].concat())
+}
+
+/// Submits a job of the function `ordered` in a group. Returns the path of its execution.
+async fn submit(node: &Node, delay_seconds: u32) -> String {
+    let body = json!({"function_name": "ordered", "async": true, "payload": {}, "group": "a", "delay_seconds": delay_seconds});
+    let request = node.request(Method::POST, &node.functions_url("/invoke"));
+    let answer = send(request.json(&body)).await.expect("an answer");
+    assert_eq!(answer.status, 202, "{answer:?}");
+    let accepted = answer.json();
+    let id = accepted["execution"].as_str().expect("an id");
+    format!("/v1/spaces/default/executions/{id}")
+}
+
+async fn status(node: &Node, path: &str) -> Value {
+    node.config(Method::GET, path, None).await.json()["status"].clone()
 }
 
 /// Starts the node that [`recover`] has prepared.
@@ -77,6 +93,13 @@ async fn running_single_node_is_restored_with_secrets_code_and_waiting_events() 
         .await
         .invocation
         .unwrap();
+    let jobs_hook = Webhook::start(Does::Fail).await;
+    let ordered = Record::http("ordered", jobs_hook.url())
+        .delivery("attempts", json!(1000))
+        .delivery("concurrentPerGroup", json!(1));
+    original.register(&ordered).await;
+    submit(&node, 0).await;
+    let (second, delayed) = (submit(&node, 0).await, submit(&node, 86_400).await);
     let backups = original.dir().join("backups").display().to_string();
     back_up(&node, &["schedule", &backups]);
     back_up(&node, &["now"]);
@@ -89,6 +112,7 @@ async fn running_single_node_is_restored_with_secrets_code_and_waiting_events() 
         "{printed}"
     );
     hook.now(Does::Answer("{}"));
+    jobs_hook.now(Does::Answer("{}"));
     let attempts = || hook.ids().get(&event).copied().unwrap_or_default();
     let before = attempts();
 
@@ -125,4 +149,9 @@ async fn running_single_node_is_restored_with_secrets_code_and_waiting_events() 
         attempts() > before
     })
     .await;
+    until("the group goes on", WAIT_MAX, || async {
+        status(&restored, &second).await == "succeeded"
+    })
+    .await;
+    assert_eq!(status(&restored, &delayed).await, "queued");
 }

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Upgrades three nodes of an earlier commit one by one, under load behind haproxy. Fails if a request fails or an event is lost.
+# Upgrades three nodes of an earlier commit one by one, under load behind haproxy. Fails if a request fails, an event is lost,
+# or a job or workflow that waits during the upgrade does not end correctly.
 #
 # usage: [OLD_BINARY=FILE] [HEARTH_BIN=FILE] scripts/test-upgrade.sh COMMIT
 #
@@ -24,7 +25,7 @@ export PATH="$PWD/target/tools/bin:$PATH"
 
 old=${OLD_BINARY:-$(scripts/old-binary.sh "$commit")}
 scripts/deps.sh build upgrade
-programs=(--bin upgrade)
+programs=(--bin upgrade --bin workflow)
 [ -n "${HEARTH_BIN:-}" ] || programs+=(--bin hearth)
 cargo build --workspace "${programs[@]}"
 [ -n "${HEARTH_TEST_EXAMPLES:-}" ] || scripts/examples.sh sleep

@@ -1,5 +1,5 @@
-//! Upgrades three nodes under load behind haproxy, and exits with 1 if a request failed or an event was lost.
-//! `scripts/test-upgrade.sh` runs it with the `hearth` of an earlier commit.
+//! Upgrades three nodes under load behind haproxy, and exits with 1 if a request failed, an event was lost, or a job or workflow
+//! did not end correctly. `scripts/test-upgrade.sh` runs it with the `hearth` of an earlier commit.
 
 use std::io::Write;
 use std::process::ExitCode;
@@ -14,7 +14,8 @@ async fn main() -> anyhow::Result<ExitCode> {
         anyhow::bail!("expected the path of the earlier hearth, see scripts/test-upgrade.sh");
     };
     let old = std::fs::canonicalize(old).with_context(|| format!("find {old}"))?;
-    let outcome = Box::pin(upgrade::run(&old, print_line)).await?;
+    let workflow = std::env::current_exe()?.with_file_name("workflow");
+    let outcome = Box::pin(upgrade::run(&old, &workflow, print_line)).await?;
     print_line(outcome.to_string().trim_end());
     Ok(if outcome.is_ok() {
         ExitCode::SUCCESS

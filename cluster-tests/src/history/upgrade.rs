@@ -1,4 +1,6 @@
-//! Upgrades three nodes one by one, while clients call functions and emit events through haproxy.
+//! Upgrades three nodes one by one, while clients call functions and emit events through haproxy, and jobs and workflows wait.
+
+mod waiting;
 
 use std::fmt;
 use std::net::Ipv4Addr;
@@ -22,6 +24,7 @@ use crate::proxy::LoadBalancer;
 use crate::record::Record;
 use crate::sandbox::Sandbox;
 use crate::wait::outage;
+use waiting::{Ends, Waiting};
 
 const NODES: usize = 3;
 
@@ -38,7 +41,7 @@ const EVENT_INTERVAL: Duration = Duration::from_millis(50);
 /// How long the cluster serves with each number of upgraded nodes.
 const STAGE: Duration = Duration::from_secs(10);
 
-/// How long a node may take to drain or to get ready, and the last events to be delivered.
+/// How long a node may take to drain or to get ready, the last events to be delivered, and due executions to end.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// Failures of each kind that are reported in detail.
@@ -51,16 +54,19 @@ pub struct Outcome {
     /// The results of the emits that did not get 202.
     failed_emits: Vec<String>,
     findings: Findings,
+    ends: Ends,
     /// The directory with all logs and data, if the upgrade failed.
     kept: Option<PathBuf>,
 }
 
 impl Outcome {
-    /// Whether every request succeeded and every event was delivered. Delivery is at least once, so duplicates are allowed.
+    /// Whether every request succeeded, every event was delivered, and every execution ended correctly. Delivery is at least
+    /// once, so duplicates of events are allowed.
     pub fn is_ok(&self) -> bool {
         self.calls.iter().all(Call::is_ok)
             && self.failed_emits.is_empty()
             && self.findings.count(Broken::Lost) == 0
+            && self.ends.wrong.is_empty()
     }
 }
 
@@ -78,6 +84,7 @@ impl fmt::Display for Outcome {
         ] {
             writeln!(f, "{name:<18}{count:>7}")?;
         }
+        write!(f, "{}", self.ends)?;
         for call in failed_calls.iter().take(DETAILS_MAX) {
             writeln!(f, "failed call: {:?}", call.outcome)?;
         }
@@ -97,13 +104,14 @@ impl fmt::Display for Outcome {
 }
 
 /// Upgrades a cluster from the `hearth` at the absolute path `old` to that under test, and reports each step to `progress`.
+/// `workflow` is the program of `src/bin/workflow`.
 ///
 /// # Errors
-/// When a file cannot be written.
+/// When a file cannot be written, or the old nodes refuse a job or a workflow.
 ///
 /// # Panics
-/// When a node does not start, does not drain, or does not find its peers.
-pub async fn run(old: &Path, progress: fn(&str)) -> anyhow::Result<Outcome> {
+/// When a node does not start, does not drain, or does not find its peers, or an execution does not begin to wait.
+pub async fn run(old: &Path, workflow: &Path, progress: fn(&str)) -> anyhow::Result<Outcome> {
     let new = node::binary().canonicalize()?;
     // The nodes start through this link. Once it is changed, a restart is an upgrade.
     let dir = tempfile::tempdir()?;
@@ -120,6 +128,7 @@ pub async fn run(old: &Path, progress: fn(&str)) -> anyhow::Result<Outcome> {
     Box::pin(subscribe(&sandbox, &subscriber, Mood::Steady)).await;
     let balancer = LoadBalancer::start(&sandbox).await?;
     let entry = &balancer.entry;
+    let waiting = Box::pin(Waiting::start(&sandbox, workflow)).await?;
 
     let loads = FUNCTIONS.map(|(id, ms)| {
         let targets = Targets::Each(vec![entry.clone()]);
@@ -130,22 +139,27 @@ pub async fn run(old: &Path, progress: fn(&str)) -> anyhow::Result<Outcome> {
     let writers = (0..WRITERS).map(|writer| emit_events(entry, writer, &ledger, &stop));
     let upgrade = Box::pin(async {
         outage(STAGE).await;
+        let mut upgraded_ms = 0;
         for node in sandbox.nodes() {
             restart(&node).await;
+            upgraded_ms = now_ms();
             progress(&format!("{} runs {}", node.name(), new.display()));
             outage(STAGE).await;
             sandbox.wait_settled().await;
         }
         stop.cancel();
+        upgraded_ms
     });
-    let (failed_emits, ()) = tokio::join!(join_all(writers), upgrade);
+    let (failed_emits, upgraded_ms) = tokio::join!(join_all(writers), upgrade);
     let calls = join_all(loads.map(Load::stop)).await;
+    let ends = Box::pin(waiting.finish(upgraded_ms)).await;
     let findings = Box::pin(wait_delivered(&sandbox.nodes(), &ledger)).await;
 
     let mut outcome = Outcome {
         calls: calls.into_iter().flatten().collect(),
         failed_emits: failed_emits.into_iter().flatten().collect(),
         findings,
+        ends,
         kept: None,
     };
     if !outcome.is_ok() {
@@ -247,6 +261,14 @@ mod tests {
         assert!(!lost.is_ok());
         assert!(lost.to_string().contains("lost event: e-1 for steady"));
         assert!(with_finding(Broken::Repeated).is_ok());
+    }
+
+    #[test]
+    fn wrong_execution_fails_upgrade() {
+        let mut outcome = Outcome::default();
+        outcome.ends.wrong.push("job-1".to_owned());
+        assert!(!outcome.is_ok());
+        assert!(outcome.to_string().contains("wrong execution: job-1"));
     }
 
     #[test]

@@ -6,6 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::Head;
 
+/// How long the hook is left to the delivery that has claimed it. It is shorter than the pause before a timer is queued again.
+const CLAIM_MS: u64 = 15_000;
+
 /// What the start of a workflow says about its end: who is notified, and which group it leaves.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
@@ -34,6 +37,9 @@ pub(crate) struct Ending {
     pub(crate) count: u32,
     /// Whether the hook has yet to succeed for the last of them.
     pub(crate) is_pending: bool,
+    /// The delivery that runs the hook, and when another may take over.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) claim: Option<(String, u64)>,
     /// The notifications that it queued for that one.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) told: Vec<QueuedNotification>,
@@ -78,12 +84,27 @@ impl Head {
         let ending = self.ending.get_or_insert_default();
         (ending.count, ending.is_pending) = (ending.count + 1, true);
         ending.told.clear();
+        ending.claim = None;
+    }
+
+    /// Claims the pending hook for a delivery. Returns `false` while another one has it.
+    pub(crate) fn claim_end(&mut self, delivery: &str, now_ms: u64) -> bool {
+        let ending = self.ending.get_or_insert_default();
+        if let Some((owner, until_ms)) = &ending.claim
+            && owner.as_str() != delivery
+            && now_ms < *until_ms
+        {
+            return false;
+        }
+        ending.claim = Some((delivery.to_owned(), now_ms + CLAIM_MS));
+        true
     }
 
     /// Records that the hook has succeeded for the end with this number.
     pub(crate) fn settle_end(&mut self, number: u32, told: &[QueuedNotification]) {
         if let Some(ending) = self.ending.as_mut().filter(|it| it.count == number) {
             (ending.is_pending, ending.told) = (false, told.to_vec());
+            ending.claim = None;
         }
     }
 }

@@ -232,6 +232,10 @@ impl Run<'_> {
             return Work::Report(caller);
         }
         if let Some(ended) = Ended::pending(state) {
+            // The timer stays queued, so the index repeats it if the owner of the claim is lost.
+            if !state.head.claim_end(&delivery, now_ms) {
+                return Work::Nothing;
+            }
             return Work::RunEndHook(Box::new(ended));
         }
         if let Some((operation, call)) = state.next_call() {

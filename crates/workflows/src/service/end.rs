@@ -1,6 +1,7 @@
 //! Runs a hook after the end of a workflow.
 //!
 //! The commit that ends a workflow marks the hook as pending. Its timer then stays due, until a further commit records the hook's success.
+//! Several nodes may have queued that timer, so a delivery claims the hook in the head before it runs it.
 
 use std::fmt;
 use std::sync::{Arc, Weak};
@@ -18,7 +19,7 @@ use crate::{Error, Head, Outcome, State, Status};
 /// What follows the end of a workflow, whatever its status. Calls of plain functions and the checks of releases have no hook.
 #[async_trait]
 pub trait EndHook: Send + Sync + fmt::Debug + 'static {
-    /// Whether an end needs the hook, which costs a delivery and a commit. Runs before the end is stored.
+    /// Whether an end needs the hook, which costs a delivery and two commits. Runs before the end is stored.
     fn is_needed(&self, head: &Head) -> bool;
 
     /// Handles a stored end, on any node and at least once. Returns the notifications that it has queued.

@@ -98,6 +98,53 @@ async fn another_node_runs_the_hook_of_one_that_died_even_without_the_history() 
     }
 }
 
+/// Runs until it is released.
+#[derive(Debug, Default)]
+struct HeldHook {
+    entered: tokio::sync::Notify,
+    released: tokio::sync::Notify,
+}
+
+#[async_trait]
+impl EndHook for HeldHook {
+    fn is_needed(&self, _: &Head) -> bool {
+        true
+    }
+
+    async fn run(&self, _: Ended) -> Result<Vec<QueuedNotification>, Failure> {
+        self.entered.notify_one();
+        self.released.notified().await;
+        Ok(Vec::new())
+    }
+}
+
+#[tokio::test]
+async fn timer_that_is_queued_again_does_not_repeat_a_running_hook() {
+    let first = Node::start(WorkflowsSettings::default()).await;
+    let (held, space) = (Arc::new(HeldHook::default()), &first.space);
+    first.workflows.set_end_hook(Arc::downgrade(&held) as _);
+    let id = first.begin(None, &callback()).await.unwrap().id;
+    first.work().await;
+    let error = ErrorObject::default();
+    first.workflows.stop(space, id, &error).await.unwrap();
+    let mut second = Node::join(Arc::clone(first.store()), WorkflowsSettings::default());
+    second.workflows.args.node_name = "n2".into();
+    let unused = set_hook(&second);
+
+    let repeated = Box::pin(async {
+        held.entered.notified().await;
+        let queued = second.workflows.queue_timers(now_ms() + 21_000).await;
+        queued.unwrap();
+        second.work().await;
+        let mut head = second.workflows.head(space, id).await.unwrap();
+        assert!(head.claim_end("later", now_ms() + 21_000), "claims expire");
+        held.released.notify_one();
+    });
+    tokio::join!(Box::pin(first.work()), repeated);
+    assert!(unused.0.lock().is_empty());
+    assert!(first.workflows.head(space, id).await.unwrap().is_settled());
+}
+
 #[tokio::test]
 async fn approved_workflow_is_leased_before_older_starts() {
     let node = Node::start(WorkflowsSettings::default()).await;

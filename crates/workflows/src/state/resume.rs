@@ -169,6 +169,14 @@ impl State {
         };
         let (trial, invocation) = (self.head.trial.take(), self.head.invocation.take());
         let invocation = invocation.map(|it| format!(" (invocation {})", it.id));
+        if let Answer::Interrupted(error) | Answer::Refused(error) = answer {
+            let error = error.shortened(TRIAL_ERROR_BYTES_MAX);
+            let invocation = invocation.unwrap_or_default();
+            self.head.trial_error = Some(format!(
+                "the trial was interrupted, which says nothing about the live code: {error}{invocation}; repeat the command"
+            ));
+            return false;
+        }
         let guessed = trial.filter(|it| !it.resumption.force).and_then(|trial| {
             let risks = self.risks(&self.rewind(&trial.resumption.lost_calls, true))?;
             Some(format!(

@@ -225,6 +225,11 @@ fn waiting_workflow_moves_only_if_the_trial_waits_too() {
         ),
         (Answer::Succeeded(Outcome::default()), "without waiting for"),
         (Answer::lost(), "Invocation.Interrupted"),
+        (Answer::lost(), "the trial was interrupted"),
+        (
+            Answer::Refused(ErrorObject::new("Invocation.Interrupted", "no slot")),
+            "repeat the command",
+        ),
     ] {
         machine.try_latest();
         machine.checkpoint(&[]).unwrap();

@@ -29,6 +29,10 @@ pub(super) async fn run(
             console.err,
             "warning: the timeouts of its workflows and their callbacks keep running, and synchronous calls of {id} wait for `hearth function resume`"
         )?;
+        writeln!(
+            console.err,
+            "warning: waiting workflows keep their code, also those accepted during the pause; to move them to a fix, run `hearth execution resume --all --function {id} --latest --status waiting` before `hearth function resume`"
+        )?;
     }
     if options.json {
         return Ok(console.json(&answer.text())?);
@@ -53,6 +57,7 @@ mod tests {
             assert_eq!(server.requests()[0].line, line);
             check_ok(&outcome, &format!("{action}d hello in space default\n"));
             assert_eq!(outcome.err.contains("timeouts"), warns, "{}", outcome.err);
+            assert_eq!(outcome.err.contains("--function hello --latest"), warns);
         }
     }
 

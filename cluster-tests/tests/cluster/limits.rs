@@ -396,13 +396,13 @@ async fn submit(count: usize, nodes: &[Node]) -> usize {
 async fn queue_quota_of_space_holds_across_nodes() {
     let sandbox = Sandbox::builder()
         .nodes(3)
-        .env("HEARTH_QUEUE__PERMITS", "1")
+        .env("HEARTH_QUEUE__PERMITS", "2")
         .start()
         .await;
     let (all, hook) = (sandbox.nodes(), Webhook::start(Does::Hang).await);
     let later = Record::http("later", hook.url()).timeout_ms(300_000);
     sandbox.register(&later).await;
-    // A job hangs on the only permit of each node, so all further ones wait.
+    // A function gets one of two permits, and a job hangs on that, so all further ones wait. The free one prevents a handover.
     assert_eq!(submit(3, &all).await, 3);
     until("a job runs on each node", WAIT_MAX, || async {
         let path = "/v1/spaces/default/executions?status=running";
@@ -428,8 +428,17 @@ async fn queue_quota_of_space_holds_across_nodes() {
     let accepted = accepted + join_all(surplus).await.iter().sum::<usize>();
     assert!((18..=20).contains(&accepted), "{accepted} were accepted");
     // The other nodes take over the queue of a killed node, and its invocations still count.
+    let held = all[0]
+        .metric("hearth_queue_deliveries_total", "accepted")
+        .await;
     all[0].kill9();
-    let more = submit(8, &all[1..]).await;
+    let more = submit(4, &all[1..]).await;
+    until("the peers have its queue", WAIT_MAX, || async {
+        let name = "hearth_deliveries_taken_over_total";
+        all[1].metric(name, "").await + all[2].metric(name, "").await >= held
+    })
+    .await;
+    let more = more + submit(4, &all[1..]).await;
     assert!(accepted + more <= 22, "{accepted} and {more} accepted");
     all[0].restart();
     sandbox.wait_settled().await;

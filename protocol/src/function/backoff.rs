@@ -3,10 +3,12 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use utoipa::ToSchema;
 
 use super::Invalid;
 use super::parse::check_range;
+use crate::origin::redact_quoted_urls;
 
 /// One day.
 const SECONDS_MAX: u32 = 86_400;
@@ -34,6 +36,16 @@ impl BackoffSpec {
         (own_initial.unwrap_or(initial).min(max), max)
     }
 
+    /// Refuses a value that is no object. serde would read an array as the fields, and name the Rust type for other values.
+    pub(super) fn check_type(sent: &Value) -> Result<(), Invalid> {
+        if sent.is_object() || sent.is_null() {
+            return Ok(());
+        }
+        Err(Invalid(redact_quoted_urls(&format!(
+            "delivery.backoff is {sent}, expected an object with the whole numbers initialSeconds and maxSeconds"
+        ))))
+    }
+
     pub(super) fn check(self) -> Result<(), Invalid> {
         let (initial, max) = (self.initial_seconds, self.max_seconds);
         check_range("delivery.backoff.initialSeconds", initial, 1, SECONDS_MAX)?;
@@ -44,7 +56,7 @@ impl BackoffSpec {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use serde_json::json;
 
     use super::*;
     use crate::{Feature, Function, Record};
@@ -70,6 +82,17 @@ mod tests {
             let pauses = backoff.pauses((seconds(5), seconds(300)));
             assert_eq!(pauses, (seconds(initial), seconds(max)), "{sent}");
         }
+    }
+
+    #[test]
+    fn backoff_must_be_an_object() {
+        for sent in [json!("30s"), json!(30), json!([30, 900]), json!(true)] {
+            let expected = format!(
+                "delivery.backoff is {sent}, expected an object with the whole numbers initialSeconds and maxSeconds"
+            );
+            assert_eq!(parse(&sent).unwrap_err().0, expected);
+        }
+        assert_eq!(parse(&Value::Null).unwrap().delivery.unwrap().backoff, None);
     }
 
     #[test]

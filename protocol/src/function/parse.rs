@@ -12,8 +12,8 @@ use super::cloud::check_url;
 use super::headers::read_headers;
 use super::{
     AwsCredentials, AwsFirehoseProvider, AwsKinesisProvider, AwsLambdaProvider, AwsSqsProvider,
-    AzureFunctionProvider, ContainerProvider, Contract, DeliverySpec, DurableSpec, EventFormat,
-    Function, GcloudFunctionProvider, HttpProvider, LAMBDA_VARIABLES, LimitsSpec,
+    AzureFunctionProvider, BackoffSpec, ContainerProvider, Contract, DeliverySpec, DurableSpec,
+    EventFormat, Function, GcloudFunctionProvider, HttpProvider, LAMBDA_VARIABLES, LimitsSpec,
     OpenWhiskProvider, ProcessProvider, Provider, SECRETS_VARIABLE, SandboxSpec, ScalingSpec,
     TOKEN_VARIABLE, TYPES, URL_VARIABLE,
 };
@@ -528,26 +528,18 @@ fn reserved_variable(field: &str, name: &str) -> Invalid {
 
 /// Parses the record as JSON and checks that it and its sections are objects: serde would accept arrays for structs.
 fn parse_object(body: &[u8]) -> Result<Value, Invalid> {
-    let record: serde_json::Map<String, Value> =
-        serde_json::from_slice(body).map_err(|error| Invalid(error.to_string()))?;
-    for section in [
+    let sections = [
         "limits",
         "scaling",
         "delivery",
         "sandbox",
         "placement",
         "metadata",
-    ] {
-        if let Some(value) = record
-            .get(section)
-            .filter(|value| !value.is_object() && !value.is_null())
-        {
-            return Err(Invalid(redact_quoted_urls(&format!(
-                "{section} is {value}, expected an object"
-            ))));
-        }
-    }
-    Ok(Value::Object(record))
+    ];
+    let record =
+        json::read_object(body, &sections).map_err(|why| Invalid(redact_quoted_urls(&why)))?;
+    BackoffSpec::check_type(&record["delivery"]["backoff"])?;
+    Ok(record)
 }
 
 /// Refuses unknown fields of destinations, for every type. Stored destinations may have some.

@@ -5,6 +5,7 @@
 
 mod availability;
 mod callers;
+mod client_thread;
 mod faults;
 mod jobs;
 mod ledger;

@@ -268,6 +268,15 @@ impl Node {
         }))
     }
 
+    /// A handle for requests only, which another client sends.
+    pub(crate) fn with_client(&self, client: Client) -> Self {
+        Self(Arc::new(Inner {
+            launch: self.0.launch.clone(),
+            client,
+            process: Mutex::new(self.process()),
+        }))
+    }
+
     pub(crate) fn process(&self) -> Arc<Process> {
         self.0.process.lock().clone()
     }

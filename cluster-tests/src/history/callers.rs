@@ -10,7 +10,9 @@ use tokio::time::{Instant, interval, sleep, timeout, timeout_at};
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 use super::availability::HUNG;
+use super::client_thread::ClientThread;
 use super::{Invocation, Ledger, Line, now_ms};
+use crate::api::client;
 use crate::node::Node;
 
 /// The functions that are called in turn. They are several, so that most nodes run one.
@@ -41,6 +43,7 @@ pub(super) struct Callers {
     shared: Arc<Shared>,
     tasks: TaskTracker,
     loops: Vec<AbortOnDropHandle<()>>,
+    thread: ClientThread,
 }
 
 #[derive(Debug)]
@@ -54,27 +57,37 @@ struct Shared {
 
 impl Callers {
     pub(super) fn start(nodes: Vec<Node>, ledger: Arc<Ledger>) -> Self {
-        let nodes = nodes.into_iter().map(|node| (node, AtomicBool::new(true)));
+        // The pool of the sandbox's client has connections that run on other threads.
+        let (client, thread) = (client(), ClientThread::start());
+        let nodes = nodes
+            .into_iter()
+            .map(|node| (node.with_client(client.clone()), AtomicBool::new(true)));
         let shared = Arc::new(Shared {
             nodes: nodes.collect(),
             ledger,
             calls: Mutex::default(),
         });
         let tasks = TaskTracker::new();
-        let mut loops = vec![tasks.spawn(Arc::clone(&shared).begin_calls(tasks.clone()))];
+        let calls = Arc::clone(&shared).begin_calls(tasks.clone());
+        let mut loops = vec![tasks.spawn_on(calls, thread.handle())];
         for place in 0..shared.nodes.len() {
-            loops.push(tasks.spawn(Arc::clone(&shared).check_readiness(place)));
+            let checks = Arc::clone(&shared).check_readiness(place);
+            loops.push(tasks.spawn_on(checks, thread.handle()));
         }
         Self {
             shared,
             tasks,
             loops: loops.into_iter().map(AbortOnDropHandle::new).collect(),
+            thread,
         }
     }
 
     /// Makes one further call, through the node at `place` if that is ready.
     pub(super) async fn call(&self, place: usize, function: &str) {
-        self.shared.call(place, function).await;
+        let (shared, function) = (Arc::clone(&self.shared), function.to_owned());
+        let call = async move { shared.call(place, &function).await };
+        let call = self.tasks.spawn_on(call, self.thread.handle());
+        call.await.expect("a call records its result");
     }
 
     /// The place of the node to which its peers forwarded most of the latest calls.

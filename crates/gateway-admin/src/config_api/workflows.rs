@@ -14,8 +14,8 @@ use serde::Deserialize;
 use utoipa::IntoParams;
 use workflows::{CallbackAction, Head, Refusal, Status, Workflows};
 
-use super::JsonLine;
 use super::executions::{ErrorBody, page_len, parse_path, parse_space};
+use super::{JsonLine, decode};
 
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
@@ -76,14 +76,7 @@ pub(super) async fn resume(
 ) -> Result<(StatusCode, JsonLine<Execution>), Error> {
     let sent = body::read(&fields, &mut sent, &shared.limits).await?;
     let (space, id) = parse_path(&space, &id)?;
-    let options: Resume = match sent.trim_ascii() {
-        b"" | b"null" => Resume::default(),
-        sent => serde_json::from_slice(sent).map_err(|why| {
-            Error::invalid(format!(
-                "the body cannot be read, expected none or an object with the booleans force and latest: {why}"
-            ))
-        })?,
-    };
+    let options = parse_resume(&decode(sent)?)?;
     let Some(workflows) = find(&shared, &space, id).await? else {
         shared.emitter.executions().get(&space, id).await?;
         let why = format!("execution {id} is no workflow: retry it");
@@ -282,4 +275,45 @@ pub(super) async fn add_to_page(
         next = executions.last().map(|execution| execution.id);
     }
     Ok(api::Executions { executions, next })
+}
+
+/// Reads the options of a resumption. Only an object has them: serde would also read an array as the fields.
+fn parse_resume(body: &[u8]) -> Result<Resume, Error> {
+    let refused = |why: String| {
+        Error::invalid(format!(
+            "the body cannot be read, expected none or an object with the booleans force and latest: {why}"
+        ))
+    };
+    if body.trim_ascii().is_empty() {
+        return Ok(Resume::default());
+    }
+    let sent: serde_json::Value =
+        serde_json::from_slice(body).map_err(|why| refused(why.to_string()))?;
+    if sent.is_null() {
+        return Ok(Resume::default());
+    }
+    if !sent.is_object() {
+        return Err(refused(format!("it is {:.100}", sent.to_string())));
+    }
+    serde_path_to_error::deserialize(sent).map_err(|why| refused(why.to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn options_of_a_resumption_are_an_object_or_absent() {
+        for (body, force) in [("", false), ("null", false), (r#"{"force":true}"#, true)] {
+            assert_eq!(parse_resume(body.as_bytes()).unwrap().force, force);
+        }
+        for (body, expected) in [
+            ("[true]", "force and latest: it is [true]"),
+            ("7", "force and latest: it is 7"),
+            (r#"{"force":1}"#, "force: invalid type: integer `1`"),
+        ] {
+            let error = format!("{:?}", parse_resume(body.as_bytes()).unwrap_err());
+            assert!(error.contains(expected), "{body}: {error}");
+        }
+    }
 }

@@ -3,11 +3,12 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::{Args, Subcommand};
-use protocol::execution::Status;
+use protocol::execution::{Status, check_group};
 use protocol::{Execution, ExecutionId, FunctionId, api};
 use reqwest::{Method, StatusCode};
 use serde::Deserialize;
 use serde_json::value::RawValue;
+use url::form_urlencoded;
 
 use crate::api::{Answer, Api, Call};
 use crate::console::Console;
@@ -94,6 +95,10 @@ pub struct ListArgs {
     /// List only executions of this function
     #[arg(long, value_name = "ID")]
     function: Option<FunctionId>,
+
+    /// List only executions of this group
+    #[arg(long, value_name = "NAME", value_parser = group)]
+    group: Option<String>,
 
     /// List only executions with this status: accepted, queued, running, waiting, succeeded, failed, cancelled or expired; running includes workflows that are waiting
     #[arg(long, value_name = "STATUS", value_parser = status)]
@@ -197,6 +202,7 @@ pub(crate) async fn running(
 ) -> Result<Vec<Execution>, Failure> {
     let running = ListArgs {
         function: Some(function.clone()),
+        group: None,
         status: Some(Status::Running.into()),
         since: None,
         limit: PAGE_LEN,
@@ -280,7 +286,10 @@ async fn list(
 ) -> Result<(), Failure> {
     let found = all(api, options, args).await?;
     if found.is_empty() && !options.json {
-        let is_filtered = args.function.is_some() || args.status.is_some() || args.since.is_some();
+        let is_filtered = args.function.is_some()
+            || args.group.is_some()
+            || args.status.is_some()
+            || args.since.is_some();
         let suffix = if is_filtered {
             " match the filters"
         } else {
@@ -340,6 +349,10 @@ async fn all(api: &Api, options: &Options, args: &ListArgs) -> Result<Vec<Execut
     if let Some(function) = &args.function {
         wanted.push_str(&format!("&function={function}"));
     }
+    if let Some(group) = &args.group {
+        wanted.push_str("&group=");
+        wanted.extend(form_urlencoded::byte_serialize(group.as_bytes()));
+    }
     if let Some(WantedStatus { status, .. }) = args.status {
         wanted.push_str(&format!("&status={status}"));
     }
@@ -356,7 +369,9 @@ async fn all(api: &Api, options: &Options, args: &ListArgs) -> Result<Vec<Execut
         let answer = api.call(Call::get(&path).query(&query)).await?.accept()?;
         let page: api::Executions = answer.json()?;
         let only_waiting = args.status.is_some_and(|it| it.is_waiting);
-        let listed = page.executions.into_iter();
+        // A node of an earlier version ignores the parameter `group`.
+        let is_in_group = |it: &Execution| args.group.is_none() || args.group == it.group;
+        let listed = page.executions.into_iter().filter(is_in_group);
         found.extend(listed.filter(|it| !only_waiting || shown_status(it) == WAITING));
         match page.next {
             Some(next) => after = Some(next),
@@ -364,6 +379,10 @@ async fn all(api: &Api, options: &Options, args: &ListArgs) -> Result<Vec<Execut
         }
     }
     Ok(found)
+}
+
+fn group(text: &str) -> Result<String, String> {
+    check_group(text).map(|()| text.to_owned())
 }
 
 fn status(text: &str) -> Result<WantedStatus, String> {

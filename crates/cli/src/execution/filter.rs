@@ -6,7 +6,7 @@ use clap::Args;
 use protocol::execution::Status;
 use protocol::{Execution, FunctionId};
 
-use super::{ListArgs, WAITING, WantedStatus, print_list, status};
+use super::{ListArgs, WAITING, WantedStatus, group, print_list, status};
 use crate::api::Api;
 use crate::console::Console;
 use crate::failure::Failure;
@@ -25,6 +25,10 @@ pub(super) struct FilterArgs {
     /// With --all: only executions of this function
     #[arg(long, value_name = "ID", conflicts_with = "named")]
     function: Option<FunctionId>,
+
+    /// With --all: only executions of this group
+    #[arg(long, value_name = "NAME", value_parser = group, conflicts_with = "named")]
+    group: Option<String>,
 
     /// With --all: only executions with this status
     #[arg(long, value_name = "STATUS", value_parser = status, conflicts_with = "named")]
@@ -56,6 +60,7 @@ impl FilterArgs {
         for status in self.statuses(statuses, allows_waiting)? {
             let list = ListArgs {
                 function: self.function.clone(),
+                group: self.group.clone(),
                 status: Some(status),
                 since: self.since,
                 limit: usize::MAX,

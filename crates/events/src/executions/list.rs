@@ -15,6 +15,8 @@ pub(super) const SCANNED_RECORDS_MAX: usize = 5_000;
 pub struct Filter {
     /// Of this function only.
     pub function_id: Option<FunctionId>,
+    /// Of this group only.
+    pub group: Option<String>,
     /// With this status only.
     pub status: Option<Status>,
     /// Accepted at this moment or later, in milliseconds since 1970.
@@ -125,10 +127,39 @@ impl Filter {
         function_id
             .as_ref()
             .is_none_or(|id| *id == execution.function_id)
+            && (self.group.is_none() || self.group == execution.group)
             && status.is_none_or(|status| status == execution.status)
     }
 }
 
 fn page(executions: Vec<Execution>, next: Option<ExecutionId>) -> api::Executions {
     api::Executions { executions, next }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn filter_selects_by_group() {
+        for (wanted, group, expected) in [
+            (None, Some("a"), true),
+            (Some("a"), Some("a"), true),
+            (Some("a"), Some("b"), false),
+            (Some("a"), None, false),
+        ] {
+            let execution = json!({
+                "id": ExecutionId::from_u128(1), "space": "default", "functionId": "f", "group": group, "status": "queued",
+                "acceptedAtMs": 0, "acceptedBy": "n1", "attemptsMade": 0, "attempts": [],
+            });
+            let execution: Execution = serde_json::from_value(execution).unwrap();
+            let filter = Filter {
+                group: wanted.map(str::to_owned),
+                ..Filter::default()
+            };
+            assert_eq!(filter.accepts(&execution), expected, "{wanted:?} {group:?}");
+        }
+    }
 }

@@ -9,7 +9,7 @@ use events::destinations;
 use events::executions::{self, Filter};
 use gateway_core::{Error, Query, Segments, Shared};
 use protocol::api::{self, Accepted, Errors, ExecutionDetail, Executions, InvokeError};
-use protocol::execution::Status;
+use protocol::execution::{Status, check_group};
 use protocol::{Execution, ExecutionId, FunctionId, Space};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
@@ -38,6 +38,8 @@ pub(super) enum ErrorBody {
 pub(crate) struct Page {
     /// Only executions of this function.
     function: Option<String>,
+    /// Only executions of this group.
+    group: Option<String>,
     /// Only the workflow with this name; needs `function`.
     name: Option<String>,
     /// Only executions with this status: `queued`, `running`, `succeeded` and so on.
@@ -92,8 +94,12 @@ impl Page {
         let function_id = function_id.transpose();
         let function_id =
             function_id.map_err(|error| Error::invalid(format!("function: {error}")))?;
+        if let Some(group) = &self.group {
+            check_group(group).map_err(Error::invalid)?;
+        }
         let filter = Filter {
             function_id,
+            group: self.group,
             status: self.status.as_deref().map(parse_status).transpose()?,
             since_ms: self.since,
         };

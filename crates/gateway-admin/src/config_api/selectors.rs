@@ -13,9 +13,10 @@ use utoipa::openapi::Paths;
 const METADATA: &str = "metadata.KEY";
 
 /// The parameters that select records on some route. Others stay ignored, as clients add their own, for example against caches.
-const SELECTORS: [&str; 11] = [
+const SELECTORS: [&str; 12] = [
     "space",
     "function",
+    "group",
     "status",
     "since",
     "until",

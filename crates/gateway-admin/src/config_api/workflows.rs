@@ -259,6 +259,7 @@ pub(super) async fn add_to_page(
     };
     let filter = workflows::Filter {
         function_id: filter.function_id.clone(),
+        group: filter.group.clone(),
         name,
         statuses,
         since_ms: filter.since_ms,

@@ -165,6 +165,7 @@ pub(super) async fn list(
     let filter = Filter {
         versions: versions(&context, &named)?,
         function_id: Some(named.id),
+        group: None,
         name: selection.durable_execution_name,
         statuses: statuses(&pairs)?,
         since_ms: parse_time("startedAfter", selection.started_after.as_deref())?,

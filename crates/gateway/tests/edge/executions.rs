@@ -379,6 +379,7 @@ async fn executions_are_listed_newest_first_and_filtered() {
             Value::Null,
         ),
         ("?status=failed".to_owned(), &[][..], Value::Null),
+        ("?group=a".to_owned(), &[][..], Value::Null),
         ("?since=99999999999999".to_owned(), &[][..], Value::Null),
     ] {
         assert_eq!(list(&query).await, (expected.to_vec(), next), "{query}");
@@ -389,6 +390,7 @@ async fn executions_are_listed_newest_first_and_filtered() {
         ("?after=x", "after: the id of an execution is a UUID"),
         ("?function=a%20b", "function: a function id has only"),
         ("?since=yesterday", "since"),
+        ("?group=a%0A", "expected no control characters"),
     ] {
         let call = Call::get(&format!("{PATH}{query}"));
         let answer = call.send(sandbox.addresses.config).await;

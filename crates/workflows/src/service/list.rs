@@ -36,6 +36,8 @@ type Candidates = Vec<(ExecutionId, Option<Head>)>;
 pub struct Filter {
     /// Of this function only.
     pub function_id: Option<FunctionId>,
+    /// Of this group only.
+    pub group: Option<String>,
     /// Of these versions only; `None` among them is `$LATEST`.
     pub versions: Option<Vec<Option<Version>>>,
     /// With this name only. It needs a function.
@@ -254,6 +256,7 @@ impl Filter {
             && self
                 .since_ms
                 .is_none_or(|since| head.started_at_ms >= since)
+            && (self.group.is_none() || self.group == head.notify().group)
             && self.until_ms.is_none_or(|until| head.started_at_ms < until)
     }
 }

@@ -157,6 +157,22 @@ fn dry_run_lists_the_selection_and_changes_nothing() {
 }
 
 #[test]
+fn group_limits_the_selection_even_if_the_node_ignores_it() {
+    let mut jobs = [3, 2, 1].map(|number| job(number, "queued"));
+    jobs[0]["group"] = json!("a&b");
+    jobs[1]["group"] = json!("c");
+    let server = Server::new(&[("200 OK", &[], &page(&jobs))]);
+    let outcome = server.run("execution list --group a&b");
+    assert_eq!(outcome.out.lines().skip(1).count(), 1, "{outcome:?}");
+    assert!(server.request().line.ends_with("&group=a%26b"));
+
+    let outcome = server.run("execution cancel --all --group a&b --yes");
+    check_ok(&outcome, "cancelled: 1\n");
+    assert_eq!(changes(&server), [format!("DELETE {PATH}/{}", id(3))]);
+    assert!(parse(&format!("execution list --group {}", "a".repeat(129))).is_err());
+}
+
+#[test]
 fn unclear_selection_sends_nothing() {
     let server = Server::new(&[("200 OK", &[], "{}")]);
     for (command, status) in [

@@ -291,7 +291,7 @@ async fn list_merges_delayed_executions_with_the_others() {
         let filter = Filter {
             function_id: function.map(|id| id.parse().unwrap()),
             status,
-            since_ms: None,
+            ..Filter::default()
         };
         let (mut listed, mut next) = (Vec::new(), None);
         loop {

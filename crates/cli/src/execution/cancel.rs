@@ -28,7 +28,7 @@ const UNFINISHED: [Status; 3] = [Status::Accepted, Status::Queued, Status::Runni
 #[derive(Debug, Clone, Args)]
 pub struct CancelArgs {
     /// ID of the execution, as `function invoke --async` and `list` print it, or `FUNCTION/NAME` of a workflow
-    #[arg(value_name = "ID", required_unless_present = "all")]
+    #[arg(value_name = "ID", required_unless_present_any = FilterArgs::IDS)]
     named: Option<Reference>,
 
     #[command(flatten)]

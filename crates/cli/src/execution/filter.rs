@@ -44,11 +44,15 @@ pub(super) struct FilterArgs {
 }
 
 impl FilterArgs {
+    /// The ids of its arguments. With any of them the parser asks for no ID, so that [`Self::find`] can ask for `--all`.
+    pub(super) const IDS: [&'static str; 6] =
+        ["all", "function", "group", "status", "since", "dry_run"];
+
     /// Lists all matching executions, oldest first. Commands do this before their first change, because an execution may fail
     /// again and match once more. `--status` names one of `statuses`, or `waiting` if `allows_waiting` is set.
     ///
     /// # Errors
-    /// When `--status` names another status, the function is unknown, or a request fails.
+    /// When `--all` is missing, `--status` names another status, the function is unknown, or a request fails.
     pub(super) async fn find(
         &self,
         api: &Api,
@@ -56,6 +60,10 @@ impl FilterArgs {
         statuses: &[Status],
         allows_waiting: bool,
     ) -> Result<Vec<Execution>, Failure> {
+        if !self.all {
+            let message = "a filter or --dry-run needs --all: add it, or give an ID instead";
+            return Err(Failure::usage(message));
+        }
         let mut found = Vec::new();
         for status in self.statuses(statuses, allows_waiting)? {
             let list = ListArgs {

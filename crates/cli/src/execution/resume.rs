@@ -28,7 +28,7 @@ const TERMS: Terms = Terms {
 #[derive(Debug, Clone, Args)]
 pub struct ResumeArgs {
     /// ID of the workflow, as `function invoke --async` and `list` print it, or its `FUNCTION/NAME`
-    #[arg(value_name = "ID", required_unless_present = "all")]
+    #[arg(value_name = "ID", required_unless_present_any = FilterArgs::IDS)]
     named: Option<Reference>,
 
     /// Move the workflow to the live code, if its history fits that code

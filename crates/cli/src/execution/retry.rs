@@ -24,7 +24,7 @@ const TERMS: Terms = Terms {
 #[derive(Debug, Clone, Args)]
 pub struct RetryArgs {
     /// IDs of the executions, as `list` prints them
-    #[arg(value_name = "ID", required_unless_present = "all")]
+    #[arg(value_name = "ID", required_unless_present_any = FilterArgs::IDS)]
     named: Vec<ExecutionId>,
 
     #[command(flatten)]

@@ -131,7 +131,6 @@ fn unclear_selection_is_refused() {
     let id = id(1);
     for arguments in [
         String::new(),
-        "--function f".to_owned(),
         format!("{id} --all"),
         format!("{id} --function f"),
         format!("{id} --status failed"),

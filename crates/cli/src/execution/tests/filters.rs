@@ -183,8 +183,11 @@ fn unclear_selection_sends_nothing() {
         let outcome = server.run(&format!("execution {command} --all --status {status}"));
         assert_eq!(outcome.code, 64, "{outcome:?}");
         let id = id(1);
-        for arguments in ["--function f", &format!("{id} --dry-run")] {
-            assert!(parse(&format!("execution {command} {arguments}")).is_err());
+        assert!(parse(&format!("execution {command} {id} --dry-run")).is_err());
+        for filter in ["--function f", "--group g", "--since 1h", "--dry-run"] {
+            let outcome = server.run(&format!("execution {command} {filter}"));
+            assert_eq!(outcome.code, 64, "{outcome:?}");
+            assert!(outcome.err.contains("needs --all"), "{outcome:?}");
         }
     }
     assert!(server.requests().is_empty());

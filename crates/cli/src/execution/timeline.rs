@@ -2,14 +2,17 @@
 
 use std::collections::HashMap;
 
+use protocol::execution::Status;
 use protocol::workflow::{OperationType, Timeline, TimelineOperation, Workflow};
 use protocol::{Execution, ExecutionId, InvocationId};
 use reqwest::Method;
+use serde_json::Value;
 
 use super::{Answered, accept, format_time, one, resume, shown_status};
 use crate::api::{Api, Call};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
+use crate::function::invoke::space_option;
 use crate::function::logs;
 use crate::options::Options;
 use crate::table::table;
@@ -67,6 +70,13 @@ pub(super) async fn show(
         ))?);
     }
     console.text(&summary(&execution, &answer.json()?))?;
+    if let Some(at_ms) = paused_at_ms(api, options, &execution).await {
+        let (function, space) = (&execution.function_id, space_option(options));
+        let since = format_time(at_ms);
+        console.text(&format!(
+            "paused: its function is paused since {since}; it waits for `hearth function resume {function}{space}`"
+        ))?;
+    }
     if let Some(timeline) = timeline.filter(|_| !lacks_details(&execution)) {
         console.text(&format!(
             "\n{}\n\n{}",
@@ -109,6 +119,19 @@ pub(super) async fn print_logs(
     };
     let function = &execution.function_id;
     logs::print_invocations(api, options, function, invocations, console).await
+}
+
+/// When the function of a waiting execution was paused. `None` also if the function cannot be read, which need not stop `show`.
+async fn paused_at_ms(api: &Api, options: &Options, execution: &Execution) -> Option<u64> {
+    let is_waiting = matches!(execution.status, Status::Accepted | Status::Queued)
+        || execution.workflow.as_ref().is_some_and(|it| it.is_waiting);
+    if !is_waiting {
+        return None;
+    }
+    let (space, function) = (options.space.as_str(), execution.function_id.as_str());
+    let path = ["v1", "spaces", space, "functions", function];
+    let record: Value = api.get(&path).await.ok()?.json().ok()?;
+    record["pausedAtMs"].as_u64()
 }
 
 async fn read_page(

@@ -72,6 +72,24 @@ fn show_prints_the_group() {
 }
 
 #[test]
+fn show_says_that_the_function_of_waiting_work_is_paused() {
+    let paused = r#"{"pausedAtMs":1000}"#;
+    for (status, answer, record, expected) in [
+        ("queued", "200 OK", paused, true),
+        ("queued", "200 OK", "{}", false),
+        ("queued", "403 Forbidden", "{}", false),
+        ("succeeded", "200 OK", paused, false),
+    ] {
+        let job = execution(status, "");
+        let server = Server::new(&[("200 OK", &[], &job), (answer, &[], record)]);
+        let outcome = server.run(&format!("execution show {ID}"));
+        let text = "paused since 1970-01-01T00:00:01Z; it waits for `hearth function resume f`";
+        let found = (outcome.code, outcome.out.contains(text));
+        assert_eq!(found, (0, expected), "{outcome:?}");
+    }
+}
+
+#[test]
 fn logs_prints_the_output_of_each_invocation() {
     let line = |id: &str| {
         json!({"at_ms": 0, "node": "n1", "stream": "stdout", "instance": "p", "invocations": [id], "text": id}).to_string()

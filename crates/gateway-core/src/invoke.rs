@@ -12,6 +12,7 @@ use http1::server::Incoming;
 use protocol::api::InvokeRequest;
 use protocol::event::is_json;
 use protocol::invocation::{Chain, TraceContext};
+use protocol::text::InvalidText;
 use protocol::{Component, Effect, ErrorCode, Failure, InvocationId, Qualifier, Space};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -245,6 +246,21 @@ fn read_request(
     })
 }
 
+/// Names the encoding of a body that is not plain UTF-8. It is not converted, since a payload is handed on byte for byte.
+fn check_encoding(body: &[u8]) -> Result<(), Error> {
+    // The first four bytes determine it.
+    let start = body.get(..4).unwrap_or(body);
+    let found = match protocol::text::decode(start) {
+        Ok(Cow::Borrowed(text)) if text.len() == start.len() => return Ok(()),
+        Ok(Cow::Borrowed(_)) => "UTF-8 with a byte order mark",
+        Ok(Cow::Owned(_)) | Err(InvalidText::Utf16(_)) => "UTF-16",
+        Err(InvalidText::Utf32) => "UTF-32",
+    };
+    Err(Error::invalid(format!(
+        "the body is not valid JSON: it is {found}, expected UTF-8 without a byte order mark"
+    )))
+}
+
 /// Parses a refused body again, more slowly, to say which field is wrong and what was expected.
 fn explain(body: &[u8]) -> Error {
     #[derive(Deserialize)]
@@ -260,6 +276,9 @@ fn explain(body: &[u8]) -> Error {
     }
     let syntax_error =
         |error: serde_json::Error| Error::invalid(format!("the body is not valid JSON: {error}"));
+    if let Err(error) = check_encoding(body) {
+        return error;
+    }
     if let Err(error) = serde_json::from_slice::<&RawValue>(body) {
         return syntax_error(error);
     }
@@ -376,6 +395,7 @@ mod tests {
     fn refusal_names_field_value_and_expectation() {
         refuses("", "not valid JSON: EOF");
         refuses("{", "not valid JSON: EOF");
+        refuses("{\0}\0", "it is UTF-16, expected UTF-8");
         refuses(r#"{"function_name":"\ud800"}"#, "not valid JSON: ");
         refuses("{}x", "not valid JSON: trailing characters");
         refuses("{}", "missing field `function_name`");

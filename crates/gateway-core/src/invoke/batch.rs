@@ -13,7 +13,7 @@ use protocol::invocation::TraceContext;
 use protocol::{ExecutionId, InvocationId, Qualifier, Space, execution};
 use tokio::time::Instant;
 
-use super::{CallerIdentity, resolve_version};
+use super::{CallerIdentity, check_encoding, resolve_version};
 use crate::answer_body::AnswerBody;
 use crate::error::{Error, Shape};
 use crate::executions::{self, IDEMPOTENCY_KEY, Wanted};
@@ -138,6 +138,7 @@ fn check(
 
 /// Parses the body. An error names the item and the field.
 fn parse(body: &[u8]) -> Result<BatchRequest, Error> {
+    check_encoding(body)?;
     if body.trim_ascii_start().first() != Some(&b'{') {
         return Err(Error::invalid(
             r#"the body is not an object, expected {"function_name": "...", "items": [...]}"#,

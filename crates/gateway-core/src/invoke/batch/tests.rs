@@ -29,6 +29,19 @@ fn malformed_batch_is_refused_with_item_and_field() {
 }
 
 #[test]
+fn other_encoding_is_named() {
+    for (body, expected) in [
+        (&b"\xFF\xFE{\0}\0"[..], "it is UTF-16, expected UTF-8"),
+        (b"\0{\0}", "it is UTF-16, expected UTF-8"),
+        (b"{\0\0\0}\0\0\0", "it is UTF-32, expected UTF-8"),
+        (b"\xEF\xBB\xBF{}", "it is UTF-8 with a byte order mark"),
+    ] {
+        let message = parse(body).unwrap_err().item_body().message;
+        assert!(message.contains(expected), "{body:?}: {message}");
+    }
+}
+
+#[test]
 fn payload_of_item_is_kept_byte_for_byte() {
     let body = br#"{"function_name":"f","items":[{"payload": {"b" : 1.00} }]}"#;
     let request = parse(body).unwrap();

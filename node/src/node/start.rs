@@ -4,12 +4,10 @@ use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
 use accounts::Accounts;
 use actors::Control;
 use actors::supervisor::Running;
-use actors::view::View;
 use cluster::identity::Identity;
 use cluster::listen::PeerSockets;
 use cluster::peer::client::{self, HttpPeerClient};
@@ -21,7 +19,6 @@ use events::{Destinations, EventSources, Executions, Scheduler, scheduler, sourc
 use gateway::{Access, Edge, InnerListener, Listeners};
 use monitor::{DoctorArgs, Monitor};
 use providers_local::Callers;
-use queue::Queue;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -34,14 +31,12 @@ use crate::events::{Events, Queues};
 use crate::telemetry::Metrics;
 use crate::{open_files, wire};
 
+mod reports;
+
+use reports::{report_delivery_problems, report_processors, warn_about_settings};
+
 /// The most bytes of a peer's message besides its payload.
 const HEAD_BYTES: usize = 128 * 1024;
-
-/// How often the queue is asked whether it can deliver.
-const QUEUE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-
-/// How often the gauges of the processors are set.
-const PROCESSORS_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// In a debug build, this variable lets superseded invocations of workflows write, which the chaos checker must notice.
 const NO_FENCING: &str = "WORKFLOW_FAULT_NO_FENCING";
@@ -546,56 +541,5 @@ impl Startup<'_> {
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         let task = self.stop.clone().run_until_cancelled_owned(task);
         self.tracker.spawn(task);
-    }
-}
-
-/// Reports to the cluster and in the metrics whether the queue can deliver, until the future is dropped. The router reads the copy,
-/// so it never waits for a lock of the queue.
-async fn report_delivery_problems(queue: Arc<dyn Queue>, membership: Arc<Membership>) {
-    let stalled = metrics::gauge!("hearth_queue_stalled");
-    loop {
-        let problem = queue.problem();
-        stalled.set(f64::from(u8::from(problem.is_some())));
-        membership.set_delivery_problem(problem.as_deref());
-        tokio::time::sleep(QUEUE_CHECK_INTERVAL).await;
-    }
-}
-
-/// Copies what the node tells its peers about its processors to the metrics, until the future is dropped.
-async fn report_processors(view: View) {
-    let total = metrics::gauge!("hearth_processors");
-    let pressure = metrics::gauge!("hearth_processor_pressure");
-    loop {
-        if let Some(processors) = view.processors() {
-            total.set(processors.total);
-            pressure.set(f64::from(processors.pressure_percent) / 100.0);
-        }
-        tokio::time::sleep(PROCESSORS_REPORT_INTERVAL).await;
-    }
-}
-
-fn warn_about_settings(settings: &Settings) {
-    let unused = Settings::unused_variables();
-    if !unused.is_empty() {
-        tracing::warn!(
-            variables = unused.join(", "),
-            "ignoring environment variables that are not settings; Kubernetes sets such variables for each service, unless \
-             enableServiceLinks is false"
-        );
-    }
-    let unencrypted = settings.unencrypted_listeners();
-    if !unencrypted.is_empty() {
-        tracing::warn!(
-            listeners = unencrypted.join(", "),
-            "these listeners are reachable from other hosts without TLS, so requests and tokens can be read in transit: \
-             set tls.cert_file and tls.key_file, unless a proxy with TLS is in front"
-        );
-    }
-    if settings.exposes_sign_up() {
-        tracing::warn!(
-            listener = %settings.listen.functions,
-            "sign-up is open: anyone who reaches this listener can create an account and run containers; set auth.sign_up to \
-             \"admin\", unless that is intended"
-        );
     }
 }

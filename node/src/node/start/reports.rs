@@ -1,0 +1,66 @@
+//! Reports a node's condition: risky settings at its start, and then its queue and its processors.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use actors::view::View;
+use cluster::Membership;
+use config::Settings;
+use queue::Queue;
+
+/// How often the queue is asked whether it can deliver.
+const QUEUE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How often the gauges of the processors are set.
+const PROCESSORS_REPORT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Reports to the cluster and in the metrics whether the queue can deliver, until the future is dropped. The router reads the copy,
+/// so it never waits for a lock of the queue.
+pub(super) async fn report_delivery_problems(queue: Arc<dyn Queue>, membership: Arc<Membership>) {
+    let stalled = metrics::gauge!("hearth_queue_stalled");
+    loop {
+        let problem = queue.problem();
+        stalled.set(f64::from(u8::from(problem.is_some())));
+        membership.set_delivery_problem(problem.as_deref());
+        tokio::time::sleep(QUEUE_CHECK_INTERVAL).await;
+    }
+}
+
+/// Copies what the node tells its peers about its processors to the metrics, until the future is dropped.
+pub(super) async fn report_processors(view: View) {
+    let total = metrics::gauge!("hearth_processors");
+    let pressure = metrics::gauge!("hearth_processor_pressure");
+    loop {
+        if let Some(processors) = view.processors() {
+            total.set(processors.total);
+            pressure.set(f64::from(processors.pressure_percent) / 100.0);
+        }
+        tokio::time::sleep(PROCESSORS_REPORT_INTERVAL).await;
+    }
+}
+
+pub(super) fn warn_about_settings(settings: &Settings) {
+    let unused = Settings::unused_variables();
+    if !unused.is_empty() {
+        tracing::warn!(
+            variables = unused.join(", "),
+            "ignoring environment variables that are not settings; Kubernetes sets such variables for each service, unless \
+             enableServiceLinks is false"
+        );
+    }
+    let unencrypted = settings.unencrypted_listeners();
+    if !unencrypted.is_empty() {
+        tracing::warn!(
+            listeners = unencrypted.join(", "),
+            "these listeners are reachable from other hosts without TLS, so requests and tokens can be read in transit: \
+             set tls.cert_file and tls.key_file, unless a proxy with TLS is in front"
+        );
+    }
+    if settings.exposes_sign_up() {
+        tracing::warn!(
+            listener = %settings.listen.functions,
+            "sign-up is open: anyone who reaches this listener can create an account and run containers; set auth.sign_up to \
+             \"admin\", unless that is intended"
+        );
+    }
+}

@@ -11,6 +11,9 @@ use super::*;
 use crate::testing::TestCatalog;
 use crate::{Backup, Capabilities, Expected};
 
+mod retention;
+mod rollback;
+
 /// Notes what it runs, and rejects a program with the word `broken`.
 #[derive(Default)]
 struct Runs(Mutex<Vec<String>>);
@@ -259,32 +262,6 @@ async fn failed_release_leaves_only_what_served_before() {
     }
 }
 
-#[tokio::test(start_paused = true)]
-async fn rollbacks_restore_routes_and_removed_functions_and_go_further_back() {
-    let shop = Shop::start();
-    let mut web = serving("one", "/:a");
-    web["release"] = json!(["migrate"]);
-    shop.apply(deploy(json!({"web": web, "old": serving("old", "/:a/x")})))
-        .await;
-    shop.apply(deploy(json!({"web": serving("two", "/:a/x")})))
-        .await;
-    assert_eq!(shop.ids::<Function>().await, ["web"]);
-    shop.apply(deploy(json!({"web": serving("three", "/:b")})))
-        .await;
-    shop.runs.0.lock().clear();
-
-    let back = || request(ReleaseSource::Rollback(None));
-    let release = shop.apply(back()).await;
-    assert_eq!((release.number, release.restores), (4, Some(2)));
-    assert_eq!(release.functions, shop.release(2).await.functions);
-    assert_eq!(shop.apply(back()).await.restores, Some(1));
-    assert_eq!([shop.live("web"), shop.live("old")], ["one", "old"]);
-    assert_eq!(shop.ids::<Subscription>().await.len(), 2);
-    assert_eq!(*shop.runs.0.lock(), ["check two", "check old", "check one"]);
-    assert_eq!(shop.release(3).await.status, ReleaseStatus::Superseded);
-    assert!(shop.refusal(back()).await.contains("no earlier release"));
-}
-
 #[tokio::test]
 async fn changed_command_or_check_runs_without_a_new_version() {
     let shop = Shop::start();
@@ -335,62 +312,6 @@ async fn pause_outlasts_releases_and_rollbacks_and_is_no_change() {
         let current = catalog.get::<Function>("default", "web").await.unwrap();
         assert_eq!(current.record.paused_at_ms, paused.record.paused_at_ms);
     }
-}
-
-#[tokio::test]
-async fn function_in_service_is_kept_though_an_earlier_node_left_it_in_retained() {
-    let shop = Shop::start();
-    let release = |program: &str| {
-        deploy(json!({"web": serving(program, "/"), "job": {"function": record("job")}}))
-    };
-    shop.apply(release("one")).await;
-    let key = Application::key_of("default", "shop");
-    let stored = async || {
-        let entry = shop.store.get(&key).await.unwrap().unwrap();
-        serde_json::from_slice::<Value>(&entry.value).unwrap()
-    };
-    for is_sweep in [true, false] {
-        let mut application = stored().await;
-        application["retained"] = json!(["job"]);
-        let value = application.to_string().into();
-        shop.store.put(&key, value, None).await.unwrap();
-        if is_sweep {
-            let (space, name) = (Space::default_space(), "shop".parse().unwrap());
-            let swept = shop.node.catalog.delete_retained(&space, &name);
-            Box::pin(swept).await.unwrap();
-        } else {
-            shop.apply(release("broken")).await;
-        }
-        assert_eq!(shop.ids::<Function>().await, ["job", "web"]);
-        assert!(stored().await["retained"][0].is_null());
-    }
-}
-
-#[tokio::test]
-async fn rollback_without_a_number_only_cancels_a_deploy_under_way() {
-    let shop = Shop::start();
-    let version = |program: &str| deploy(json!({"web": serving(program, "/")}));
-    let back = || request(ReleaseSource::Rollback(None));
-    shop.apply(version("one")).await;
-    shop.apply(version("two")).await;
-    let (_, third) = shop.begin(version("three")).await.unwrap();
-
-    for (mode, status) in [
-        (ReleaseMode::DryRun, ReleaseStatus::Checking),
-        (ReleaseMode::Apply, ReleaseStatus::Failed),
-    ] {
-        let (plan, begun) = shop.begin(ReleaseRequest { mode, ..back() }).await.unwrap();
-        assert!(plan.release.is_none() && begun.is_none());
-        let cancelled = json!([{"action": "cancel", "kind": "release", "name": "3"}]);
-        assert_eq!(json!(plan.changes), cancelled);
-        assert_eq!(shop.release(3).await.status, status);
-    }
-    assert!(third.unwrap().run(&shop.runs).await.is_err());
-    assert_eq!(shop.release(2).await.status, ReleaseStatus::Live);
-
-    // A rollback that is under way is replaced, not just cancelled.
-    let (_, _stuck) = shop.begin(back()).await.unwrap();
-    assert_eq!(shop.apply(back()).await.restores, Some(1));
 }
 
 #[tokio::test]
@@ -508,31 +429,6 @@ async fn release_of_a_lost_node_blocks_others_until_its_lease_ends_and_then_stor
 }
 
 #[tokio::test]
-async fn pruning_keeps_ten_releases_and_the_versions_of_users() {
-    let shop = Shop::start();
-    let catalog = &shop.node.catalog;
-    for round in 1..=13 {
-        let web = serving(&format!("program-{round}"), "/");
-        shop.apply(deploy(json!({"web": web}))).await;
-        if round == 1 {
-            let own = catalog.publish("default", "web", None, None).await.unwrap();
-            assert!(own.is_new);
-            let (id, name) = ("web".parse().unwrap(), "first".parse().unwrap());
-            let alias = Alias::parse(Space::default_space(), id, name, br#"{"version":1}"#);
-            catalog
-                .set_alias(alias.unwrap(), Expected::Any)
-                .await
-                .unwrap();
-        }
-    }
-    let releases = catalog.releases("default", "shop").await.unwrap();
-    let numbers: Vec<_> = releases.iter().map(|release| release.number).collect();
-    assert_eq!(numbers, Vec::from_iter((4..=13).rev()));
-    let expected = Vec::from_iter([1, 2].into_iter().chain(5..=14));
-    assert_eq!(shop.versions("web").await, expected);
-}
-
-#[tokio::test]
 async fn imported_application_is_deleted_with_its_own_records_only() {
     let (from, shop) = (Shop::start(), Shop::start());
     let mut web = serving("one", "/");
@@ -580,48 +476,4 @@ async fn unbuilt_image_counts_as_unchanged() {
         let (plan, _) = shop.begin(request).await.unwrap();
         assert_eq!(plan.changes.len(), expected, "{image}");
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn rollback_checks_the_image_of_a_version_whose_number_was_used_again() {
-    let images = Arc::new(Images::default());
-    let shop = Shop::with_images(Arc::clone(&images));
-    // A personal space uses only public images.
-    let space = accounts::UserId::random().own_space();
-    let in_space = |request: ReleaseRequest| ReleaseRequest {
-        space: space.clone(),
-        ..request
-    };
-    for functions in [
-        json!({"web": container("web:1")}),
-        json!({"api": container("api:1")}),
-        json!({"web": container("web:2")}),
-    ] {
-        let (_, begun) = shop.begin(in_space(deploy(functions))).await.unwrap();
-        begun.unwrap().run(&shop.runs).await.unwrap();
-    }
-    images.is_closed.store(true, Ordering::SeqCst);
-    let rollback = in_space(request(ReleaseSource::Rollback(Some(1))));
-    let why = shop.refusal(rollback).await;
-    let field = "functions.web.function.provider.image: ";
-    assert!(why.starts_with(field), "{why}");
-}
-
-#[tokio::test]
-async fn failed_workflow_keeps_the_versions_of_its_release_for_its_retention() {
-    let (shop, now_ms) = (Shop::start(), support::clock::now_ms());
-    for (number, until_ms) in [(1, now_ms + 3_600_000), (2, now_ms - 1000)] {
-        let release = protocol::application::ReleaseId {
-            space: Space::default_space(),
-            application: "shop".parse().unwrap(),
-            number,
-        };
-        let key = protocol::workflow::resumable_until(&release, until_ms) + "/id";
-        shop.store.put(&key, "".into(), None).await.unwrap();
-    }
-    for number in 1..=12 {
-        let web = json!({"function": record(&format!("web-{number}"))});
-        shop.apply(deploy(json!({"web": web}))).await;
-    }
-    assert_eq!(shop.versions("web").await[..2], [1, 3]);
 }

@@ -242,6 +242,9 @@ await step('a workflow shows its timeline, and is completed, failed or stopped',
   await see(main, 'durable process');
   await submitDialog(page, 'Edit');
   assert.deepEqual((await api('GET', `${SPACE}/functions/order`)).durable, {});
+  await button(page, 'Pause function').click();
+  await see(page.getByRole('dialog'), 'also those accepted during the pause');
+  await page.keyboard.press('Escape');
   await visit(page, 'functions/order/call');
   await page.getByLabel('Payload').fill(JSON.stringify(FOREIGN));
   await button(page, 'Start workflow').click();

@@ -21,10 +21,15 @@ export function PauseButton({ id, path, record, reload }) {
       <//>
     `;
   }
+  const command = `hearth execution resume --all --function ${id} --latest --status waiting --space ${record.space}`;
+  const codeWarning = html`
+    <p>Waiting workflows keep their code, also those accepted during the pause. To move them to a fix, run <code>${command}</code> before you resume the function.</p>
+  `;
   return html`
     <${DialogButton} label="Pause function" title="Pause ${id}" onSubmit=${() => change('pause')}>
       <p>Its events, jobs and workflows are still accepted, and wait without using an attempt. This applies to all its versions.</p>
       <p>${record.durable ? 'Synchronous calls wait too. The timeouts of workflows and callbacks keep running.' : 'Synchronous calls go on.'}</p>
+      ${record.durable && codeWarning}
     <//>
   `;
 }

@@ -72,7 +72,7 @@ impl Rules for Function {
         Privilege::of_timeouts(self, previous)
     }
 
-    fn keep_state(&mut self, previous: &Self) {
+    fn inherit_state(&mut self, previous: &Self) {
         self.inherit_pause(previous);
     }
 

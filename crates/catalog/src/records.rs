@@ -92,7 +92,7 @@ impl Catalog {
             // A copy, since the next attempt may find another previous record.
             let mut record = record.clone();
             if let Some(previous) = previous.record() {
-                record.keep_state(previous);
+                record.inherit_state(previous);
             }
             self.require_new_features(&record, previous.record())?;
             record.fill_defaults((!self.is_staged).then_some(&previous));

@@ -90,7 +90,7 @@ pub trait Rules: Guarded {
     }
 
     /// Takes over the state that no update changes, not even that of a release.
-    fn keep_state(&mut self, _previous: &Self) {}
+    fn inherit_state(&mut self, _previous: &Self) {}
 
     /// Fills in fields that the client left out, for a record that is created or that replaces a previous one.
     fn fill_defaults(&mut self, _previous: Option<&Previous<Self>>) {}

@@ -43,17 +43,17 @@ impl DataKey {
     /// Makes a random key that replaces this one.
     pub(crate) fn successor(&self) -> Self {
         let former = std::iter::once(Self::new(self.bytes)).chain(self.former.iter().cloned());
-        Self::random().with_former(former)
+        Self::random().with_former_keys(former)
     }
 
-    pub(crate) fn with_former(self, former: impl Iterator<Item = Self>) -> Self {
+    pub(crate) fn with_former_keys(self, former: impl Iterator<Item = Self>) -> Self {
         Self {
             former: former.collect(),
             ..self
         }
     }
 
-    pub(crate) fn former(&self) -> &[Self] {
+    pub(crate) fn former_keys(&self) -> &[Self] {
         &self.former
     }
 
@@ -75,7 +75,7 @@ impl DataKey {
     /// Opens a stored value that this key or a former one has sealed for this context; `None` if the context or the key is another
     /// one, or the value was altered.
     pub fn open(&self, context: &str, sealed: &[u8]) -> Option<Vec<u8>> {
-        let mut keys = std::iter::once(self).chain(self.former());
+        let mut keys = std::iter::once(self).chain(self.former_keys());
         keys.find_map(|key| key.open_current(context, sealed))
     }
 

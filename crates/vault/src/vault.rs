@@ -320,7 +320,7 @@ impl Vault {
 
     fn wrap(&self, key: &DataKey) -> Wrapped {
         let wraps = self.wrapping_keys().into_iter();
-        let former = key.former().iter();
+        let former = key.former_keys().iter();
         Wrapped {
             former: former
                 .map(|former| STANDARD.encode(former.wrap(RECORD, key)))
@@ -364,7 +364,7 @@ fn unwrap(wrapped: &Wrapped, wrapping: Vec<(String, DataKey)>) -> Option<DataKey
     let mut wrapping = wrapping.into_iter();
     let key = wrapping.find_map(|(id, with)| open(&with, wrapped.wraps.get(&id)?))?;
     let former = wrapped.former.iter().filter_map(|wrap| open(&key, wrap));
-    Some(key.clone().with_former(former))
+    Some(key.clone().with_former_keys(former))
 }
 
 fn read(entry: &Entry) -> Result<Wrapped, Error> {

@@ -41,14 +41,20 @@ pub(super) fn occupied(draft: &Draft, cause: &str) -> Error {
 }
 
 /// Whether a drill keeps this setting of its original.
-pub(super) fn is_kept(key: &str) -> bool {
+pub(super) fn inherits_setting(key: &str) -> bool {
     key == "store.etcd.prefix" || !SHARED_SERVICES.iter().any(|it| key.starts_with(it))
 }
 
 /// Takes the other machines and all shared services out of what a backup knows of its cluster.
 pub(super) fn isolate(membership: &mut Membership) {
-    membership.settings.values.retain(|key, _| is_kept(key));
-    membership.settings.files.retain(|key, _| is_kept(key));
+    membership
+        .settings
+        .values
+        .retain(|key, _| inherits_setting(key));
+    membership
+        .settings
+        .files
+        .retain(|key, _| inherits_setting(key));
     let roster = &mut membership.roster;
     roster.is_etcd_shared = false;
     roster.machines.clear();

@@ -186,7 +186,7 @@ impl NodeRestore {
             }
         }
         if self.is_drill {
-            values.retain(|key, _| drill::is_kept(key));
+            values.retain(|key, _| drill::inherits_setting(key));
         }
         if let Some(host) = target.listen {
             let defaults = Settings::default().listen;

@@ -83,11 +83,16 @@ impl Workflows {
     /// # Errors
     /// When the store fails, or one was changed meanwhile; a repetition removes the rest.
     pub async fn delete_space(&self, space: &Space) -> Result<(), Error> {
+        let mut after = None;
         loop {
-            let entries = self.head_entries(space, None, PAGE_LEN).await?;
-            if entries.is_empty() {
+            let entries = self.head_entries(space, after, PAGE_LEN).await?;
+            if entries.is_empty() && after.is_none() {
                 return Ok(());
             }
+            // After the last page, a further pass finds those that were started or changed meanwhile.
+            after = entries
+                .last()
+                .and_then(|last| keys::parse_newest_first(&last.key));
             for_each(entries, |entry| async move {
                 self.remove(&parse_head(&entry)?, entry.revision).await
             })

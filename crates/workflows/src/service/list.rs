@@ -161,6 +161,8 @@ impl Workflows {
         after: Option<ExecutionId>,
         len: usize,
     ) -> Result<Vec<Entry>, Error> {
+        // The embedded store never waits, so a pass over all heads would keep its thread, and hold up the timers.
+        tokio::task::yield_now().await;
         let (store, prefix) = (&self.args.store, keys::heads(space));
         let from_ms = after.map_or_else(now_ms, |id| unix_ms(id.created_at()));
         let end = keys::heads_since(space, from_ms.saturating_sub(WINDOW_MS));

@@ -79,12 +79,11 @@ impl Executions {
         let mut after = after.map(|id| key_under(prefix, space, id));
         let prefix = format!("{prefix}{space}/");
         let (mut executions, mut scanned) = (Vec::new(), 0);
+        // etcd visits all remaining keys for each page, however short it is.
+        let len = max.clamp(PAGE, 5 * PAGE);
         loop {
-            let entries = self
-                .store
-                .list_page(&prefix, after.as_deref(), PAGE)
-                .await?;
-            let is_last = entries.len() < PAGE;
+            let entries = self.store.list_page(&prefix, after.as_deref(), len).await?;
+            let is_last = entries.len() < len;
             scanned += entries.len();
             after = entries.last().map(|entry| entry.key.clone());
             for entry in &entries {

@@ -20,5 +20,7 @@ pub use error::{Error, Refusal};
 pub use event::{ErrorObject, Outcome};
 pub use head::{Head, Status};
 pub use service::{Args, Call, EndHook, Ended, Filter, Page, Start, Workflows};
+#[cfg(feature = "test-util")]
+pub use service::{Fill, FillSample};
 pub use state::{CallbackAction, State};
 pub use update::Checkpoint;

@@ -29,6 +29,8 @@ mod checks;
 mod deliver;
 mod end;
 mod failures;
+#[cfg(feature = "test-util")]
+mod fill;
 mod index;
 mod keys;
 mod list;
@@ -44,6 +46,8 @@ mod usage;
 
 pub use deliver::Call;
 pub use end::{EndHook, Ended};
+#[cfg(feature = "test-util")]
+pub use fill::{Fill, FillSample};
 pub use list::{Filter, Page};
 pub use start::Start;
 

@@ -10,7 +10,7 @@ use super::{Workflows, keys};
 use crate::{Error, Head};
 
 /// The value of [`keys::INDEXED`] after the last step.
-const COMPLETE: &str = "complete";
+pub(super) const COMPLETE: &str = "complete";
 
 /// The heads that one step reads.
 const STEP_LEN: usize = 2000;

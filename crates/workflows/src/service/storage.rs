@@ -42,7 +42,7 @@ pub(super) enum Read {
 
 /// The events of one commit.
 #[derive(Debug, Serialize, Deserialize)]
-enum LogEntry<E> {
+pub(super) enum LogEntry<E> {
     Events(E),
     /// Its one file has the entry.
     Archive(Archive),
@@ -281,16 +281,7 @@ impl Workflows {
             ));
             head.log.bytes += (archive.size / 16).max(ARCHIVE_BYTES_MIN);
         }
-        head.log = Log {
-            entries: number + 1,
-            bytes: head.log.bytes + KEY_BYTES + value.len() as u64,
-            checksum: extend_checksum(head.log.checksum, &value),
-            summary: None,
-        };
-        writes.push(Write::Put(
-            keys::entry(&keys::log(space, head.id), number),
-            value,
-        ));
+        writes.push(append_entry(head, value));
         Ok(writes)
     }
 }
@@ -306,6 +297,18 @@ impl Head {
         let of_name = |name: &str| KEY_BYTES + name.len() as u64 + ID_BYTES;
         self.log.bytes + 2 * KEY_BYTES + self.name.as_deref().map_or(0, of_name)
     }
+}
+
+/// Adds an encoded entry to the log of a head, and returns its write.
+pub(super) fn append_entry(head: &mut Head, value: Bytes) -> Write {
+    let key = keys::entry(&keys::log(&head.space, head.id), head.log.entries);
+    head.log = Log {
+        entries: head.log.entries + 1,
+        bytes: head.log.bytes + KEY_BYTES + value.len() as u64,
+        checksum: extend_checksum(head.log.checksum, &value),
+        summary: None,
+    };
+    Write::Put(key, value)
 }
 
 /// Replaces a head, or creates it, and keeps its indexes in step.
@@ -371,7 +374,7 @@ fn report(head: &Head, failures: &Failures) {
     metrics::counter!("hearth_workflows_total", "status" => status).increment(1);
 }
 
-fn encode(entry: &LogEntry<impl Serialize>) -> Bytes {
+pub(super) fn encode(entry: &LogEntry<impl Serialize>) -> Bytes {
     let bytes = rmp_serde::to_vec_named(entry).expect("events can be serialized");
     // The embedded store keeps the buffer.
     bytes.into_boxed_slice().into()

@@ -29,7 +29,7 @@ install_packages jobs bullmq
 install_packages workflows restate
 # The binary of `make build`. Built together with the examples, it would get the features that only tests use.
 cargo build --release --package hearth --package benchmark --package cluster-tests --bin hearth --bin bench --bin workflow
-if wants 'enqueue_|sim_'; then
+if wants 'enqueue_|sim_|retention_'; then
   cargo build --release --workspace --examples
 fi
 if wants pingora; then

@@ -41,7 +41,7 @@ run() {
       "$out/install/bin/hearth" --version
       ;;
     # A row for each program that the benchmark builds.
-    bench) make bench ARGS='--only warm_c64_rps,warm_pingora_c64_rps,enqueue_embedded_c1_p50 --rounds 3 --seconds 0.3' ;;
+    bench) make bench ARGS='--only warm_c64_rps,warm_pingora_c64_rps,enqueue_embedded_c1_p50,retention_embedded_key_ms --rounds 3 --seconds 0.3 --size 1' ;;
     chaos) make chaos ARGS='--release --minutes 1' ;;
     package)
       program=$(scripts/static-binary.sh --dev)

@@ -137,6 +137,12 @@ pub async fn run(selection: &Selection) -> anyhow::Result<Report> {
         workflows::waiting::measure(selection, report).await
     })
     .await?;
+    for store in workflows::retention::STORES {
+        run.part(&store.names(), async |report| {
+            Box::pin(workflows::retention::measure(store, selection, report)).await
+        })
+        .await?;
+    }
     run.part(&backlogs::NAMES, async |report| {
         backlogs::measure(selection, report).await
     })

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use anyhow::{Context, bail};
 use benchmark::Selection;
 
-const USAGE: &str = "bench [--only ROW,...] [--rounds N] [--seconds S]
+const USAGE: &str = "bench [--only ROW,...] [--rounds N] [--seconds S] [--size P]
 bench serve [--port N]
 bench burn [--port N]
 bench ask
@@ -15,9 +15,10 @@ Measures warm calls, forwarded calls, cold starts, the loss of a node, memory an
 writes target/bench/results.json. Exits with 0 if everything was measured, whether or not the targets are met, and with 1
 if a row is missing.
 
-  --only ROW,...  measures only these rows of the table
+  --only ROW,...  measures only these rows of the table; a name may end with *
   --rounds N      how many times each load runs (5)
   --seconds S     how many seconds each load runs (1)
+  --size P        the records and idle times of the retention_ rows, in percent (100)
 
 serve runs the called function, which listens on --port or $PORT. ask runs a function that polls the Runtime API of AWS Lambda, at
 $AWS_LAMBDA_RUNTIME_API, for its invocations. burn is like serve, but uses 10 ms of processor time for each call.
@@ -67,6 +68,7 @@ fn selection(arguments: impl Iterator<Item = String>) -> anyhow::Result<Option<S
             "--only" => selection.only(&value)?,
             "--rounds" => selection.rounds(value.parse().with_context(what)?)?,
             "--seconds" => selection.seconds(value.parse().with_context(what)?)?,
+            "--size" => selection.size(value.parse().with_context(what)?)?,
             _ => bail!("unknown flag {flag}\n{USAGE}"),
         }
     }

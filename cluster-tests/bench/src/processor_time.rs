@@ -20,6 +20,16 @@ pub(super) fn of_servers() -> Duration {
     servers.map(of_process).sum()
 }
 
+/// The child of a process that runs the program with this name.
+pub(super) fn child_named(parent: i32, name: &str) -> Option<i32> {
+    let has_name = |id: u32| {
+        fs::read_to_string(format!("/proc/{id}/comm")).is_ok_and(|found| found.trim() == name)
+    };
+    let mut all = parents().into_iter();
+    let found = all.find(|(id, its_parent)| its_parent.cast_signed() == parent && has_name(*id));
+    found.map(|(id, _)| id.cast_signed())
+}
+
 /// The parent of each process.
 fn parents() -> HashMap<u32, u32> {
     let Ok(entries) = fs::read_dir("/proc") else {

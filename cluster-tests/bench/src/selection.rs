@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{bail, ensure};
+use anyhow::ensure;
 
 use super::cell::Comparison;
 use super::{
@@ -18,6 +18,8 @@ pub struct Selection {
     pub(super) rounds: usize,
     /// How long each load runs.
     pub(super) length: Duration,
+    /// The size of the `retention_` rows, in percent.
+    pub(super) size_percent: u32,
 }
 
 impl Default for Selection {
@@ -26,30 +28,46 @@ impl Default for Selection {
             only: Vec::new(),
             rounds: 5,
             length: Duration::from_secs(1),
+            size_percent: 100,
         }
     }
 }
 
 impl Selection {
-    /// Selects rows by their names in the table, separated by commas.
+    /// Selects rows by their names in the table, separated by commas. A `*` at the end of a name stands for any rest.
     ///
     /// # Errors
     /// When a row does not exist.
     pub fn only(&mut self, list: &str) -> anyhow::Result<()> {
         let known = names();
-        self.only = list
-            .split(',')
-            .map(str::trim)
-            .filter(|name| !name.is_empty())
-            .map(str::to_owned)
-            .collect();
-        match self.only.iter().find(|name| !known.contains(name)) {
-            Some(unknown) => bail!(
-                "there is no row {unknown}, the rows are {}",
+        self.only.clear();
+        for name in list.split(',').map(str::trim).filter(|it| !it.is_empty()) {
+            let is_named = |row: &&String| match name.strip_suffix('*') {
+                Some(prefix) => row.starts_with(prefix),
+                None => row.as_str() == name,
+            };
+            let rows: Vec<_> = known.iter().filter(is_named).cloned().collect();
+            ensure!(
+                !rows.is_empty(),
+                "there is no row {name}, the rows are {}",
                 known.join(", ")
-            ),
-            None => Ok(()),
+            );
+            self.only.extend(rows);
         }
+        Ok(())
+    }
+
+    /// Sets the size of the `retention_` rows, in percent.
+    ///
+    /// # Errors
+    /// When that is not between 1 and 100.
+    pub fn size(&mut self, percent: u32) -> anyhow::Result<()> {
+        ensure!(
+            (1..=100).contains(&percent),
+            "--size {percent}: between 1 and 100 are possible"
+        );
+        self.size_percent = percent;
+        Ok(())
     }
 
     /// Sets how many times each load runs.
@@ -116,6 +134,7 @@ pub fn names() -> Vec<String> {
         .chain(variants::names())
         .chain(super::cluster_size::names())
         .chain(costs::names())
+        .chain(workflows::retention::names())
         .chain(fixed.map(|name| (*name).to_owned()))
         .collect()
 }
@@ -137,6 +156,9 @@ mod tests {
         assert!(selection.wants("cold_start"));
         selection.only("warm_c1_added, ready_ms").unwrap();
         assert!(selection.wants("ready_ms") && !selection.wants("cold_start"));
+        selection.only("retention_etcd_*").unwrap();
+        assert!(selection.wants("retention_etcd_key_ms"));
+        assert!(!selection.wants("retention_embedded_key_ms"));
         let error = selection.only("warm").unwrap_err().to_string();
         assert!(
             error.contains("no row warm, ") && error.contains("forward_c64_rps"),

@@ -1,7 +1,8 @@
-//! Workflows: their steps beside Restate, many waiting executions, and the checkpoints of a long history.
+//! Workflows: their steps beside Restate, many waiting executions, the checkpoints of a long history, and a full retention.
 
 pub(super) mod checkpoints;
 mod restate;
+pub(super) mod retention;
 pub(super) mod steps;
 pub(super) mod waiting;
 

@@ -67,8 +67,14 @@ impl Ending {
 }
 
 impl Head {
-    /// What its start said about notifications.
+    /// What its start said about notifications. A summary keeps only the group.
     pub fn notify(&self) -> Notify {
+        if let Some(summary) = &self.log.summary {
+            return Notify {
+                group: summary.group.clone(),
+                ..Notify::default()
+            };
+        }
         let ending = self.ending.as_ref();
         ending.map(|it| it.notify.clone()).unwrap_or_default()
     }

@@ -26,6 +26,8 @@ pub(crate) struct Summary {
     version: Option<Version>,
     #[serde(rename = "n", default, skip_serializing_if = "Option::is_none")]
     name: Option<String>,
+    #[serde(rename = "g", default, skip_serializing_if = "Option::is_none")]
+    pub(crate) group: Option<String>,
     #[serde(rename = "s")]
     status: Status,
     #[serde(rename = "o")]
@@ -60,6 +62,7 @@ impl Summary {
             function_id: head.function_id.clone(),
             version: head.version,
             name: head.name.clone(),
+            group: head.notify().group,
             status: head.status,
             node: head.node.clone(),
             started_at_ms: head.started_at_ms,

@@ -158,6 +158,28 @@ async fn pressure_keeps_names_small_results_and_failed_workflows_until_they_expi
 }
 
 #[tokio::test]
+async fn reduced_workflow_is_still_found_by_its_group() {
+    let node = Node::start(WorkflowsSettings::default()).await;
+    let (workflows, space) = (&node.workflows, &node.space);
+    let id = node.succeed("grouped", "7").await;
+    node.succeed("other", "7").await;
+    let changed = workflows.change((space, id), Read::First, |state, _| {
+        let ending = state.head.ending.get_or_insert_default();
+        ending.notify.group = Some("g".to_owned());
+        Ok(())
+    });
+    changed.await.unwrap();
+    node.reduce_all(now_ms() + DAY_MS).await;
+    let filter = Filter {
+        group: Some("g".to_owned()),
+        ..Filter::default()
+    };
+    let page = workflows.list(space, &filter, None, 9).await.unwrap();
+    let found = page.heads.iter().map(|head| (head.id, head.is_reduced()));
+    assert_eq!(Vec::from_iter(found), [(id, true)]);
+}
+
+#[tokio::test]
 async fn reduced_stopped_workflow_keeps_its_error_and_refuses_callbacks() {
     let node = Node::start(WorkflowsSettings::default()).await;
     let (workflows, space) = (&node.workflows, &node.space);

@@ -9,12 +9,23 @@ use tokio::time::Instant;
 use super::{Member, Members};
 use crate::store::Error;
 
+/// A compaction visits every key. From this size on, that takes so long that it waits for a reason.
+const LARGE_BYTES: u64 = 64 << 20;
+
+/// The pause between compactions of a large etcd whose size has not changed by a twentieth for as long.
+const STEADY_INTERVAL: Duration = Duration::from_secs(600);
+
 /// Remembers when etcd had which revision, and tells when to compact.
 #[derive(Debug, Default)]
 pub struct CompactionSchedule {
     /// Revisions and their times, oldest first.
     revisions: VecDeque<(Instant, i64)>,
     due_at: Option<Instant>,
+    /// The used bytes at their last change by a twentieth.
+    used: Option<u64>,
+    /// When there was last a reason to compact often.
+    changed_at: Option<Instant>,
+    compacted_at: Option<Instant>,
 }
 
 /// The space that a member uses, in bytes.
@@ -27,6 +38,14 @@ pub struct Storage {
 }
 
 impl CompactionSchedule {
+    /// Records the bytes that etcd uses, and whether it lacks room.
+    pub fn record_size(&mut self, now: Instant, used: u64, is_full: bool) {
+        let before = *self.used.get_or_insert(used);
+        if is_full || used.abs_diff(before) > before / 20 {
+            (self.used, self.changed_at) = (Some(used), Some(now));
+        }
+    }
+
     /// Records the current revision. Returns the newest one that is as old as `after`, at most twice within that time, and never if
     /// it is zero.
     pub fn advance(&mut self, now: Instant, revision: i64, after: Duration) -> Option<i64> {
@@ -36,12 +55,16 @@ impl CompactionSchedule {
         // Higher revisions are those of a history that was replaced.
         self.revisions.retain(|(_, earlier)| *earlier <= revision);
         self.revisions.push_back((now, revision));
-        if self.due_at.is_some_and(|at| now < at) {
+        let is_recent = |at: Instant| now - at < STEADY_INTERVAL;
+        let is_steady = self.used >= Some(LARGE_BYTES) && !self.changed_at.is_some_and(is_recent);
+        let compacted_at = *self.compacted_at.get_or_insert(now);
+        if self.due_at.is_some_and(|at| now < at) || (is_steady && is_recent(compacted_at)) {
             return None;
         }
         let mut old = None;
         while let Some((_, revision)) = self.revisions.pop_front_if(|(at, _)| now - *at >= after) {
             (old, self.due_at) = (Some(revision), Some(now + after / 2));
+            self.compacted_at = Some(now);
         }
         old
     }
@@ -77,6 +100,23 @@ impl Members {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn large_etcd_is_compacted_rarely_while_its_size_is_steady() {
+        let compactions_in_an_hour = |mebibytes: fn(u64) -> u64, is_full| {
+            let (start, mut schedule) = (Instant::now(), CompactionSchedule::default());
+            let due = (0..=3_600).step_by(5).filter_map(|second| {
+                let now = start + Duration::from_secs(second);
+                schedule.record_size(now, mebibytes(second) << 20, is_full);
+                schedule.advance(now, 1, Duration::from_secs(60))
+            });
+            due.count()
+        };
+        assert_eq!(compactions_in_an_hour(|_| 10, false), 119);
+        assert_eq!(compactions_in_an_hour(|at| 700 + at % 30, false), 6);
+        assert_eq!(compactions_in_an_hour(|at| 700 + at, false), 119);
+        assert_eq!(compactions_in_an_hour(|_| 700, true), 119);
+    }
 
     #[test]
     fn only_old_revisions_of_the_current_history_are_compacted() {

@@ -75,7 +75,7 @@ section! {
         /// Storage quota of etcd, as in its `--quota-backend-bytes`. With the backend `etcd`, events get 503 when half of it is in use.
         #[serde(with = "size")]
         pub storage_max: ByteSize = ByteSize::gib(2),
-        /// Age after which the nodes compact the history of the whole etcd, in which finished deliveries and changed records use space. `0s` disables this. The default is `1m` with the backend `etcd`. With other backends it is `0s`, and nodes warn as etcd grows.
+        /// Age after which the nodes compact the history of the whole etcd, in which finished deliveries and changed records use space. A large etcd of steady size is compacted only every 10 minutes. `0s` disables this. The default is `1m` with the backend `etcd`. With other backends it is `0s`, and nodes warn as etcd grows.
         #[serde(with = "humantime_serde")]
         pub compact_after: Option<Duration> = None,
         /// NATS, for the backend `jetstream`.

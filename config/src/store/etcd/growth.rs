@@ -33,6 +33,9 @@ impl EtcdStore {
 async fn compact(cluster: Arc<Cluster>, after: Duration) {
     let mut schedule = CompactionSchedule::default();
     loop {
+        if let Ok(storage) = cluster.members.storage().await {
+            schedule.record_size(Instant::now(), storage.used, false);
+        }
         if let Ok(revision) = cluster.revision().await
             && let Ok(revision) = i64::try_from(revision.0)
             && let Some(old) = schedule.advance(Instant::now(), revision, after)

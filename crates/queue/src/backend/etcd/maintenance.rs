@@ -64,6 +64,8 @@ impl Maintenance {
         } else {
             None
         };
+        self.compaction
+            .record_size(Instant::now(), used, full.is_some());
         match &full {
             Some(why) => {
                 if let Some(FailureSummary { seconds, .. }) = self.fullness.record(Instant::now()) {

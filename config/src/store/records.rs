@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -44,7 +45,8 @@ impl Commit {
 /// All records, their revision, and the most recent commits.
 #[derive(Debug, Default)]
 pub(super) struct Records {
-    entries: BTreeMap<String, Entry>,
+    /// The value and the revision of each key.
+    entries: BTreeMap<Box<str>, (Bytes, Revision)>,
     /// The number of entries under prefixes that were counted before. Each ends with a slash.
     counts: HashMap<String, usize>,
     revision: Revision,
@@ -60,7 +62,7 @@ impl Records {
         Self {
             entries: entries
                 .into_iter()
-                .map(|entry| (entry.key.clone(), entry))
+                .map(|entry| (entry.key.into(), (entry.value, entry.revision)))
                 .collect(),
             revision,
             forgotten: revision,
@@ -74,19 +76,12 @@ impl Records {
     }
 
     fn get(&self, key: &str) -> Option<Entry> {
-        self.entries.get(key).cloned()
+        self.entries.get(key).map(|stored| entry(key, stored))
     }
 
     fn list(&self, prefix: &str) -> Listing {
-        let entries = self
-            .entries
-            .range(prefix.to_owned()..)
-            .map(|(_, entry)| entry);
         Listing {
-            entries: entries
-                .take_while(|entry| entry.key.starts_with(prefix))
-                .cloned()
-                .collect(),
+            entries: self.list_page(prefix, None, usize::MAX),
             revision: self.revision,
         }
     }
@@ -98,10 +93,9 @@ impl Records {
         };
         let found = self.entries.range::<str, _>((start, Bound::Unbounded));
         found
-            .map(|(_, entry)| entry)
-            .take_while(|entry| entry.key.starts_with(prefix))
+            .take_while(|(key, _)| key.starts_with(prefix))
             .take(max)
-            .cloned()
+            .map(|(key, stored)| entry(key, stored))
             .collect()
     }
 
@@ -141,7 +135,7 @@ impl Records {
     /// the number of transactions that are prepared but not applied yet; they must have no key in common with it.
     pub(super) fn prepare(&self, transaction: Transaction, ahead: u64) -> Result<Commit, Error> {
         for (key, precondition) in transaction.preconditions {
-            let current = self.entries.get(&key).map(|entry| entry.revision);
+            let current = self.entries.get(key.as_str()).map(|stored| stored.1);
             let holds = match precondition {
                 Precondition::Absent => current.is_none(),
                 Precondition::Present => current.is_some(),
@@ -164,7 +158,7 @@ impl Records {
                 })),
                 Write::Delete(key) => self
                     .entries
-                    .contains_key(&key)
+                    .contains_key(key.as_str())
                     .then_some(Change::Deleted(key)),
             })
             .collect();
@@ -193,13 +187,14 @@ impl Records {
         for change in &commit.changes {
             match change {
                 Change::Put(entry) => {
-                    let before = self.entries.insert(entry.key.clone(), entry.clone());
+                    let stored = (entry.value.clone(), entry.revision);
+                    let before = self.entries.insert(entry.key.as_str().into(), stored);
                     if before.is_none() {
                         self.adjust_counts(&entry.key, 1);
                     }
                 }
                 Change::Deleted(key) => {
-                    if self.entries.remove(key).is_some() {
+                    if self.entries.remove(key.as_str()).is_some() {
                         self.adjust_counts(key, -1);
                     }
                 }
@@ -244,6 +239,14 @@ impl Records {
             }
         }
         (events, seen)
+    }
+}
+
+fn entry(key: &str, (value, revision): &(Bytes, Revision)) -> Entry {
+    Entry {
+        key: key.to_owned(),
+        value: value.clone(),
+        revision: *revision,
     }
 }
 

@@ -17,6 +17,7 @@ pub mod etcd;
 mod faulty;
 mod follower;
 mod group_commit;
+mod group_read;
 mod history;
 pub mod memory;
 mod records;
@@ -28,6 +29,7 @@ pub use etcd::EtcdStore;
 pub use faulty::FaultyStore;
 pub use follower::Follower;
 pub use group_commit::GroupCommit;
+pub use group_read::GroupRead;
 pub use history::{Checkpoint, Comparison, Epoch, History};
 pub use memory::MemoryStore;
 
@@ -138,6 +140,9 @@ pub type Watch = mpsc::Receiver<WatchEvent>;
 /// How many events a watch buffers before its source waits.
 pub const WATCH_BUFFER: usize = 256;
 
+/// The operations that every store accepts in one request. They are nested in a request to etcd, which then accepts 125 by default.
+pub const OPERATIONS_MAX: usize = 120;
+
 /// The cluster's records. Every backend passes the same conformance suite.
 #[async_trait]
 pub trait Store: Send + Sync + std::fmt::Debug + 'static {
@@ -190,6 +195,19 @@ pub trait Store: Send + Sync + std::fmt::Debug + 'static {
         Ok(entries)
     }
 
+    /// Reads the first page of each prefix, up to its length, in one request. For at most [`OPERATIONS_MAX`] short pages of small
+    /// records.
+    ///
+    /// # Errors
+    /// When the store does not answer in time.
+    async fn list_first_pages(&self, pages: &[(String, usize)]) -> Result<Vec<Vec<Entry>>, Error> {
+        let mut listed = Vec::with_capacity(pages.len());
+        for (prefix, max) in pages {
+            listed.push(self.list_page(prefix, None, *max).await?);
+        }
+        Ok(listed)
+    }
+
     /// Counts the records under a prefix that is not empty. The stores do so without reading them.
     ///
     /// # Errors
@@ -201,6 +219,11 @@ pub trait Store: Send + Sync + std::fmt::Debug + 'static {
     /// Whether a transaction may have [`Precondition::FewerThan`]. Otherwise a limit on a count needs a guard record.
     fn checks_counts(&self) -> bool {
         false
+    }
+
+    /// The most writes, and again preconditions, of a commit that several transactions share.
+    fn operations_max(&self) -> usize {
+        OPERATIONS_MAX
     }
 
     /// Reads one record for a caller that can do without it. Fails after `timeout` if the store answers no requests at all, and

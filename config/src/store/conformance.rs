@@ -85,6 +85,12 @@ pub async fn lists_page_by_page(store: &dyn Store) {
         let keys: Vec<_> = page.into_iter().map(|entry| entry.key).collect();
         keys.join(" ")
     };
+    let pages = [("b/", 2), ("d/", 1), ("a/", 5)].map(|(prefix, max)| (prefix.to_owned(), max));
+    let listed = store.list_first_pages(&pages).await.unwrap();
+    assert_eq!(listed.len(), pages.len());
+    for ((prefix, max), page) in pages.iter().zip(listed) {
+        assert_eq!(page, store.list_page(prefix, None, *max).await.unwrap());
+    }
     assert_eq!(list(None, 9).await, "b/1 b/2 b/3 b/4");
     assert_eq!(list(None, 3).await, "b/1 b/2 b/3");
     assert_eq!(list(Some("b/3"), 3).await, "b/4");

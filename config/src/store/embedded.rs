@@ -1,6 +1,6 @@
 //! The embedded store: the records of a single node, in one file on its disk.
 //!
-//! Records are few and small, so all of them are held in memory as well: reads and watches never touch the disk. A commit is
+//! Records are small, so all of them are held in memory as well: reads and watches never touch the disk. A commit is
 //! synced to the disk before it is visible or acknowledged; concurrent commits share a sync. While the disk is full or fails,
 //! commits are refused and reads still work. Commits succeed again as soon as there is room.
 
@@ -20,6 +20,9 @@ use super::{Entry, Error, History, Listing, Revision, Store, Transaction, Watch}
 mod disk;
 mod file;
 mod group;
+
+/// Enough that a sync costs little for each write, and few enough that a commit takes milliseconds.
+const OPERATIONS_MAX: usize = 1_000;
 
 /// A store in a file, for one node.
 #[derive(Debug)]
@@ -89,6 +92,10 @@ impl Store for EmbeddedStore {
 
     fn checks_counts(&self) -> bool {
         true
+    }
+
+    fn operations_max(&self) -> usize {
+        OPERATIONS_MAX
     }
 
     async fn commit(&self, transaction: Transaction) -> Result<Revision, Error> {

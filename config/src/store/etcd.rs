@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use etcd_client::{GetOptions, KeyValue, ResponseHeader};
+use etcd_client::{GetOptions, KeyValue, ResponseHeader, Txn, TxnOp, TxnOpResponse};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -163,6 +163,10 @@ impl Store for EtcdStore {
         self.cluster
             .list_page(prefix, (after, Some(before)), max)
             .await
+    }
+
+    async fn list_first_pages(&self, pages: &[(String, usize)]) -> Result<Vec<Vec<Entry>>, Error> {
+        self.cluster.list_first_pages(pages).await
     }
 
     async fn count(&self, prefix: &str) -> Result<usize, Error> {
@@ -320,6 +324,30 @@ impl Cluster {
         self.record_header(listed.header.as_ref());
         let entries = listed.records.into_iter();
         Ok(entries.filter_map(|record| self.entry(record)).collect())
+    }
+
+    async fn list_first_pages(&self, pages: &[(String, usize)]) -> Result<Vec<Vec<Entry>>, Error> {
+        let range = |(prefix, max): &(String, usize)| {
+            // A limit of zero means none to etcd.
+            let limit = i64::try_from(*max).unwrap_or(i64::MAX).max(1);
+            let options = GetOptions::new().with_prefix().with_limit(limit);
+            TxnOp::get(self.full_key(prefix), Some(options))
+        };
+        let read = async |member: Arc<Member>| {
+            let request = Txn::new().and_then(Vec::from_iter(pages.iter().map(range)));
+            member.kv().await?.txn(request).await
+        };
+        let response = self.members.read(read).await?;
+        self.record_header(response.header());
+        let answers = response.op_responses().into_iter().zip(pages);
+        let listed = answers.map(|(answer, (_, max))| {
+            let TxnOpResponse::Get(mut page) = answer else {
+                return Vec::new();
+            };
+            let records = page.take_kvs().into_iter().take(*max);
+            records.filter_map(|record| self.entry(record)).collect()
+        });
+        Ok(listed.collect())
     }
 
     async fn count(&self, prefix: &str) -> Result<usize, Error> {

@@ -3,6 +3,7 @@
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 
+use futures_util::future::join_all;
 use parking_lot::Mutex;
 use protocol::Effect;
 use tokio::sync::{Notify, oneshot};
@@ -10,8 +11,8 @@ use tokio_util::task::TaskTracker;
 
 use super::{Error, Revision, Store, Transaction, Write};
 
-/// The writes of one commit, and again its preconditions. They are nested in a request to etcd, which then accepts 125 by default.
-const OPERATIONS_MAX: usize = 120;
+/// The commits that are made at once, if more waits than fits one.
+const COMMITS_MAX: usize = 4;
 /// The bytes that one commit writes, unless a single transaction has more: etcd accepts 1.5 MiB by default.
 const BYTES_MAX: usize = 512 << 10;
 
@@ -36,6 +37,14 @@ struct State {
 struct Pending {
     transaction: Transaction,
     reply: oneshot::Sender<Result<Revision, Error>>,
+}
+
+/// The size of a commit.
+#[derive(Debug, Default)]
+struct Size {
+    writes: usize,
+    preconditions: usize,
+    bytes: usize,
 }
 
 impl GroupCommit {
@@ -84,8 +93,8 @@ impl GroupCommit {
     }
 
     async fn run(self) {
-        while let Some(group) = self.next_group() {
-            self.commit_group(group).await;
+        while let Some(groups) = self.next_groups() {
+            join_all(groups.into_iter().map(|group| self.commit_group(group))).await;
             self.committed.notify_waiters();
             // So that those who waited for their turn join the next group.
             tokio::task::yield_now().await;
@@ -93,30 +102,32 @@ impl GroupCommit {
         self.committed.notify_waiters();
     }
 
-    /// Takes the oldest transactions that fit one commit and have no key in common.
-    fn next_group(&self) -> Option<Vec<Pending>> {
+    /// Takes the oldest transactions that have no key in common, in groups that fit one commit each.
+    fn next_groups(&self) -> Option<Vec<Vec<Pending>>> {
+        let operations_max = self.store.operations_max();
         let mut state = self.state.lock();
         state.waiting.retain(|pending| !pending.reply.is_closed());
-        let (mut keys, mut len) = (HashSet::new(), 0);
-        let (mut writes_len, mut preconditions_len, mut bytes) = (0, 0, 0);
+        let (mut keys, mut lens) = (HashSet::new(), Vec::<usize>::new());
+        let mut size = Size::default();
         for pending in &state.waiting {
-            let Transaction {
-                preconditions,
-                writes,
-            } = &pending.transaction;
-            writes_len += writes.len();
-            preconditions_len += preconditions.len();
-            let operations = writes_len.max(preconditions_len);
-            bytes += writes.iter().map(size).sum::<usize>();
-            let is_apart = pending.keys().all(|key| !keys.contains(key));
-            if len > 0 && (!is_apart || operations > OPERATIONS_MAX || bytes > BYTES_MAX) {
+            if pending.keys().any(|key| keys.contains(key)) {
+                break;
+            }
+            size.add(&pending.transaction);
+            if let Some(len) = lens.last_mut().filter(|_| size.fits(operations_max)) {
+                *len += 1;
+            } else if lens.len() < COMMITS_MAX {
+                size = Size::default();
+                size.add(&pending.transaction);
+                lens.push(1);
+            } else {
                 break;
             }
             keys.extend(pending.keys());
-            len += 1;
         }
-        state.is_running = len > 0;
-        (len > 0).then(|| state.waiting.drain(..len).collect())
+        state.is_running = !lens.is_empty();
+        let take = |len| state.waiting.drain(..len).collect();
+        (!lens.is_empty()).then(|| lens.into_iter().map(take).collect())
     }
 
     async fn commit_group(&self, mut group: Vec<Pending>) {
@@ -187,10 +198,19 @@ impl Pending {
     }
 }
 
-fn size(write: &Write) -> usize {
-    match write {
-        Write::Put(key, value) => key.len() + value.len(),
-        Write::Delete(key) => key.len(),
+impl Size {
+    fn add(&mut self, transaction: &Transaction) {
+        let bytes = transaction.writes.iter().map(|write| match write {
+            Write::Put(key, value) => key.len() + value.len(),
+            Write::Delete(key) => key.len(),
+        });
+        self.bytes += bytes.sum::<usize>();
+        self.writes += transaction.writes.len();
+        self.preconditions += transaction.preconditions.len();
+    }
+
+    fn fits(&self, operations_max: usize) -> bool {
+        self.writes.max(self.preconditions) <= operations_max && self.bytes <= BYTES_MAX
     }
 }
 
@@ -205,7 +225,6 @@ mod tests {
 
     use bytes::Bytes;
     use futures_util::FutureExt;
-    use futures_util::future::join_all;
 
     use super::*;
     use crate::store::{MemoryStore, Precondition};
@@ -226,6 +245,27 @@ mod tests {
         let revisions: BTreeSet<_> = results.into_iter().map(Result::unwrap).collect();
         assert_eq!(revisions.len(), 2);
         assert_eq!(store.list("k/").await.unwrap().entries.len(), 200);
+    }
+
+    #[test]
+    fn concurrent_commits_have_no_key_in_common() {
+        let group = GroupCommit::new(Arc::new(MemoryStore::new()));
+        let numbers = (0..130).chain([0]).chain(200..800);
+        let _results: Vec<_> = numbers
+            .map(|number| {
+                let (reply, result) = oneshot::channel();
+                let transaction = create(format!("k/{number}"));
+                let pending = Pending { transaction, reply };
+                group.state.lock().waiting.push_back(pending);
+                result
+            })
+            .collect();
+        let rounds = std::iter::from_fn(|| group.next_groups());
+        let lens = rounds.map(|groups| Vec::from_iter(groups.iter().map(Vec::len)));
+        assert_eq!(
+            Vec::from_iter(lens),
+            [vec![120, 10], vec![120; 4], vec![120, 1]]
+        );
     }
 
     #[tokio::test]

@@ -7,7 +7,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use config::store::{Error as StoreError, GroupCommit, Precondition, Transaction, Write};
+use config::store::{
+    Error as StoreError, GroupCommit, GroupRead, Precondition, Transaction, Write,
+};
 use config::{Revision, Store};
 use parking_lot::Mutex;
 use protocol::{Component, Effect, ErrorCode, ExecutionId, Failure, FunctionId, Space};
@@ -50,6 +52,7 @@ const UPLOAD_TIMEOUT_MS: u64 = 60_000;
 pub(crate) struct Groups {
     store: Arc<dyn Store>,
     commits: GroupCommit,
+    reads: GroupRead,
     usage: ParkedUsage,
     bytes_max: u64,
     sequence: Sequence,
@@ -103,6 +106,7 @@ impl Groups {
     pub(crate) fn new(store: Arc<dyn Store>, commits: GroupCommit, bytes_max: u64) -> Self {
         Self {
             usage: ParkedUsage::new(Arc::clone(&store), AREA),
+            reads: GroupRead::new(Arc::clone(&store)),
             store,
             commits,
             bytes_max,
@@ -176,7 +180,7 @@ impl Groups {
     }
 
     async fn read(&self, key: &str) -> Result<Option<(MemberRecord, Revision)>, StoreError> {
-        let Some(entry) = self.store.get(key).await? else {
+        let Some(entry) = self.reads.get(key).await? else {
             return Ok(None);
         };
         let record = serde_json::from_slice(&entry.value).map_err(|error| {

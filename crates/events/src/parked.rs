@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use config::Store;
-use config::store::{Error as StoreError, Write};
+use config::store::{Error as StoreError, GroupRead, Write};
 use futures_util::future::try_join_all;
 use protocol::{Effect, FunctionId, Space};
 use queue::Delivery;
@@ -30,11 +30,17 @@ const PART_BYTES: usize = 512 << 10;
 /// The size of the largest delivery, whose parts one transaction can still delete.
 pub(crate) const BYTES_MAX: usize = 64 * PART_BYTES;
 
+/// The size of the largest delivery that is read together with others.
+const SHARED_READ_BYTES_MAX: usize = 16 << 10;
+
 /// What each part counts for besides its class: its key, and the records of its owner.
 const OVERHEAD_BYTES: u64 = 512;
 
 /// How long counts are used. What other nodes add meanwhile can exceed the limit.
 const COUNTS_AGE_MAX: Duration = Duration::from_secs(1);
+
+/// The same while less than half of the room is used, and this node has added little: etcd visits every key that it counts.
+const LOW_COUNTS_AGE_MAX: Duration = Duration::from_secs(10);
 
 /// The pause before a request without room counts again. Those that are refused meanwhile share that count.
 const RECOUNT_PAUSE: Duration = Duration::from_millis(200);
@@ -66,6 +72,8 @@ struct Counts {
     /// The classes that had parts.
     classes: Vec<u32>,
     total: u64,
+    /// The part of the total that this node has reserved.
+    added: u64,
     spaces: HashMap<Space, u64>,
 }
 
@@ -104,6 +112,21 @@ impl Parked {
             encoded.extend_from_slice(&part.value);
         }
         Ok(Delivery::decode(&encoded))
+    }
+
+    /// Like [`Parked::load`]. A small delivery shares a request with other reads.
+    pub(crate) async fn load_shared(
+        &self,
+        store: &dyn Store,
+        reads: &GroupRead,
+    ) -> Result<Option<Delivery>, StoreError> {
+        match &self.keys()[..] {
+            [key] if self.bytes <= SHARED_READ_BYTES_MAX => {
+                let part = reads.get(key).await?;
+                Ok(part.and_then(|part| Delivery::decode(&part.value)))
+            }
+            _ => self.load(store).await,
+        }
     }
 
     fn keys(&self) -> Vec<String> {
@@ -184,7 +207,12 @@ impl ParkedUsage {
     ) -> Result<bool, StoreError> {
         let mut known = self.counts.lock().await;
         let current = known.take().filter(|counts| {
-            counts.read_at.elapsed() < COUNTS_AGE_MAX && Some(counts.read_at) > counted_after
+            let age_max = if counts.total < bytes_max / 2 && counts.added < bytes_max / 100 {
+                LOW_COUNTS_AGE_MAX
+            } else {
+                COUNTS_AGE_MAX
+            };
+            counts.read_at.elapsed() < age_max && Some(counts.read_at) > counted_after
         });
         let counts = match current {
             Some(counts) => counts,
@@ -203,6 +231,7 @@ impl ParkedUsage {
         }
         *own += bytes;
         counts.total += bytes;
+        counts.added += bytes;
         Ok(true)
     }
 
@@ -213,6 +242,7 @@ impl ParkedUsage {
             read_at,
             classes,
             total,
+            added: 0,
             spaces: HashMap::new(),
         })
     }

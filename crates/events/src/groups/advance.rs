@@ -121,7 +121,8 @@ impl Emitter {
         is_further: bool,
     ) -> Result<bool, Error> {
         let (groups, member, key) = (self.groups(), &record.member, record.member.key());
-        let parked = member.parked().load(&*groups.store).await?;
+        let parked = member.parked();
+        let parked = parked.load_shared(&*groups.store, &groups.reads).await?;
         let claimed = parked.and_then(|parked| match parked.origin {
             Origin::Execution(id) => executions::with_claim(parked, id, claim),
             _ => Some(turn::with_ticket(parked, &key, claim)),
@@ -160,7 +161,7 @@ impl Groups {
     async fn release_next(&self, group: &GroupId, limit: usize) -> Result<Step, Error> {
         let (prefix, head_key) = (group.prefix(), group.key(HEAD));
         retry_on_conflict!("a group", {
-            let mut page = self.store.list_page(&prefix, None, limit + 1).await?;
+            let mut page = self.reads.first_page(&prefix, limit + 1).await?;
             let is_whole = page.len() <= limit;
             let has_head = page.first().is_some_and(|first| first.key == head_key);
             let head = has_head.then(|| page.remove(0));

@@ -277,10 +277,20 @@ impl Emitter {
     /// # Errors
     /// When a space exceeds its quota, or the queue does not accept them.
     pub(crate) async fn enqueue(&self, deliveries: Vec<Delivery>) -> Result<(), Failure> {
+        let _permits = self.admit_queued(&deliveries).await?;
+        let queued = self.queue.enqueue(deliveries).await;
+        queued.map_err(|error| Failure::from(&error))
+    }
+
+    /// Checks the quotas of the spaces for these deliveries. Keep the result until they are queued.
+    pub(crate) async fn admit_queued(
+        &self,
+        deliveries: &[Delivery],
+    ) -> Result<impl Send + use<>, Failure> {
         let mut permits = Vec::new();
         if let Some(quotas) = self.node.quotas() {
             let mut counts: BTreeMap<&Space, usize> = BTreeMap::new();
-            for delivery in &deliveries {
+            for delivery in deliveries {
                 *counts.entry(&delivery.space).or_default() += 1;
             }
             for (space, count) in counts {
@@ -292,9 +302,7 @@ impl Emitter {
                 );
             }
         }
-        let queued = self.queue.enqueue(deliveries).await;
-        drop(permits);
-        queued.map_err(|error| Failure::from(&error))
+        Ok(permits)
     }
 
     fn waiting_of(&self, space: &Space) -> ExternalUsage {

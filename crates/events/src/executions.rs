@@ -37,6 +37,7 @@ mod delayed;
 pub(crate) mod deliver;
 mod grouped;
 mod index;
+mod joined;
 mod list;
 mod maintenance;
 mod notification;
@@ -429,7 +430,13 @@ impl Executions {
 
 impl Record {
     fn write(&self) -> Bytes {
-        protocol::stored::rewrite(&self.stored, self).into()
+        // One allocation for the usual record, and no spare capacity in what the embedded store keeps.
+        let mut json = Vec::with_capacity(1024);
+        serde_json::to_writer(&mut json, self).expect("a record can be serialized");
+        if !self.stored.is_empty() {
+            json = protocol::stored::keep_unknown::<Self>(&self.stored, json);
+        }
+        Bytes::copy_from_slice(&json)
     }
 }
 

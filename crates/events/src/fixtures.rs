@@ -1,4 +1,4 @@
-//! A node for the tests of this crate.
+//! A node and an emitter for the tests of this crate.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,12 +6,16 @@ use std::time::Duration;
 use actors::invoker::{Completed, Failed, Request};
 use async_trait::async_trait;
 use catalog::{Quotas, Registry};
+use config::{Settings, Store};
 use parking_lot::Mutex;
 use protocol::invocation::{Body, StartKind};
 use protocol::{Phases, Reply};
+use queue::MemoryQueue;
+use queue::backend::memory;
 use tokio::time::Instant;
 
-use crate::Node;
+use crate::testing::Posts;
+use crate::{Destinations, Emitter, Executions, Node};
 
 /// How long a test waits before it fails, on a paused clock.
 const BOUND: Duration = Duration::from_secs(30);
@@ -60,4 +64,34 @@ pub(crate) async fn until(what: &str, mut condition: impl FnMut() -> bool) {
         assert!(Instant::now() < bound, "timed out waiting until {what}");
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
+}
+
+/// An emitter with queues in memory, from which nothing delivers.
+pub(crate) fn emitter(store: Arc<dyn Store>, functions: Arc<TestNode>) -> Arc<Emitter> {
+    let mut settings = Settings::default();
+    settings.executions.grouped_bytes_max.0 = 2 << 20;
+    let new_queue = || {
+        let limits = memory::Limits {
+            len_max: 100,
+            bytes_max: 64 << 20,
+            function_share: 1.0,
+            space_share: 1.0,
+            lease_timeout: Duration::from_secs(86_400),
+        };
+        Arc::new(MemoryQueue::new(limits, memory::Meters::none()))
+    };
+    let destinations = Destinations {
+        settings: settings.destinations,
+        post: Arc::new(Posts::default()),
+        messages: Arc::new(Posts::default()),
+    };
+    let executions = Executions::new(store, settings.executions, "n1".into());
+    let emitter = Emitter::new(
+        functions,
+        executions,
+        new_queue(),
+        new_queue(),
+        destinations,
+    );
+    Arc::new(emitter)
 }

@@ -7,6 +7,8 @@ use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use config::Revision;
+use config::store::Transaction;
 use protocol::{
     AliasName, Component, Effect, ErrorCode, ExecutionId, Failure, FunctionId, Space,
     SubscriptionId,
@@ -212,6 +214,17 @@ pub enum DeliveryGuarantee {
     AtLeastOnce,
 }
 
+/// Where a queue stores its deliveries.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Location {
+    /// On this node's disk. No other process leases them.
+    Disk,
+    /// In the etcd of the config store. It supports [`Queue::enqueue_with`].
+    Store,
+    /// In memory, or on other servers.
+    Other,
+}
+
 /// How many deliveries may run at once, and how many more may start now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Permits {
@@ -241,6 +254,11 @@ pub trait Queue: Send + Sync + fmt::Debug + 'static {
     /// What it guarantees for each delivery.
     fn guarantee(&self) -> DeliveryGuarantee;
 
+    /// Where it stores its deliveries.
+    fn location(&self) -> Location {
+        Location::Other
+    }
+
     /// The servers that its backend has told it about, as `HOST:PORT`. They may be more than the settings name.
     async fn announced_servers(&self, _timeout: Duration) -> Vec<String> {
         Vec::new()
@@ -252,6 +270,19 @@ pub trait Queue: Send + Sync + fmt::Debug + 'static {
     /// # Errors
     /// [`Error::Full`], [`Error::TooLarge`] and [`Error::Unavailable`]: nothing was accepted. [`Error::MayBeAccepted`]: that is unknown.
     async fn enqueue(&self, deliveries: Vec<Delivery>) -> Result<(), Error>;
+
+    /// Accepts new deliveries and commits a transaction of the config store: both or neither. Returns the revision of the commit.
+    /// `None` if nothing was written because the queue cannot do this, or a precondition failed, possibly that of a concurrent call.
+    ///
+    /// # Errors
+    /// As [`Queue::enqueue`].
+    async fn enqueue_with(
+        &self,
+        _deliveries: Vec<Delivery>,
+        _transaction: Transaction,
+    ) -> Result<Option<Revision>, Error> {
+        Ok(None)
+    }
 
     /// Leases deliveries that are due, at most one for each free permit. Functions take turns, within the share that
     /// [`Permits::allow_another`] gives each. Does not wait.

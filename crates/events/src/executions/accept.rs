@@ -1,6 +1,6 @@
 //! Accepts asynchronous invocations: one execution per idempotency key.
 //!
-//! A record and its key are written together, then the invocation is queued, and then the client gets its response. If the node
+//! Where `joined.rs` cannot store and queue it in one step, a record and its key are written together, then the invocation is queued, and then the client gets its response. If the node
 //! dies before the last step, it leaves a record with status `accepted`, which no client knows of. A concurrent call with the
 //! same key waits for a while, then claims the record and queues the invocation itself; a delivery that the first node may have
 //! queued is void, as it has an earlier claim. A record that is never claimed is swept with its key.
@@ -19,6 +19,7 @@ use sha2::{Digest, Sha256};
 use support::Backoff;
 use tokio::time::{Duration, Instant};
 
+use super::joined::Queueing;
 use super::{Error, Executions, KEYS, Record, VersionedRecord, count, execution_key};
 use crate::groups::Position;
 
@@ -65,10 +66,16 @@ pub struct IdempotencyKey<'a> {
 pub enum Accepted {
     /// The caller must queue it, and then call [`Executions::mark_queued`], or [`Executions::withdraw`] if that failed.
     New(Box<Claim>),
-    /// The execution waits in the store, or the key already names it and it was queued before.
+    /// The execution is queued or waits in the store, since this call or an earlier one with its key.
     Known(ExecutionId, Status),
     /// The key names this execution, whose record has expired.
     Expired(ExecutionId),
+}
+
+/// Where the delivery of a new execution is stored with its record.
+pub(super) enum Placement<'a> {
+    Parked(Parking<'a>),
+    Queued(Queueing<'a>),
 }
 
 /// How an execution waits in the store, for its time or for its group.
@@ -124,11 +131,11 @@ impl Executions {
         self.accept_with(new, None).await
     }
 
-    /// Like [`Executions::accept`]. With `parking`, a new execution is stored with its delivery, and is complete after that write.
+    /// Like [`Executions::accept`]. With a placement, a new execution is stored with its delivery, and is complete then.
     pub(super) async fn accept_with(
         &self,
         new: &NewExecution<'_>,
-        parking: Option<&Parking<'_>>,
+        mut placement: Option<&Placement<'_>>,
     ) -> Result<Accepted, Error> {
         let claim_at = Instant::now() + self.settings.claim_after;
         let key = new.key.as_ref().map(|key| key_of(new, key));
@@ -153,16 +160,25 @@ impl Executions {
                 KeyLookup::Free(precondition) => {
                     let key = key.as_ref().zip(payload.as_ref());
                     let (record, transaction) = self.new_record(new, key, precondition);
-                    if let Some(parking) = parking {
-                        let id = record.execution.id;
-                        let stored = self.store_parked(record, transaction, parking);
-                        match Box::pin(stored).await {
-                            Ok(()) => return Ok(Accepted::Known(id, Status::Queued)),
-                            Err(Error::Store(StoreError::Precondition { .. })) => continue,
-                            Err(error) => return Err(error),
+                    let queued = Accepted::Known(record.execution.id, Status::Queued);
+                    match placement {
+                        Some(Placement::Parked(parking)) => {
+                            let stored = self.store_parked(record, transaction, parking);
+                            match Box::pin(stored).await {
+                                Err(Error::Store(StoreError::Precondition { .. })) => continue,
+                                stored => return stored.map(|()| queued),
+                            }
                         }
+                        Some(Placement::Queued(queueing)) => {
+                            if self.store_queued(record, transaction, queueing).await? {
+                                return Ok(queued);
+                            }
+                            // In separate steps, the keys of other calls cannot make this one fail.
+                            placement = None;
+                            continue;
+                        }
+                        None => self.store_new(record, transaction).await,
                     }
-                    self.store_new(record, transaction).await
                 }
                 KeyLookup::Removed => continue,
                 KeyLookup::BeingQueued(stored) => self.claim(new.space, *stored).await,

@@ -69,12 +69,12 @@ impl Executions {
     }
 
     /// Frees the room of a delivery that waits on this node. One that is leased, or stays after an error, ends as void.
-    async fn remove_waiting(&self, id: DeliveryId) {
+    pub(super) async fn remove_waiting(&self, id: DeliveryId) {
         if let Some(queue) = &self.queue
             && queue.has_waiting(id)
             && let Err(error) = queue.cancel(id).await
         {
-            tracing::debug!(delivery = %id, %error, "removing the delivery of a cancelled execution failed");
+            tracing::debug!(delivery = %id, %error, "removing the delivery of a cancelled or refused execution failed");
         }
     }
 }

@@ -70,10 +70,10 @@ pub(crate) async fn run(
     let mut submitted = read(delivery)?;
     let executions = emitter.executions();
     let prepared = executions.prepare(&delivery.space, id, submitted.claim, attempts_max(attempt));
-    let mut run = match prepared
-        .await
-        .map_err(|error| record_failure(&error, Effect::Refused))?
-    {
+    let mut run = match prepared.await.map_err(|error| match error {
+        super::Error::Failed(failure) => failure,
+        error => record_failure(&error, Effect::Refused),
+    })? {
         BeginOutcome::Run(run) => run,
         BeginOutcome::Exhausted(used) => {
             return Err(attempts_exhausted(used, attempts_max(attempt)));

@@ -29,7 +29,10 @@ impl RecentRecords {
         }
         let slot = previous.remove(&id).unwrap_or_default();
         if current.len() >= GENERATION_LEN {
-            *previous = std::mem::take(current);
+            let oldest = std::mem::replace(previous, std::mem::take(current));
+            // A slot that is in use stays, so that others still wait for its lock.
+            let in_use = oldest.into_iter();
+            previous.extend(in_use.filter(|(_, slot)| Arc::strong_count(slot) > 1));
         }
         current.insert(id, Arc::clone(&slot));
         slot
@@ -75,5 +78,21 @@ impl RecentRecords {
         for generation in &mut *self.0.lock() {
             generation.remove(&id);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slot_in_use_outlasts_all_generations() {
+        let new_id = || ExecutionId::at(std::time::SystemTime::now());
+        let (recent, id) = (RecentRecords::default(), new_id());
+        let slot = recent.slot(id);
+        for _ in 0..3 * GENERATION_LEN {
+            recent.slot(new_id());
+        }
+        assert!(Arc::ptr_eq(&slot, &recent.slot(id)));
     }
 }

@@ -120,7 +120,8 @@ impl Executions {
                 .then(Vec::new)
         });
         let Some((record, _)) = changed.await? else {
-            tracing::info!(execution = %id, %space, "delivery skipped: the record of its execution has expired");
+            self.confirm_unrecorded(space, id).await?;
+            tracing::info!(execution = %id, %space, "delivery skipped: its execution was not accepted, or its record has expired");
             return Ok(BeginOutcome::Obsolete);
         };
         if may_start(&record) {
@@ -271,6 +272,7 @@ impl Executions {
             Some(Vec::new())
         });
         let Some((record, is_ended)) = changed.await? else {
+            self.confirm_unrecorded(space, id).await?;
             return Ok(None);
         };
         if is_ended {

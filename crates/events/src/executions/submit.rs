@@ -1,5 +1,5 @@
-//! Submits asynchronous invocations: records the execution, queues it, and marks it as queued. A delayed one, or one that
-//! waits for its group, is parked in the store instead.
+//! Submits asynchronous invocations: records the execution and queues it. A delayed one, or one that waits for its group, is parked
+//! in the store instead.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -12,7 +12,8 @@ use protocol::{Component, Effect, ErrorCode, ExecutionId, Failure, Feature, Func
 use queue::{Delivery, Origin};
 use serde::{Deserialize, Serialize};
 
-use super::accept::Parking;
+use super::accept::{Parking, Placement};
+use super::joined::Queueing;
 use super::{Accepted, Error, IdempotencyKey, NewExecution, delivery_id};
 use crate::emit::Emitter;
 use crate::loops;
@@ -162,14 +163,24 @@ pub async fn submit(
     }
     let is_parked = is_grouped
         || (not_before.is_some() && emitter.node().cluster_supports(Feature::ExecutionTimers));
-    let unclaimed = |id| delivery(&request, &new, id, 0);
-    let parking = Parking {
-        make_delivery: &unclaimed,
-        position,
-        workflow_name,
+    // A parked delivery is claimed when it is released.
+    let make_delivery = &|id| delivery(&request, &new, id, u32::from(!is_parked));
+    let placement = if is_parked {
+        Some(Placement::Parked(Parking {
+            make_delivery,
+            position,
+            workflow_name,
+        }))
+    } else {
+        let queueing = Queueing {
+            emitter,
+            make_delivery,
+        };
+        queueing
+            .is_possible()
+            .then_some(Placement::Queued(queueing))
     };
-    let parking = is_parked.then_some(&parking);
-    let accepted = executions.accept_with(&new, parking).await;
+    let accepted = executions.accept_with(&new, placement.as_ref()).await;
     let accepted = accepted.map_err(|error| match error {
         // Whatever the store did: nothing is queued yet, so nothing runs.
         Error::Store(error) if !is_parked => {

@@ -16,6 +16,7 @@ use super::*;
 
 mod attempts;
 mod delayed;
+mod joined;
 mod notification;
 mod retention;
 mod synchronous;

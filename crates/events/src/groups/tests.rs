@@ -3,24 +3,21 @@
 use std::time::Duration;
 
 use actors::invoker::Request;
-use config::Settings;
 use config::store::FaultyStore;
 use protocol::event::cloudevents::PARTITION_KEY;
 use protocol::invocation::TraceContext;
 use protocol::{Event, Function, InvocationId, Subscription};
-use queue::backend::memory;
-use queue::{Attempt, Completion, Deliver, Leased, MemoryQueue, Outcome, Permits};
+use queue::{Attempt, Completion, Deliver, Leased, Outcome, Permits};
 use serde_json::json;
 use tokio::sync::watch;
 
 use super::check::CHECK_AFTER_MS;
 use super::timers::LEASE_MS;
 use super::*;
+use crate::Invocations;
 use crate::emit::{Emission, Emitter};
 use crate::executions::{Options, Start, submit};
-use crate::fixtures::{TestNode, until};
-use crate::testing::Posts;
-use crate::{Destinations, Executions, Invocations};
+use crate::fixtures::{TestNode, emitter, until};
 
 const DAY: Duration = Duration::from_secs(86_400);
 
@@ -30,39 +27,10 @@ struct Cluster {
     nodes: [Arc<Emitter>; 2],
 }
 
-fn node(store: Arc<dyn Store>, functions: Arc<TestNode>) -> Arc<Emitter> {
-    let mut settings = Settings::default();
-    settings.executions.grouped_bytes_max.0 = 2 << 20;
-    let new_queue = || {
-        let limits = memory::Limits {
-            len_max: 100,
-            bytes_max: 64 << 20,
-            function_share: 1.0,
-            space_share: 1.0,
-            lease_timeout: DAY,
-        };
-        Arc::new(MemoryQueue::new(limits, memory::Meters::none()))
-    };
-    let destinations = Destinations {
-        settings: settings.destinations,
-        post: Arc::new(Posts::default()),
-        messages: Arc::new(Posts::default()),
-    };
-    let executions = Executions::new(store, settings.executions, "n1".into());
-    let emitter = Emitter::new(
-        functions,
-        executions,
-        new_queue(),
-        new_queue(),
-        destinations,
-    );
-    Arc::new(emitter)
-}
-
 impl Cluster {
     fn new(limit: u32) -> Self {
         let (store, functions) = (Arc::<FaultyStore>::default(), Arc::<TestNode>::default());
-        let nodes = [(); 2].map(|()| node(Arc::clone(&store) as _, Arc::clone(&functions)));
+        let nodes = [(); 2].map(|()| emitter(Arc::clone(&store) as _, Arc::clone(&functions)));
         let cluster = Self {
             store,
             functions,

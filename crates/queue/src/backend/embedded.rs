@@ -22,7 +22,7 @@ use tokio::sync::Semaphore;
 use super::limits::count;
 use super::{
     Audit, Backlog, Bound, Change, Counters, Delivery, DeliveryGuarantee, DeliveryId, DlqEntry,
-    Error, Lease, Leased, Limits, Outcome, Permits, Queue, Stats,
+    Error, Lease, Leased, Limits, Location, Outcome, Permits, Queue, Stats,
 };
 use super::{clock, record};
 use crate::delivery::log_throttle::LogThrottle;
@@ -209,6 +209,10 @@ impl EmbeddedQueue {
 impl Queue for EmbeddedQueue {
     fn guarantee(&self) -> DeliveryGuarantee {
         DeliveryGuarantee::AtLeastOnce
+    }
+
+    fn location(&self) -> Location {
+        Location::Disk
     }
 
     async fn enqueue(&self, mut deliveries: Vec<Delivery>) -> Result<(), Error> {

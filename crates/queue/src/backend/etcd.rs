@@ -5,7 +5,7 @@
 //! so a node that is killed may have made deliveries whose end is not stored. A node without a session accepts, leases and settles
 //! nothing.
 //!
-//! `keys.rs` has the keys in etcd, `transaction.rs` changes them, `session.rs` keeps the session alive, `held.rs` is what the node holds
+//! `keys.rs` has the keys in etcd, `transaction.rs` changes them, `accept.rs` adds deliveries, `session.rs` keeps the session alive, `held.rs` is what the node holds
 //! in memory, and `audit.rs` compares that with etcd. `writer.rs` is the task that writes changes, `cluster_view.rs` the one that
 //! watches the other nodes. `takeover.rs` and `handover.rs` move deliveries between nodes, `dead.rs` has the dead letters, `cancel.rs`
 //! asks other nodes to cancel a delivery, and `maintenance.rs` is what one node does for all.
@@ -15,8 +15,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use config::Revision;
 use config::etcd::Members;
 use config::settings::EtcdSettings;
+use config::store::Transaction;
 use metrics::{Counter, Gauge};
 use protocol::{Generation, NodeId, Space};
 use tokio::sync::oneshot;
@@ -25,13 +27,13 @@ use tokio_util::sync::DropGuard;
 use tokio_util::task::TaskTracker;
 
 use super::lease_table::{LeasedEntry, micros};
-use super::limits::{count, room};
-use super::record::{self, Put, Record};
+use super::limits::count;
 use super::{
     Audit, Backlog, Change, Counters, Delivery, DeliveryGuarantee, DeliveryId, DlqEntry, Error,
-    Lease, Leased, Limits, Outcome, Permits, Queue, Stats,
+    Lease, Leased, Limits, Location, Outcome, Permits, Queue, Stats,
 };
 
+mod accept;
 mod audit;
 mod cancel;
 mod cluster_view;
@@ -53,7 +55,7 @@ pub use super::FailureDetector;
 use held::{Batch, BatchEntry};
 pub use import::{check_import, import};
 use keys::Keys;
-use shared::{Job, Shared, unavailable};
+use shared::{Job, JobResult, Shared, unavailable};
 use transaction::{Changes, Op};
 
 /// The largest batch that is accepted, in bytes. The largest request that etcd accepts is half as large again.
@@ -188,47 +190,32 @@ impl Queue for EtcdQueue {
         DeliveryGuarantee::AtLeastOnce
     }
 
+    fn location(&self) -> Location {
+        Location::Store
+    }
+
     async fn enqueue(&self, mut deliveries: Vec<Delivery>) -> Result<(), Error> {
-        let shared = &self.shared;
         {
-            let state = shared.state.lock();
+            let state = self.shared.state.lock();
             deliveries
                 .retain(|delivery| !state.held.lease_table.entries.contains_key(&delivery.id));
         }
-        if deliveries.is_empty() {
-            return Ok(());
+        if !deliveries.is_empty() {
+            self.shared.accept(deliveries, Changes::default()).await?;
         }
-        let now = shared.clock.now();
-        let body = Record::Put(Put::accepted(&deliveries, now)).write();
-        if body.len() > BATCH_BYTES_MAX {
-            return Err(Error::TooLarge {
-                bytes: body.len(),
-                max: BATCH_BYTES_MAX,
-            });
-        }
-        let bytes: usize = deliveries.iter().map(room).sum();
-        let written = {
-            let mut state = shared.state.lock();
-            let session = state.accepting()?;
-            if deliveries.iter().all(Delivery::is_of_workflow) {
-                state.room_for_workflows()?;
-            } else {
-                state.room_for(bytes as u64, shared.options.cluster_bytes_max)?;
-            }
-            let lanes = state.held.lease_table.admit(&deliveries)?;
-            let number = state.held.number();
-            let batch = Batch::accepted(number, deliveries, lanes, record::since(now));
-            let key = shared.keys.batch(session, number);
-            shared.update_meters(&mut state);
-            shared.push(
-                &mut state,
-                Job::holding(batch, true, vec![Op::Put(key, body)]),
-            )
-        };
-        fault_point!("etcd.accept.before_commit");
-        answered(written).await?;
-        fault_point!("etcd.accept.committed");
         Ok(())
+    }
+
+    async fn enqueue_with(
+        &self,
+        deliveries: Vec<Delivery>,
+        transaction: Transaction,
+    ) -> Result<Option<Revision>, Error> {
+        let Some(changes) = accept::changes_of(transaction, &self.shared.keys) else {
+            return Ok(None);
+        };
+        let revision = self.shared.accept(deliveries, changes).await?;
+        Ok(revision.map(|revision| Revision(revision.unsigned_abs())))
     }
 
     async fn lease(&self, permits: Permits) -> Result<Vec<Leased>, Error> {
@@ -420,7 +407,11 @@ fn leased(taken: LeasedEntry<BatchEntry>, now: u64) -> Leased {
 }
 
 /// Waits for the result of a job.
-async fn answered(written: oneshot::Receiver<Result<bool, Error>>) -> Result<bool, Error> {
+async fn answered(written: oneshot::Receiver<JobResult>) -> Result<bool, Error> {
+    Ok(written_at(written).await?.is_some())
+}
+
+async fn written_at(written: oneshot::Receiver<JobResult>) -> JobResult {
     let lost = || Error::MayBeAccepted("the session of this node ended meanwhile".into());
     written.await.unwrap_or_else(|_| Err(lost()))
 }

@@ -22,6 +22,7 @@ mod bounds;
 mod dead;
 mod full;
 mod outage;
+mod records;
 mod takeover;
 
 const MANY: Permits = Permits {

@@ -20,6 +20,8 @@ pub(super) struct SessionId(pub(super) u64);
 #[derive(Debug)]
 pub(super) struct Keys {
     root: String,
+    /// The prefix of the config store's records.
+    store_root: String,
 }
 
 /// The keys from `from` on, up to and without `end`.
@@ -42,7 +44,13 @@ impl Keys {
     pub(super) fn new(settings: &EtcdSettings, cluster_id: &str) -> Self {
         Self {
             root: format!("{}/{cluster_id}/queue/", settings.prefix),
+            store_root: format!("{}/{cluster_id}/", settings.prefix),
         }
+    }
+
+    /// The key in etcd of a record of the config store.
+    pub(super) fn of_store(&self, key: &str) -> String {
+        format!("{}{key}", self.store_root)
     }
 
     pub(super) fn session(&self, id: SessionId) -> String {

@@ -106,9 +106,11 @@ pub(super) struct Job {
     pub(super) has_room: bool,
     /// By how much it changes the number of dead letters.
     pub(super) dead: i64,
-    /// Gets true when it was written, and false when a guard did not hold.
-    pub(super) reply: Option<oneshot::Sender<Result<bool, Error>>>,
+    pub(super) reply: Option<oneshot::Sender<JobResult>>,
 }
+
+/// The revision at which a job was written; `None` when a guard did not hold.
+pub(super) type JobResult = Result<Option<i64>, Error>;
 
 impl Shared {
     pub(super) fn new(members: Members, keys: Keys, options: Options, meters: Meters) -> Self {
@@ -148,11 +150,7 @@ impl Shared {
     }
 
     /// Hands a job to the writer. The receiver gets its result.
-    pub(super) fn push(
-        &self,
-        state: &mut State,
-        mut job: Job,
-    ) -> oneshot::Receiver<Result<bool, Error>> {
+    pub(super) fn push(&self, state: &mut State, mut job: Job) -> oneshot::Receiver<JobResult> {
         let (reply, written) = oneshot::channel();
         job.reply = Some(reply);
         state.jobs.push_back(job);
@@ -384,7 +382,7 @@ impl State {
             }
             if let Some(reply) = job.reply {
                 // An error means that the caller has gone.
-                let _ = reply.send(Ok(true));
+                let _ = reply.send(Ok(Some(revision)));
             }
         }
         self.cluster.note_dead(revision, dead);
@@ -392,7 +390,7 @@ impl State {
     }
 
     /// Refuses a job that was not written, and releases its room.
-    pub(super) fn refuse(&mut self, job: Job, answer: Result<bool, Error>) {
+    pub(super) fn refuse(&mut self, job: Job, answer: JobResult) {
         if job.has_room {
             for (_, entry) in job.batches.iter().flat_map(|batch| &batch.entries) {
                 self.held
@@ -463,6 +461,12 @@ impl Cluster {
 }
 
 impl Job {
+    /// Whether it needs a transaction of its own. New deliveries share one in spite of their guards, which rarely fail.
+    pub(super) fn is_alone(&self) -> bool {
+        let is_new = self.has_room && self.dead == 0;
+        !is_new && !self.changes.guards.is_empty()
+    }
+
     fn refuse(self, why: &str) {
         if let Some(reply) = self.reply {
             let _ = reply.send(Err(unavailable(why)));

@@ -73,7 +73,7 @@ pub(super) struct Changes {
     pub(super) ops: Vec<Op>,
 }
 
-/// A key that must not have been changed since this revision.
+/// A key that must not have been changed since this revision; with revision 0, one that must not exist.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Guard {
     pub(super) key: String,

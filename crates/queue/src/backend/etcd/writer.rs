@@ -1,6 +1,7 @@
 //! The task that writes the changes of this node to etcd. It collects what waits, and has one transaction at a time on its way, so that
 //! many callers share one proposal.
 
+use std::collections::HashSet;
 use std::time::Duration;
 
 use support::failure_log::{FailureLog, FailureSummary};
@@ -65,10 +66,10 @@ impl Shared {
                         self.finish_written(transaction, revision);
                         break;
                     }
-                    Ok(CommitOutcome::Refused) => {
-                        self.finish_refused(transaction);
-                        break;
-                    }
+                    Ok(CommitOutcome::Refused) => match self.refuse_guarded(transaction) {
+                        Some(rest) => transaction = rest,
+                        None => break,
+                    },
                     Ok(CommitOutcome::Lost) => {
                         return "others declared this node dead, or its session in etcd expired"
                             .to_owned();
@@ -129,7 +130,7 @@ impl Shared {
         let mut state = self.state.lock();
         let mut unwritten = UnwrittenChanges::default();
         let mut jobs = Vec::new();
-        let is_alone = (state.jobs.front()).is_some_and(|job| !job.changes.guards.is_empty());
+        let is_alone = state.jobs.front().is_some_and(Job::is_alone);
         if is_alone {
             jobs.extend(state.jobs.pop_front());
         } else {
@@ -167,15 +168,25 @@ impl Shared {
         self.written.notify_waiters();
     }
 
-    fn finish_refused(&self, transaction: Transaction) {
+    /// Refuses the jobs with guards, one of which has failed. Returns the rest of the transaction, if there is any.
+    fn refuse_guarded(&self, transaction: Transaction) -> Option<Transaction> {
+        let Transaction {
+            mut status,
+            unwritten,
+            mut jobs,
+            ..
+        } = transaction;
         let mut state = self.state.lock();
-        (state.is_writing, state.commit_error) = (false, None);
-        for job in transaction.jobs {
-            state.refuse(job, Ok(false));
+        for job in jobs.extract_if(.., |job| !job.changes.guards.is_empty()) {
+            state.refuse(job, Ok(None));
         }
+        let has_rest = !jobs.is_empty() || !unwritten.ops.is_empty();
+        (state.is_writing, state.commit_error) = (has_rest, None);
         self.update_meters(&mut state);
         drop(state);
         self.written.notify_waiters();
+        status.number = rand::random();
+        has_rest.then(|| Transaction::new(status, unwritten, jobs))
     }
 
     /// Refuses all callers after a failure. A transaction that may have been written stays as it is, until its result is known.
@@ -235,10 +246,13 @@ impl Transaction {
     }
 }
 
-/// Takes the jobs that fit, up to the first one that needs a transaction of its own.
+/// Takes the jobs that fit, up to the first one that needs a transaction of its own, or guards the same key as another: etcd refuses
+/// to write a key twice.
 fn take_jobs(state: &mut State, jobs: &mut Vec<Job>, room: &mut TransactionRoom) {
+    let mut guarded = HashSet::new();
     while let Some(job) = state.jobs.front() {
-        if !job.changes.guards.is_empty() || !room.take(&job.changes.ops) {
+        let is_apart = (job.changes.guards.iter()).all(|guard| guarded.insert(guard.key.clone()));
+        if job.is_alone() || !is_apart || !room.take(&job.changes.ops) {
             return;
         }
         jobs.extend(state.jobs.pop_front());

@@ -1,0 +1,119 @@
+//! Stores a new execution as `queued` at once, which saves the write that confirms its delivery. No such record may be left without
+//! a delivery (docs/adr/0082):
+//!
+//! - A queue in the store's etcd writes both in one transaction.
+//! - A single node writes the delivery first. Its own delivery loop waits for the record, and skips a delivery that gets none.
+
+use config::Revision;
+use config::store::{Error as StoreError, Precondition, Transaction, Write};
+use protocol::execution::Status;
+use protocol::{Effect, ExecutionId, Failure, Space};
+use queue::{Delivery, Location};
+
+use super::deliver::changed_meanwhile;
+use super::{Error, Executions, Record, VersionedRecord, count, execution_key};
+use crate::emit::Emitter;
+
+/// How a new execution is queued.
+pub(super) struct Queueing<'a> {
+    pub(super) emitter: &'a Emitter,
+    pub(super) make_delivery: &'a (dyn Fn(ExecutionId) -> Delivery + Sync),
+}
+
+impl Queueing<'_> {
+    /// Whether the queue and the store allow it.
+    pub(super) fn is_possible(&self) -> bool {
+        match self.emitter.queue().location() {
+            Location::Store => true,
+            // A write to etcd can take effect after the delivery loop has stopped waiting for it.
+            Location::Disk => self.emitter.executions().store.etcd().is_none(),
+            Location::Other => false,
+        }
+    }
+}
+
+impl Executions {
+    /// Stores and queues a new execution, together with the transaction; false if a precondition failed.
+    ///
+    /// # Cancel safety
+    /// After the future is dropped, the execution either runs or does not exist.
+    pub(super) async fn store_queued(
+        &self,
+        mut record: Record,
+        mut transaction: Transaction,
+        queueing: &Queueing<'_>,
+    ) -> Result<bool, Error> {
+        let (emitter, id) = (queueing.emitter, record.execution.id);
+        record.execution.status = Status::Queued;
+        let key = execution_key(&record.execution.space, id);
+        transaction.writes.push(Write::Put(key, record.write()));
+        let delivery = (queueing.make_delivery)(id);
+        // Its delivery waits for this lock before it looks for the record.
+        let slot = self.recent.slot(id);
+        let mut recent = slot.lock().await;
+        let written = if emitter.queue().location() == Location::Store {
+            write_together(emitter, delivery, transaction).await
+        } else {
+            self.write_in_order(emitter, delivery, transaction).await
+        };
+        let Some(revision) = written? else {
+            return Ok(false);
+        };
+        *recent = Some(VersionedRecord { record, revision });
+        count(Status::Accepted);
+        Ok(true)
+    }
+
+    /// Confirms that an execution without a record will get none, before its delivery is dropped. A single node may still be writing
+    /// it for a client that has gone, or after a disk failure, so this takes its turn behind those writes.
+    pub(super) async fn confirm_unrecorded(
+        &self,
+        space: &Space,
+        id: ExecutionId,
+    ) -> Result<(), Error> {
+        if self.store.etcd().is_some() {
+            return Ok(());
+        }
+        let absent = Transaction {
+            preconditions: vec![(execution_key(space, id), Precondition::Absent)],
+            writes: Vec::new(),
+        };
+        match self.commits.commit(absent).await {
+            Ok(_) => Ok(()),
+            Err(StoreError::Precondition { .. }) => Err(changed_meanwhile().into()),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    async fn write_in_order(
+        &self,
+        emitter: &Emitter,
+        delivery: Delivery,
+        transaction: Transaction,
+    ) -> Result<Option<Revision>, Failure> {
+        let delivery_id = delivery.id;
+        emitter.enqueue(vec![delivery]).await?;
+        let error = match self.commits.commit(transaction).await {
+            Ok(revision) => return Ok(Some(revision)),
+            Err(error) => error,
+        };
+        if error.effect() == Effect::Refused {
+            self.remove_waiting(delivery_id).await;
+        }
+        match error {
+            StoreError::Precondition { .. } => Ok(None),
+            error => Err(Failure::from(&error)),
+        }
+    }
+}
+
+async fn write_together(
+    emitter: &Emitter,
+    delivery: Delivery,
+    transaction: Transaction,
+) -> Result<Option<Revision>, Failure> {
+    let deliveries = vec![delivery];
+    let _permits = emitter.admit_queued(&deliveries).await?;
+    let written = emitter.queue().enqueue_with(deliveries, transaction).await;
+    written.map_err(|error| Failure::from(&error))
+}

@@ -38,7 +38,7 @@ pub(super) async fn submit_all<F: Future<Output = Outcome>>(
                     outcomes[index] = Err(error.clone());
                 } else {
                     indexes.push(index);
-                    calls.push(submit(index));
+                    calls.push(Box::pin(submit(index)));
                 }
             }
             let submitted = join_all(calls).await;

@@ -8,6 +8,7 @@ const { setTimeout: sleep } = require('node:timers/promises');
 const { request } = require('./http.js');
 
 const POLL_INTERVAL_MS = 10;
+const JOBS_PER_MS_MAX = 30;
 const BATCH_JOBS = 1000;
 const GROUPS = 1000;
 const TEXT = 'x'.repeat(100);
@@ -64,7 +65,10 @@ async function main() {
     };
     const begun = performance.now();
     await Promise.all(Array.from({ length: Number(producers) }, produce));
-    while ((await system.countResults()) < total) await sleep(POLL_INTERVAL_MS);
+    for (let left; (left = total - (await system.countResults())) > 0; ) {
+      // Counting costs the server time, so the pause grows with what is left.
+      await sleep(Math.max(POLL_INTERVAL_MS, left / JOBS_PER_MS_MAX));
+    }
     console.log((performance.now() - begun) / 1000);
   }
   process.exit();

@@ -249,11 +249,12 @@ impl Workload {
             store_url: etcd.as_ref().map(Etcd::url),
             ..NodeOptions::default()
         };
-        // The sandbox starts no etcd of its own. One function gets a quarter of the permits.
+        // The sandbox starts no etcd of its own.
         let builder = Sandbox::builder().embedded().node(options);
         // All jobs of a run may wait in groups.
         let builder = builder.env("HEARTH_EXECUTIONS__GROUPED_BYTES_MAX", "256MiB");
-        let permits = (4 * CONCURRENCY).to_string();
+        // One function gets a quarter of the permits. A job keeps its permit, but not its slot, while its result is stored.
+        let permits = (8 * CONCURRENCY).to_string();
         let sandbox = builder.env("HEARTH_QUEUE__PERMITS", &permits).start().await;
         let url = format!("http://{}/", self.webhook.address());
         let mut record = Record::http("job", &url).concurrency(CONCURRENCY);

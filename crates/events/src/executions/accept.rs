@@ -1,9 +1,9 @@
 //! Accepts asynchronous invocations: one execution per idempotency key.
 //!
-//! Where `joined.rs` cannot store and queue it in one step, a record and its key are written together, then the invocation is queued, and then the client gets its response. If the node
-//! dies before the last step, it leaves a record with status `accepted`, which no client knows of. A concurrent call with the
-//! same key waits for a while, then claims the record and queues the invocation itself; a delivery that the first node may have
-//! queued is void, as it has an earlier claim. A record that is never claimed is swept with its key.
+//! Where `joined.rs` cannot store and queue it in one step, a record and its key are written together, then the invocation is queued,
+//! and then the client gets its response. If the node dies before the last step, it leaves a record with status `accepted`, which no
+//! client knows of. A concurrent call with the same key waits for a while, then claims the record and queues the invocation itself; a
+//! delivery that the first node may have queued is void, as it has an earlier claim. A record that is never claimed is swept with its key.
 
 use std::time::SystemTime;
 

@@ -197,8 +197,7 @@ impl Queue for EtcdQueue {
     async fn enqueue(&self, mut deliveries: Vec<Delivery>) -> Result<(), Error> {
         {
             let state = self.shared.state.lock();
-            deliveries
-                .retain(|delivery| !state.held.lease_table.entries.contains_key(&delivery.id));
+            deliveries.retain(|delivery| !state.is_repeated(delivery));
         }
         if !deliveries.is_empty() {
             self.shared.accept(deliveries, Changes::default()).await?;

@@ -1,6 +1,6 @@
 //! The state that the queue and its tasks share.
 
-use std::collections::VecDeque;
+use std::collections::{HashSet, VecDeque};
 use std::time::Duration;
 
 use config::etcd::Members;
@@ -16,10 +16,13 @@ use super::transaction::{Changes, CommitError};
 use super::{Meters, Options};
 use crate::backend::books::{Change, Ledger};
 use crate::backend::clock::Clock;
-use crate::backend::{Bound, Error, Stats};
+use crate::backend::{Bound, Delivery, DeliveryId, Error, Origin, Stats};
 
 /// How often the process records that it runs.
 const AWAKE_EVERY: Duration = Duration::from_millis(100);
+
+/// How many unconfirmed events are remembered.
+const UNCONFIRMED_MAX: usize = 10_000;
 
 #[derive(Debug)]
 pub(super) struct Shared {
@@ -57,6 +60,9 @@ pub(super) struct State {
     pub(super) is_writing: bool,
     /// The jobs of the writer, oldest first.
     pub(super) jobs: VecDeque<Job>,
+    /// Events that were accepted although their callers got no confirmation. Those may repeat them after the delivery has ended.
+    /// The size tells an event from its delivery as a member of a group, which has the same id and must not be ignored.
+    unconfirmed: HashSet<(DeliveryId, usize)>,
     /// What is known of the rest of the cluster.
     pub(super) cluster: Cluster,
     stats: Stats,
@@ -125,6 +131,7 @@ impl Shared {
                 has_permits: true,
                 is_writing: false,
                 jobs: VecDeque::new(),
+                unconfirmed: HashSet::new(),
                 cluster: Cluster::default(),
                 stats: Stats::default(),
             }),
@@ -376,7 +383,11 @@ impl State {
                 true => Change::Accepted,
                 false => Change::TakenOver,
             };
+            let is_unconfirmed = job.reply.as_ref().is_none_or(oneshot::Sender::is_closed);
             for batch in job.batches {
+                if is_unconfirmed && change == Change::Accepted {
+                    self.remember_unconfirmed(&batch);
+                }
                 let new = self.held.insert(batch, job.has_room, now);
                 self.ledger.note(change, new);
             }
@@ -387,6 +398,25 @@ impl State {
         }
         self.cluster.note_dead(revision, dead);
         self.cluster.written_at = revision;
+    }
+
+    /// Whether a delivery repeats one that this node holds, or has accepted without a confirmation.
+    pub(super) fn is_repeated(&self, delivery: &Delivery) -> bool {
+        let (id, size) = (delivery.id, delivery.event.len());
+        self.held.lease_table.entries.contains_key(&id) || self.unconfirmed.contains(&(id, size))
+    }
+
+    /// Remembers only events: an execution or a workflow may need another delivery with the same id.
+    fn remember_unconfirmed(&mut self, batch: &Batch) {
+        if self.unconfirmed.len() >= UNCONFIRMED_MAX {
+            self.unconfirmed.clear();
+        }
+        for (id, entry) in &batch.entries {
+            let delivery = &entry.kept.delivery;
+            if matches!(delivery.origin, Origin::Subscription(_)) {
+                self.unconfirmed.insert((*id, delivery.event.len()));
+            }
+        }
     }
 
     /// Refuses a job that was not written, and releases its room.

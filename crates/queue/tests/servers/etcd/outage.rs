@@ -123,6 +123,26 @@ async fn a_lost_answer_is_found_again() {
     assert_eq!(held.count(), 6);
 }
 
+/// As the scheduler does, if its node was paused while it queued a slot.
+#[tokio::test]
+async fn unconfirmed_event_that_is_repeated_after_its_end_is_not_delivered_again() {
+    let etcd = Etcd::temporary().await;
+    let mut cluster = Cluster::on(&etcd);
+    cluster.settings.operation_timeout = Duration::from_secs(2);
+    let (queue, batch) = (cluster.node("n1").await, one());
+    enqueue(&queue, 1).await;
+    queue.lease(MANY).await.unwrap();
+    etcd.stop();
+    let answer = queue.enqueue(batch.clone()).await.unwrap_err();
+    assert!(matches!(answer, Error::MayBeAccepted(_)), "{answer}");
+    etcd.cont();
+    let leased = lease_all(&queue, &[batch[0].id].into()).await;
+    let settled = queue.settle(&leased[0].lease, Outcome::Delivered).await;
+    assert_eq!(settled, Ok(()));
+    queue.enqueue(batch).await.unwrap();
+    assert_eq!(queue.stats().waiting, 0);
+}
+
 /// As when all members restart: the answer is lost, and then no connection is accepted for a while.
 #[tokio::test]
 async fn a_lost_answer_and_refused_connections_do_not_end_the_session() {

@@ -70,28 +70,30 @@ pub(crate) async fn until(what: &str, mut condition: impl FnMut() -> bool) {
 pub(crate) fn emitter(store: Arc<dyn Store>, functions: Arc<TestNode>) -> Arc<Emitter> {
     let mut settings = Settings::default();
     settings.executions.grouped_bytes_max.0 = 2 << 20;
-    let new_queue = || {
-        let limits = memory::Limits {
-            len_max: 100,
-            bytes_max: 64 << 20,
-            function_share: 1.0,
-            space_share: 1.0,
-            lease_timeout: Duration::from_secs(86_400),
-        };
-        Arc::new(MemoryQueue::new(limits, memory::Meters::none()))
+    let limits = memory::Limits {
+        len_max: 100,
+        bytes_max: 64 << 20,
+        function_share: 1.0,
+        space_share: 1.0,
+        lease_timeout: Duration::from_secs(86_400),
     };
+    emitter_with(store, functions, settings, limits)
+}
+
+/// Like [`emitter`], with these settings and limits of its queues.
+pub(crate) fn emitter_with(
+    store: Arc<dyn Store>,
+    node: Arc<dyn Node>,
+    settings: Settings,
+    limits: memory::Limits,
+) -> Arc<Emitter> {
+    let new_queue = || Arc::new(MemoryQueue::new(limits, memory::Meters::none()));
     let destinations = Destinations {
         settings: settings.destinations,
         post: Arc::new(Posts::default()),
         messages: Arc::new(Posts::default()),
     };
     let executions = Executions::new(store, settings.executions, "n1".into());
-    let emitter = Emitter::new(
-        functions,
-        executions,
-        new_queue(),
-        new_queue(),
-        destinations,
-    );
+    let emitter = Emitter::new(node, executions, new_queue(), new_queue(), destinations);
     Arc::new(emitter)
 }

@@ -7,15 +7,13 @@ use config::store::FaultyStore;
 use protocol::invocation::TraceContext;
 use protocol::{Feature, Function, InvocationId};
 use queue::backend::{conformance, memory};
-use queue::{Leased, MemoryQueue, Permits};
+use queue::{Leased, Permits};
 
 use super::super::release::LEASE_MS;
 use super::super::submit::Submitted;
 use super::*;
-use crate::Destinations;
 use crate::emit::Emitter;
-use crate::fixtures::until;
-use crate::testing::Posts;
+use crate::fixtures::{emitter_with, until};
 
 const WEEK: Duration = Duration::from_secs(7 * 24 * 3_600);
 const PERMITS: Permits = Permits { free: 9, total: 9 };
@@ -53,31 +51,14 @@ fn node(store: Arc<dyn Store>, delayed_kib: u64) -> Arc<Emitter> {
     let node = UpgradedNode(Arc::new(catalog::testing::registry(functions, [])));
     let mut settings = Settings::default();
     settings.executions.delayed_bytes_max.0 = delayed_kib << 10;
-    let new_queue = || {
-        let limits = memory::Limits {
-            len_max: 4,
-            bytes_max: 64 << 20,
-            function_share: 0.5,
-            space_share: 1.0,
-            lease_timeout: WEEK,
-        };
-        Arc::new(MemoryQueue::new(limits, memory::Meters::none()))
+    let limits = memory::Limits {
+        len_max: 4,
+        bytes_max: 64 << 20,
+        function_share: 0.5,
+        space_share: 1.0,
+        lease_timeout: WEEK,
     };
-    let destinations = Destinations {
-        settings: settings.destinations,
-        post: Arc::new(Posts::default()),
-        messages: Arc::new(Posts::default()),
-    };
-    let executions = Executions::new(store, settings.executions, "n1".into());
-    let custom: Arc<dyn Queue> = new_queue();
-    let emitter = Emitter::new(
-        Arc::new(node),
-        executions,
-        custom,
-        new_queue(),
-        destinations,
-    );
-    Arc::new(emitter)
+    emitter_with(store, Arc::new(node), settings, limits)
 }
 
 fn two_nodes(delayed_kib: u64) -> (Arc<MemoryStore>, [Arc<Emitter>; 2]) {

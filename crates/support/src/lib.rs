@@ -2,10 +2,13 @@
 
 mod backoff;
 pub mod clock;
+pub mod data_dir;
 mod disk;
 mod error;
 pub mod failure_log;
 pub mod files;
+pub mod input;
+pub mod printable;
 pub mod terminal;
 pub mod tls;
 

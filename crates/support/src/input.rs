@@ -1,0 +1,113 @@
+//! Reads files that people write or name: under a size limit, and in the encodings that Windows saves.
+//!
+//! Errors name the cause. They never show content, and leave the file's name to the caller.
+
+use std::borrow::Cow;
+use std::fs::File;
+use std::io::{self, ErrorKind, Read};
+use std::path::Path;
+
+/// The limit for settings, manifests, records, certificates and credentials.
+pub const TEXT_BYTES_MAX: u64 = 4 << 20;
+
+/// The character that Windows puts at the start of a text file.
+pub const BYTE_ORDER_MARK: &str = "\u{feff}";
+
+/// Reads a text file of at most [`TEXT_BYTES_MAX`].
+pub fn read_text(path: &Path) -> io::Result<String> {
+    require_utf8(read_decoded(path)?)
+}
+
+/// Like [`read_text`], but accepts bytes that are not UTF-8, as the comments in a PEM file may be.
+pub fn read_decoded(path: &Path) -> io::Result<Vec<u8>> {
+    decode(read_bytes(path, TEXT_BYTES_MAX)?)
+}
+
+/// Like [`read_decoded`], without blocking the runtime.
+pub async fn read_decoded_async(path: &Path) -> io::Result<Vec<u8>> {
+    let path = path.to_owned();
+    tokio::task::spawn_blocking(move || read_decoded(&path)).await?
+}
+
+/// Like [`read_text`], but keeps the byte order mark of UTF-8. The keys of existing clusters are derived from secrets that include it.
+pub fn read_cluster_secrets(path: &Path) -> io::Result<String> {
+    let bytes = read_bytes(path, TEXT_BYTES_MAX)?;
+    if bytes.starts_with(BYTE_ORDER_MARK.as_bytes()) {
+        return require_utf8(bytes);
+    }
+    require_utf8(decode(bytes)?)
+}
+
+/// Reads a file without conversion. The limit also holds for devices and pipes.
+pub fn read_bytes(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
+    let file = File::open(path)?;
+    require_within(file.metadata()?.len(), bytes_max)?;
+    read_stream(file, bytes_max)
+}
+
+/// Reads a stream to its end, without conversion.
+pub fn read_stream(stream: impl Read, bytes_max: u64) -> io::Result<Vec<u8>> {
+    let (mut limited, mut bytes) = (stream.take(bytes_max), Vec::new());
+    limited.read_to_end(&mut bytes)?;
+    if limited.limit() == 0 {
+        // One more byte in the buffer could double its size.
+        let excess = io::copy(&mut limited.into_inner().take(1), &mut io::sink())?;
+        require_within(bytes_max + excess, bytes_max)?;
+    }
+    Ok(bytes)
+}
+
+/// Converts UTF-16 to UTF-8, and removes a byte order mark.
+pub fn decode(bytes: Vec<u8>) -> io::Result<Vec<u8>> {
+    match protocol::text::decode(&bytes) {
+        Ok(Cow::Borrowed(text)) if text.len() == bytes.len() => Ok(bytes),
+        Ok(text) => Ok(text.into_owned()),
+        Err(error) => Err(io::Error::new(ErrorKind::InvalidData, error)),
+    }
+}
+
+/// Converts bytes to a string, or names the first line that is not UTF-8.
+pub fn require_utf8(bytes: Vec<u8>) -> io::Result<String> {
+    String::from_utf8(bytes).map_err(|error| {
+        let valid = &error.as_bytes()[..error.utf8_error().valid_up_to()];
+        let line = valid.split(|byte| *byte == b'\n').count();
+        let why = format!("it is not UTF-8 in line {line}; save it as UTF-8 text");
+        io::Error::new(ErrorKind::InvalidData, why)
+    })
+}
+
+fn require_within(len: u64, bytes_max: u64) -> io::Result<()> {
+    if len > bytes_max {
+        let why = format!("it is larger than {bytes_max} bytes");
+        return Err(io::Error::new(ErrorKind::FileTooLarge, why));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn limit_is_exact_and_holds_for_devices() {
+        assert_eq!(read_stream(&b"abc"[..], 3).unwrap(), b"abc");
+        assert!(read_stream(&b"abcd"[..], 3).is_err());
+        let error = read_text(Path::new("/dev/zero")).unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::FileTooLarge);
+    }
+
+    #[test]
+    fn text_is_decoded_or_its_encoding_is_named() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for (bytes, expected) in [
+            (&b"\xEF\xBB\xBFok"[..], "ok"),
+            (b"\xFF\xFEo\0k\0", "ok"),
+            (b"\xFF\xFE\0\0o\0\0\0", "it is UTF-32"),
+            (b"a\r\nM\xE4rz", "it is not UTF-8 in line 2"),
+        ] {
+            std::fs::write(&file, bytes).unwrap();
+            let text = read_text(file.path()).unwrap_or_else(|error| error.to_string());
+            assert!(text.starts_with(expected), "{text:?}");
+        }
+    }
+}

@@ -33,7 +33,15 @@ impl Keyring {
     /// As [`ClusterSettings::read_secrets`], also for the node's own file.
     pub fn read(settings: &ClusterSettings, data_dir: &Path) -> Result<Self, settings::Error> {
         if settings.secret_file.is_some() {
-            return Ok(Self::new(&settings.read_secrets()?));
+            let secrets = settings.read_secrets()?;
+            let has_mark =
+                |secret: &Secret| secret.expose().starts_with(support::input::BYTE_ORDER_MARK);
+            if secrets.iter().any(has_mark) {
+                tracing::warn!(
+                    "cluster.secret_file has a byte order mark, which is part of the secret: give all nodes the same file"
+                );
+            }
+            return Ok(Self::new(&secrets));
         }
         let file = data_dir.join(OWN_FILE);
         if let Err(error) = create(&file) {

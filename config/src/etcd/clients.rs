@@ -245,7 +245,7 @@ fn describe_client_error(url: &str, error: &etcd_client::Error) -> String {
 }
 
 async fn read(file: &Path) -> Result<Vec<u8>, String> {
-    tokio::fs::read(file)
+    support::input::read_decoded_async(file)
         .await
         .map_err(|error| format!("file {}: {error}", file.display()))
 }

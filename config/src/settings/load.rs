@@ -68,7 +68,7 @@ impl Settings {
     /// # Errors
     /// When TOML cannot hold the value.
     pub fn parse_flag(key: &str, text: &str) -> Result<toml::Table, Error> {
-        let path: Vec<String> = key.split('.').map(str::to_owned).collect();
+        let path = split_key(key)?;
         let table = toml::Table::try_from(nest(&path, from_variable(text, &path)));
         table.map_err(|error| Error::new(key, "not readable", error.to_string()))
     }
@@ -126,7 +126,7 @@ impl Settings {
             layers.push(Origin::Environment(name), nest(&path, value));
         }
         for (key, value) in flags {
-            let path: Vec<String> = key.split('.').map(str::to_owned).collect();
+            let path = split_key(key)?;
             let value = match value.as_str() {
                 Some(text) => from_variable(text, &path),
                 None => Value::serialize(value)
@@ -254,13 +254,9 @@ impl Settings {
 
 /// Reads a settings file. Errors name the line but do not show it, because it may contain a password.
 fn read_file(file: &Path) -> Result<Dict, Error> {
-    let unreadable =
-        |why: &dyn std::fmt::Display| Error::file(file, format!("a readable settings file: {why}"));
-    let bytes = std::fs::read(file).map_err(|error| unreadable(&error))?;
-    let text = protocol::text::decode(&bytes).map_err(|error| unreadable(&error))?;
-    let text = std::str::from_utf8(&text)
-        .map_err(|error| unreadable(&format!("it is not UTF-8: {error}")))?;
-    let table: toml::Table = toml::from_str(text).map_err(|error: toml::de::Error| {
+    let text = support::input::read_text(file)
+        .map_err(|why| Error::file(file, format!("a readable settings file: {why}")))?;
+    let table: toml::Table = toml::from_str(&text).map_err(|error: toml::de::Error| {
         let line = error.span().map_or(1, |span| {
             text[..span.start.min(text.len())].matches('\n').count() + 1
         });
@@ -271,6 +267,21 @@ fn read_file(file: &Path) -> Result<Dict, Error> {
     })?;
     let value = Value::serialize(&table).map_err(|error| Error::file(file, error.to_string()))?;
     Ok(value.into_dict().unwrap_or_default())
+}
+
+/// Splits the key of a flag at its dots. As in the file, a name in quotes may contain dots.
+fn split_key(key: &str) -> Result<Vec<String>, Error> {
+    if !key.contains(['"', '\'']) {
+        return Ok(key.split('.').map(str::to_owned).collect());
+    }
+    let table: toml::Table = format!("{key} = 0").parse().map_err(|_| {
+        let expected = r#"quotes around a whole name, as in node.labels."example.com/disk""#;
+        Error::new(key, "not a valid key", expected).given_by(Origin::Flag)
+    })?;
+    let entries = std::iter::successors(table.iter().next(), |(_, below)| {
+        below.as_table()?.iter().next()
+    });
+    Ok(entries.map(|(name, _)| name.clone()).collect())
 }
 
 /// Wraps a value in nested tables with these keys.

@@ -4,6 +4,7 @@ use std::fmt;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize, Serializer};
+use support::input;
 
 use super::Error;
 
@@ -47,7 +48,7 @@ pub(super) fn read(
     len_min: usize,
 ) -> Result<Option<Secret>, Error> {
     let Some(file) = file else { return Ok(None) };
-    let text = read_text(file, key)?;
+    let text = input::read_text(file).map_err(|error| unreadable(file, key, &error))?;
     let text = text.trim();
     if text.len() < len_min {
         let expected = format!(
@@ -69,7 +70,7 @@ pub(super) fn read_lines(
     let Some(file) = file else {
         return Ok(Vec::new());
     };
-    let text = read_text(file, key)?;
+    let text = input::read_cluster_secrets(file).map_err(|error| unreadable(file, key, &error))?;
     let lines: Vec<&str> = text
         .lines()
         .map(str::trim)
@@ -100,14 +101,9 @@ pub(super) fn read_lines(
     Ok(lines.into_iter().map(Secret::new).collect())
 }
 
-fn read_text(file: &Path, key: &str) -> Result<String, Error> {
-    std::fs::read_to_string(file).map_err(|error| {
-        Error::new(
-            key,
-            file.display(),
-            format!("a readable file with a secret: {error}"),
-        )
-    })
+fn unreadable(file: &Path, key: &str, error: &std::io::Error) -> Error {
+    let expected = format!("a readable file with a secret: {error}");
+    Error::new(key, file.display(), expected)
 }
 
 #[cfg(test)]
@@ -178,5 +174,17 @@ mod tests {
             "{error}"
         );
         assert_eq!(read(None, "cluster.secret_file", 32), Ok(None));
+    }
+
+    #[test]
+    fn byte_order_mark_stays_only_in_cluster_secrets() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, "\u{feff}abcd\r\n").unwrap();
+        let path = Some(file.path());
+        assert_eq!(read(path, "key", 4), Ok(Some(Secret::new("abcd"))));
+        assert_eq!(
+            read_lines(path, "key", 4, 2).unwrap()[0].expose(),
+            "\u{feff}abcd"
+        );
     }
 }

@@ -70,3 +70,21 @@ fn list_may_begin_with_an_ipv6_address() {
         assert_eq!(seeds, ["[fd00::1]:7400", "b:2"], "{text}");
     }
 }
+
+#[test]
+fn quoted_key_of_a_flag_means_the_same_as_in_the_file() {
+    for key in [r#"node.labels."example.com/disk""#, "node.'labels'.'a.b'"] {
+        let line = format!("{key} = 'ssd'");
+        let of_flag = load("", &[], &[(key, json!("ssd"))]).unwrap();
+        assert_eq!(
+            of_flag.node.labels,
+            load(&line, &[], &[]).unwrap().node.labels
+        );
+        assert_eq!(
+            Settings::parse_flag(key, "ssd").unwrap(),
+            line.parse().unwrap()
+        );
+    }
+    let message = refused("", &[], &[("node.labels.\"a.b", json!("ssd"))]);
+    assert!(message.contains("quotes around a whole name"), "{message}");
+}

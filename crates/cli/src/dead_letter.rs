@@ -1,4 +1,4 @@
-//! `hearth dead-letter …`: manages deliveries that failed, on one node.
+//! `hearth dead-letter …`: manages deliveries that failed. Admins work on one node, members on one space of all nodes.
 
 use clap::{Args, Subcommand};
 use protocol::{Space, api};
@@ -11,6 +11,7 @@ use crate::records;
 use crate::table::table;
 
 mod each;
+mod member;
 
 /// Dead letters per request.
 const PAGE_LEN: usize = 500;
@@ -18,7 +19,7 @@ const PAGE_LEN: usize = 500;
 /// Subcommands of `hearth dead-letter`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum DeadLetterCommand {
-    /// List the dead letters of the node, oldest first: those of the selected space, or else of all
+    /// List dead letters, oldest first: for admins those of the node, for members those of the space
     List(SpacesArgs),
 
     /// Print a dead letter and its event as JSON
@@ -59,7 +60,7 @@ pub struct ChosenArgs {
     #[arg(value_name = "ID", required_unless_present = "all")]
     ids: Vec<String>,
 
-    /// Select all dead letters that the node has now: those of the selected space, or else of all
+    /// Select all dead letters that `list` prints now; for an admin without a selected space, those of all spaces
     #[arg(long, conflicts_with = "ids")]
     all: bool,
 
@@ -82,6 +83,28 @@ impl SpacesArgs {
 /// # Errors
 /// The subcommand's.
 pub(crate) async fn run(
+    options: &Options,
+    command: &DeadLetterCommand,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    let spaces = match command {
+        DeadLetterCommand::List(spaces) => spaces,
+        DeadLetterCommand::Show(args) => &args.spaces,
+        DeadLetterCommand::Redrive(args) | DeadLetterCommand::Purge(args) => &args.spaces,
+    };
+    match run_on_node(options, command, console).await {
+        Err(failure) if is_forbidden(&failure) && !spaces.all_spaces => {
+            Box::pin(member::run(options, command, console)).await
+        }
+        outcome => outcome,
+    }
+}
+
+fn is_forbidden(failure: &Failure) -> bool {
+    failure.exit == Exit::Unauthorised && !failure.is_unauthenticated
+}
+
+async fn run_on_node(
     options: &Options,
     command: &DeadLetterCommand,
     console: &mut Console<'_>,
@@ -109,15 +132,25 @@ async fn list(
 ) -> Result<(), Failure> {
     let mut letters = Vec::new();
     let node = pages(&Api::config(options)?, space, |page| letters.extend(page)).await?;
+    let of = space
+        .map(|space| format!(" in space {space}"))
+        .unwrap_or_default();
+    let if_empty = format!("node {node} has no dead letters{of}");
+    print_list(options, letters, &if_empty, console)
+}
+
+fn print_list(
+    options: &Options,
+    letters: Vec<api::DeadLetter>,
+    if_empty: &str,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
     if options.json {
         let text = serde_json::to_string(&letters).unwrap_or_default();
         return Ok(console.json(&text)?);
     }
     if letters.is_empty() {
-        let of = space
-            .map(|space| format!(" in space {space}"))
-            .unwrap_or_default();
-        writeln!(console.err, "node {node} has no dead letters{of}")?;
+        writeln!(console.err, "{if_empty}")?;
         return Ok(());
     }
     let rows = letters.into_iter().map(|letter| {

@@ -4,7 +4,7 @@ use indicatif::ProgressBar;
 use protocol::Space;
 use reqwest::{Method, StatusCode};
 
-use super::{ChosenArgs, pages, require_space};
+use super::{ChosenArgs, is_forbidden, pages, require_space};
 use crate::api::{Api, Call};
 use crate::bulk::{self, Tally};
 use crate::console::Console;
@@ -40,6 +40,13 @@ pub(super) async fn run(
     let bar = bulk::progress_bar(what.name(), ids.len(), console.is_watched);
     let tally = process_all(&api, what, &ids, args.all, &bar, bulk::ctrl_c()).await;
     bar.finish_and_clear();
+    if let Some(failure) = &tally.failure
+        && is_forbidden(failure)
+        && tally.outcomes.is_empty()
+    {
+        // The attempt as a member prints the summary.
+        return Err(failure.clone());
+    }
     print_summary(what, ids.len(), tally, console)
 }
 
@@ -110,7 +117,7 @@ pub(super) fn print_summary(
 }
 
 impl Action {
-    fn name(self) -> &'static str {
+    pub(super) fn name(self) -> &'static str {
         match self {
             Self::Redrive => "redriven",
             Self::Purge => "purged",

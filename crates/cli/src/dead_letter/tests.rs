@@ -152,3 +152,52 @@ fn space_of_a_context_narrows_unless_all_spaces_are_asked_for() {
     check_ok(&run(line), "purged: 0\n");
     check_ok(&run(&format!("{line} --all-spaces")), "purged: 1\n");
 }
+
+/// Refuses the node's route, and then gives these answers.
+fn for_member(bodies: &[&str]) -> Server {
+    let mut answers = vec![("403 Forbidden", &[][..], r#"{"error":"only for admins"}"#)];
+    answers.extend(bodies.iter().map(|body| ("200 OK", &[][..], *body)));
+    Server::new(&answers)
+}
+
+fn found(total: usize, letters: &[&str]) -> String {
+    let letters = letters.join(",");
+    format!(r#"{{"total":{total},"deadLetters":[{letters}],"missing":[]}}"#)
+}
+
+fn changed(changed: usize, remaining: usize) -> String {
+    format!(r#"{{"changed":{changed},"remaining":{remaining},"missing":[]}}"#)
+}
+
+#[test]
+fn member_reads_the_dead_letters_of_the_space() {
+    let other = LETTER.replace("d1", "d0");
+    let server = for_member(&[&found(2, &[LETTER]), &found(2, &[LETTER, &other])]);
+    check_ok(
+        &server.run("dead-letter list --json"),
+        &format!("[{other},{LETTER}]\n"),
+    );
+    let line = "GET /v1/spaces/default/dead-letters?limit=1000&until=2";
+    assert_eq!(server.requests()[2].line, line);
+    let shown = for_member(&[&found(1, &[LETTER])]).run("dead-letter show d1");
+    check_ok(&shown, &format!("{LETTER}\n"));
+}
+
+#[test]
+fn change_of_a_member_succeeds_only_if_complete() {
+    let newest = found(3, &[LETTER]);
+    let partial = newest.replace("[]", r#"[{"node":"n2","error":"dead"}]"#);
+    #[rustfmt::skip]
+    let cases: [(&str, &[&str], u8, &str); 6] = [
+        ("redrive d1", &[&changed(1, 0)], 0, "redriven: 1\n"),
+        ("redrive d1", &[&changed(0, 0)], 1, "redriven: 0\n"),
+        ("purge --all", &[&newest, &changed(2, 1), &changed(1, 0)], 0, "purged: 3\n"),
+        ("purge --all", &[&newest, &changed(0, 3)], 1, "purged: 0\n"),
+        ("purge --all", &[&partial, &changed(3, 0)], 1, "purged: 3\n"),
+        ("purge --all --all-spaces", &[&newest], 77, ""),
+    ];
+    for (line, bodies, code, out) in cases {
+        let outcome = for_member(bodies).run(&format!("dead-letter {line}"));
+        assert_eq!((outcome.code, outcome.out.as_str()), (code, out), "{line}");
+    }
+}

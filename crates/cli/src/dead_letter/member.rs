@@ -1,0 +1,202 @@
+//! The subcommands for users who may not read a node's queue. They use the routes of a space, which cover all nodes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use protocol::api::DeadLetter;
+use reqwest::Method;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use url::form_urlencoded::byte_serialize;
+
+use super::each::Action;
+use super::{ChosenArgs, DeadLetterCommand, print_list};
+use crate::api::{Api, Call};
+use crate::bulk;
+use crate::console::Console;
+use crate::failure::{Exit, Failure};
+use crate::options::Options;
+
+/// The most dead letters that a search returns, and the most IDs that a change takes.
+const PAGE_LEN: usize = 1_000;
+
+/// The dead letters of the selected space.
+struct SpaceLetters<'a> {
+    api: Api,
+    space: &'a str,
+    /// The nodes that a response did not cover, with the reasons.
+    missing: BTreeMap<String, String>,
+    /// How many were redriven or purged so far.
+    changed: usize,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Found {
+    total: usize,
+    /// The newest first.
+    dead_letters: Vec<DeadLetter>,
+    missing: Vec<MissingNode>,
+}
+
+#[derive(Deserialize)]
+struct Changed {
+    changed: usize,
+    remaining: usize,
+    missing: Vec<MissingNode>,
+}
+
+#[derive(Deserialize)]
+struct MissingNode {
+    node: String,
+    error: String,
+}
+
+/// Runs one of the subcommands.
+///
+/// # Errors
+/// When a request fails, a named dead letter does not exist, or a change is incomplete.
+pub(super) async fn run(
+    options: &Options,
+    command: &DeadLetterCommand,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    let mut letters = SpaceLetters {
+        api: Api::config(options)?,
+        space: options.space.as_str(),
+        missing: BTreeMap::new(),
+        changed: 0,
+    };
+    let outcome = match command {
+        DeadLetterCommand::List(_) => letters.list(options, console).await,
+        DeadLetterCommand::Show(args) => letters.show(&args.id, console).await,
+        DeadLetterCommand::Redrive(args) => letters.change(Action::Redrive, args, console).await,
+        DeadLetterCommand::Purge(args) => letters.change(Action::Purge, args, console).await,
+    };
+    for (node, error) in letters.missing {
+        options
+            .warnings
+            .add(&format!("node {node} may have more dead letters: {error}"));
+    }
+    outcome
+}
+
+impl SpaceLetters<'_> {
+    async fn list(&mut self, options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {
+        let (mut letters, mut query) = (BTreeMap::new(), format!("limit={PAGE_LEN}"));
+        loop {
+            let found = self.search(&query).await?;
+            let older = found.total.saturating_sub(found.dead_letters.len());
+            let known = letters.len();
+            for letter in found.dead_letters {
+                // Pages overlap, since several may have died in the same millisecond.
+                query = format!("limit={PAGE_LEN}&until={}", letter.died_at_ms);
+                letters.insert((letter.died_at_ms, letter.id.clone()), letter);
+            }
+            if older == 0 {
+                break;
+            }
+            if letters.len() == known {
+                options
+                    .warnings
+                    .add(&format!("{older} older dead letters are not listed"));
+                break;
+            }
+        }
+        let if_empty = format!("no dead letters in space {}", self.space);
+        print_list(options, letters.into_values().collect(), &if_empty, console)
+    }
+
+    async fn show(&mut self, id: &str, console: &mut Console<'_>) -> Result<(), Failure> {
+        let encoded: String = byte_serialize(id.as_bytes()).collect();
+        let found = self.search(&format!("id={encoded}")).await?;
+        let Some(letter) = found.dead_letters.first() else {
+            let message = format!("space {} has no dead letter {id}", self.space);
+            return Err(Failure::new(Exit::Failed, message));
+        };
+        Ok(console.json(&serde_json::to_string(letter).unwrap_or_default())?)
+    }
+
+    async fn change(
+        &mut self,
+        what: Action,
+        args: &ChosenArgs,
+        console: &mut Console<'_>,
+    ) -> Result<(), Failure> {
+        let work = async {
+            if args.all {
+                self.change_all(what).await
+            } else {
+                self.change_named(what, &args.ids).await
+            }
+        };
+        let outcome = tokio::select! {
+            outcome = work => outcome,
+            () = bulk::ctrl_c() => Err(Failure::new(Exit::Interrupted, "stopped by Ctrl-C")
+                .hint("the last request may have changed more dead letters")),
+        };
+        console.text(&format!("{}: {}", what.name(), self.changed))?;
+        outcome
+    }
+
+    async fn change_all(&mut self, what: Action) -> Result<(), Failure> {
+        // The time leaves out those that fail again, whatever this machine's clock says.
+        if let Some(newest) = self.search("limit=1").await?.dead_letters.first() {
+            self.change_matching(what, json!({ "untilMs": newest.died_at_ms }))
+                .await?;
+        }
+        if self.missing.is_empty() {
+            return Ok(());
+        }
+        Err(Failure::new(Exit::Failed, "some dead letters may remain").hint("repeat the command"))
+    }
+
+    async fn change_named(&mut self, what: Action, ids: &[String]) -> Result<(), Failure> {
+        let ids = Vec::from_iter(BTreeSet::from_iter(ids));
+        for ids in ids.chunks(PAGE_LEN) {
+            self.change_matching(what, json!({ "ids": ids })).await?;
+        }
+        let (space, unknown) = (self.space, ids.len().saturating_sub(self.changed));
+        let message = match (unknown, ids.as_slice()) {
+            (0, _) => return Ok(()),
+            (_, [id]) => format!("space {space} has no dead letter {id}"),
+            _ => format!("space {space} has no dead letter for {unknown} of the IDs"),
+        };
+        Err(Failure::new(Exit::Failed, message))
+    }
+
+    /// Repeats the request while fewer remain each time: a node works on one for a limited time.
+    async fn change_matching(&mut self, what: Action, filter: Value) -> Result<(), Failure> {
+        let verb = match what {
+            Action::Redrive => "redrive",
+            Action::Purge => "delete",
+        };
+        let path = ["v1", "spaces", self.space, "dead-letters", verb];
+        let mut remaining = usize::MAX;
+        while remaining > 0 {
+            let call = Call::new(Method::POST, &path, Some(filter.to_string().into_bytes()));
+            let answer: Changed = self.api.call(call).await?.accept()?.json()?;
+            self.changed += answer.changed;
+            self.add_missing(&answer.missing);
+            if answer.remaining >= remaining {
+                let message = format!("{} dead letters remain", answer.remaining);
+                return Err(Failure::new(Exit::Failed, message));
+            }
+            remaining = answer.remaining;
+        }
+        Ok(())
+    }
+
+    async fn search(&mut self, query: &str) -> Result<Found, Failure> {
+        let path = ["v1", "spaces", self.space, "dead-letters"];
+        let answer = self.api.call(Call::get(&path).query(query)).await?;
+        let found: Found = answer.accept()?.json()?;
+        self.add_missing(&found.missing);
+        Ok(found)
+    }
+
+    fn add_missing(&mut self, nodes: &[MissingNode]) {
+        for MissingNode { node, error } in nodes {
+            self.missing.insert(node.clone(), error.clone());
+        }
+    }
+}

@@ -50,6 +50,7 @@ pub(crate) async fn export(
     let answer = api.get(&["v1", "export"]).await?;
     let code = Code::of(answer.text().as_bytes());
     let Some(file) = &args.out else {
+        console.out.make_private();
         if !code.is_empty() {
             writeln!(
                 console.err,
@@ -104,7 +105,7 @@ pub(crate) async fn import(
     args: &ImportArgs,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let document = console.read(&args.file)?;
+    let document = console.read_large(&args.file)?;
     let api = Api::config(options)?;
     let Sent { archives, images } = if args.file.as_os_str() == "-" {
         Sent::default()

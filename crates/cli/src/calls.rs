@@ -126,8 +126,7 @@ pub(crate) async fn run(
 fn row(call: ListedCall) -> [String; 8] {
     let none = || "-".to_owned();
     let trigger = match (call.method, call.path) {
-        // A visitor chooses the path.
-        (Some(method), Some(path)) => format!("{method} {path}").replace(char::is_control, "?"),
+        (Some(method), Some(path)) => format!("{method} {path}"),
         _ => call.trigger,
     };
     let (millis, micros) = (call.duration_us / 1_000, call.duration_us % 1_000);

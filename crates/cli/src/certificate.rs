@@ -216,8 +216,12 @@ fn time(ms: &Value) -> String {
 }
 
 fn read_pem(file: &Path, console: &mut Console<'_>) -> Result<String, Failure> {
-    String::from_utf8(console.read_bytes(file)?)
-        .map_err(|_| Failure::usage(format!("{} is not text, expected PEM", shown(file))))
+    String::from_utf8(console.read_decoded(file, support::input::TEXT_BYTES_MAX)?).map_err(|_| {
+        Failure::usage(format!(
+            "{} is not UTF-8 or UTF-16, expected PEM",
+            shown(file)
+        ))
+    })
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ use crate::build::{self, BuildArgs};
 use crate::calls::{self, CallsArgs};
 use crate::certificate::{self, CertificateCommand};
 use crate::cluster::{self, ClusterArgs};
-use crate::console::{Console, with_process_streams};
+use crate::console::{Console, Escaped, with_process_streams};
 use crate::context::{self, ContextCommand, Refresh};
 use crate::credentials;
 use crate::dead_letter::{self, DeadLetterCommand};
@@ -232,6 +232,18 @@ pub async fn run(options: Options, command: Command) -> ExitCode {
 
 /// Runs a subcommand in the selected output format, prints its failure, and returns the exit code.
 pub(crate) async fn execute(options: &Options, command: &Command, console: &mut Console<'_>) -> u8 {
+    // Results in a pipe or a file are data, and stay unchanged.
+    let mut escaped = Escaped(&mut *console.out);
+    let console = &mut Console {
+        out: if console.is_terminal {
+            &mut escaped
+        } else {
+            escaped.0
+        },
+        err: &mut Escaped(&mut *console.err),
+        input: &mut *console.input,
+        ..*console
+    };
     let format = match OutputFormat::of(options) {
         Ok(format) => format,
         Err(failure) => return report(options, &failure, console),
@@ -546,6 +558,8 @@ mod tests {
 
     /// A pipe whose reader has closed it, as `| head` does.
     struct ClosedPipe;
+
+    impl crate::console::Stream for ClosedPipe {}
 
     impl Write for ClosedPipe {
         fn write(&mut self, _: &[u8]) -> io::Result<usize> {

@@ -1,21 +1,26 @@
 //! The input and output of a command: the streams of the process, or buffers in tests.
 
 use std::borrow::Cow;
-use std::fs::File;
-use std::io::{self, IsTerminal, Read, Write};
+use std::io::{self, IsTerminal, Read};
 use std::path::Path;
+
+use support::input::{self, TEXT_BYTES_MAX};
 
 use crate::failure::Failure;
 
+mod stream;
+
+pub(crate) use stream::{Escaped, Stream};
+
 /// The largest payload that a record can allow (`limits.bodyBytes`). A larger file must be a mistake.
-const INPUT_BYTES_MAX: u64 = 1024 * 1024 * 1024;
+const PAYLOAD_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 
 /// The streams of one run of the command.
 pub(crate) struct Console<'a> {
     /// Results.
-    pub(crate) out: &'a mut (dyn Write + Send),
+    pub(crate) out: &'a mut dyn Stream,
     /// Messages, and details about the result.
-    pub(crate) err: &'a mut (dyn Write + Send),
+    pub(crate) err: &'a mut dyn Stream,
     /// Standard input, for files named `-`.
     pub(crate) input: &'a mut (dyn Read + Send),
     /// Whether `out` is a terminal, where JSON is printed with indentation.
@@ -49,61 +54,47 @@ impl Console<'_> {
         self.out.flush()
     }
 
-    /// Reads a whole text file, or standard input for `-`: a record, a JSON payload, a password. UTF-16 and text with a byte order mark,
+    /// Reads a small text file, or standard input for `-`: a manifest, a record, a password. UTF-16 and text with a byte order mark,
     /// as some editors write them, are converted to plain UTF-8.
     ///
     /// # Errors
     /// Like [`Console::read_bytes`], and when the text has another encoding.
     pub(crate) fn read(&mut self, path: &Path) -> Result<Vec<u8>, Failure> {
-        self.read_text_within(path, INPUT_BYTES_MAX)
+        self.read_text(path).map(String::into_bytes)
     }
 
-    /// Like [`Console::read`], with a smaller limit.
-    pub(crate) fn read_text_within(
-        &mut self,
-        path: &Path,
-        bytes_max: u64,
-    ) -> Result<Vec<u8>, Failure> {
-        let bytes = self.read_within(path, bytes_max)?;
-        let decoded = protocol::text::decode(&bytes).map(|text| match text {
-            Cow::Borrowed(text) if text.len() == bytes.len() => None,
-            text => Some(text.into_owned()),
-        });
-        match decoded {
-            Ok(text) => Ok(text.unwrap_or(bytes)),
-            Err(error) => {
-                let shown = shown(path);
-                Err(Failure::usage(format!("cannot read {shown}: {error}")))
-            }
-        }
+    /// Like [`Console::read`], as a string.
+    pub(crate) fn read_text(&mut self, path: &Path) -> Result<String, Failure> {
+        let bytes = self.read_decoded(path, TEXT_BYTES_MAX)?;
+        input::require_utf8(bytes).map_err(|error| unreadable(path, &error))
+    }
+
+    /// Like [`Console::read_decoded`], for text that may be as large as any payload.
+    pub(crate) fn read_large(&mut self, path: &Path) -> Result<Vec<u8>, Failure> {
+        self.read_decoded(path, PAYLOAD_BYTES_MAX)
+    }
+
+    /// Like [`Console::read_text`], with this limit. The result may have bytes that are not UTF-8.
+    pub(crate) fn read_decoded(&mut self, path: &Path, bytes_max: u64) -> Result<Vec<u8>, Failure> {
+        input::decode(self.read_bytes(path, bytes_max)?).map_err(|error| unreadable(path, &error))
     }
 
     /// Reads a whole file, or standard input for `-`, without conversion. It may block, because no request is in flight.
     ///
     /// # Errors
-    /// When the file cannot be read, or is larger than any payload may be.
-    pub(crate) fn read_bytes(&mut self, path: &Path) -> Result<Vec<u8>, Failure> {
-        self.read_within(path, INPUT_BYTES_MAX)
-    }
-
-    fn read_within(&mut self, path: &Path, bytes_max: u64) -> Result<Vec<u8>, Failure> {
-        let mut bytes = Vec::new();
+    /// When the file cannot be read, or is too large.
+    pub(crate) fn read_bytes(&mut self, path: &Path, bytes_max: u64) -> Result<Vec<u8>, Failure> {
         let read = if path == Path::new("-") {
-            (&mut *self.input)
-                .take(bytes_max + 1)
-                .read_to_end(&mut bytes)
+            input::read_stream(&mut *self.input, bytes_max)
         } else {
-            File::open(path).and_then(|file| file.take(bytes_max + 1).read_to_end(&mut bytes))
+            input::read_bytes(path, bytes_max)
         };
-        let shown = shown(path);
-        match read {
-            Err(error) => Err(Failure::usage(format!("cannot read {shown}: {error}"))),
-            Ok(_) if bytes.len() as u64 > bytes_max => Err(Failure::usage(format!(
-                "{shown} is larger than {bytes_max} bytes"
-            ))),
-            Ok(_) => Ok(bytes),
-        }
+        read.map_err(|error| unreadable(path, &error))
     }
+}
+
+fn unreadable(path: &Path, error: &io::Error) -> Failure {
+    Failure::usage(format!("cannot read {}: {error}", shown(path)))
 }
 
 /// The name of an input in messages.
@@ -128,3 +119,6 @@ pub(crate) async fn with_process_streams<T>(body: impl AsyncFnOnce(Console<'_>) 
     })
     .await
 }
+
+#[cfg(test)]
+mod tests;

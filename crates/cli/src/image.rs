@@ -6,7 +6,7 @@ pub(crate) mod send;
 mod stored;
 
 use std::fs::File;
-use std::io::{self, Seek};
+use std::io::{self, Read, Seek};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -22,6 +22,8 @@ use crate::options::Options;
 
 /// Longer than the node's own limit, `docker.pull_timeout`, usually is.
 const IMPORT_TIMEOUT: Duration = Duration::from_secs(3600);
+/// The largest archive that is taken from a pipe, if the disk has room for it.
+const PIPE_BYTES_MAX: u64 = 32 << 30;
 
 const SHARED_PATH: &[&str] = &["v1", "images", "shared"];
 
@@ -187,11 +189,22 @@ fn open(path: &Path, console: &mut Console<'_>) -> io::Result<File> {
     if path != "-" && path.is_file() {
         return File::open(path);
     }
+    let disk = support::Disk::of(&std::env::temp_dir())?;
+    let bytes_max = PIPE_BYTES_MAX.min(disk.free_bytes / 10 * 9);
+    if path == "-" {
+        copy_within(&mut *console.input, bytes_max)
+    } else {
+        copy_within(File::open(path)?, bytes_max)
+    }
+}
+
+fn copy_within(pipe: impl Read, bytes_max: u64) -> io::Result<File> {
     let mut copy = tempfile::tempfile()?;
-    match path == "-" {
-        true => io::copy(console.input, &mut copy)?,
-        false => io::copy(&mut File::open(path)?, &mut copy)?,
-    };
+    if io::copy(&mut pipe.take(bytes_max + 1), &mut copy)? > bytes_max {
+        return Err(io::Error::other(format!(
+            "it is larger than the {bytes_max} bytes that a temporary copy may take; import it from a file"
+        )));
+    }
     copy.rewind()?;
     Ok(copy)
 }
@@ -238,5 +251,11 @@ mod tests {
         assert_eq!(request.line, "POST /v1/images?name=a%2Fb%3A1");
         assert_eq!(request.header("content-type"), Some("application/x-tar"));
         assert_eq!(request.body, "archive");
+    }
+
+    #[test]
+    fn endless_pipe_does_not_fill_the_disk() {
+        let error = super::copy_within(std::io::repeat(0), 10).unwrap_err();
+        assert!(error.to_string().contains("larger than the 10 bytes"));
     }
 }

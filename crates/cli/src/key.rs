@@ -117,6 +117,7 @@ async fn create(
         body.insert("aws".to_owned(), json!(true));
     }
     let body = Value::Object(body).to_string().into_bytes();
+    console.out.make_private();
     let call = Call::new(Method::POST, &PATH, Some(body));
     let answer = Api::functions(options)?.call(call).await?.accept()?;
     if options.json {

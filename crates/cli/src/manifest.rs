@@ -153,7 +153,7 @@ impl Project {
     ) -> Result<Self, Failure> {
         let path = dir.join(FILE);
         let shown = path.display().to_string();
-        let text = console.read(&path).map_err(|failure| {
+        let text = console.read_text(&path).map_err(|failure| {
             if path.exists() {
                 return failure;
             }
@@ -169,8 +169,6 @@ impl Project {
                     "create a directory with a hearth.toml with `hearth new --lang LANGUAGE NAME`",
                 )
         })?;
-        let text = String::from_utf8(text)
-            .map_err(|error| Failure::usage(format!("{shown} is not UTF-8: {error}")))?;
         let dir = dir
             .canonicalize()
             .map_err(|error| Failure::usage(format!("cannot find {}: {error}", dir.display())))?;
@@ -493,9 +491,8 @@ pub fn outside_function_dirs(dir: &Path) -> Vec<PathBuf> {
 
 /// The values of a manifest, unchecked; `None` if it cannot be read as TOML.
 fn read_values(file: &Path) -> Option<Map<String, Value>> {
-    let bytes = std::fs::read(file).ok()?;
-    let text = protocol::text::decode(&bytes).ok()?;
-    let (_, values) = document::parse(String::new(), std::str::from_utf8(&text).ok()?).ok()?;
+    let text = support::input::read_text(file).ok()?;
+    let (_, values) = document::parse(String::new(), &text).ok()?;
     Some(values)
 }
 

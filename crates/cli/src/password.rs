@@ -72,8 +72,7 @@ pub(crate) fn read_secret(
     let Some(path) = file else {
         return prompt(what, &file_hint(what), console);
     };
-    let text = String::from_utf8(console.read(path)?);
-    let text = text.map_err(|_| Failure::usage(format!("{} is not text", shown(path))))?;
+    let text = console.read_text(path)?;
     match text.lines().next() {
         Some(line) if !line.is_empty() => Ok(line.to_owned()),
         _ => {

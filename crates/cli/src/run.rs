@@ -136,7 +136,7 @@ async fn print_output(
                 continue;
             }
         };
-        stream.write_all(&bytes)?;
+        stream.write_raw(&bytes)?;
         stream.flush()?;
     }
 }

@@ -189,7 +189,7 @@ async fn set(options: &Options, args: &SetArgs, console: &mut Console<'_>) -> Re
     let name = name(&args.name).map_err(|error| Failure::usage(error.to_string()))?;
     let name = name.as_str();
     let value = match &args.file {
-        Some(path) => console.read_bytes(path)?,
+        Some(path) => console.read_bytes(path, support::input::TEXT_BYTES_MAX)?,
         None => password::prompt(
             &format!("value of {name}"),
             "read it from a file with --file FILE, or from standard input with --file -",
@@ -200,6 +200,7 @@ async fn set(options: &Options, args: &SetArgs, console: &mut Console<'_>) -> Re
     if value.is_empty() {
         return Err(Failure::usage("the value is empty"));
     }
+    let encoding = describe_encoding(&value);
     let ends_in_line_break = value.ends_with(b"\n");
     let body = match String::from_utf8(value) {
         Ok(text) => json!({ "value": text }),
@@ -208,6 +209,9 @@ async fn set(options: &Options, args: &SetArgs, console: &mut Console<'_>) -> Re
     let path = one(options, name);
     let call = Call::new(Method::PUT, &path, Some(body.to_string().into_bytes()));
     let answer = args.check.send(options, call).await?;
+    if let Some(encoding) = encoding {
+        options.warnings.add(&format!("the value of {name} {encoding}, and functions get it unchanged; if it is text, save it as UTF-8 without a byte order mark"));
+    }
     if ends_in_line_break {
         options.warnings.add(&format!(
             "the value of {name} ends in a line break, which functions get as well; `printf %s` writes a value without one"
@@ -230,13 +234,25 @@ async fn set(options: &Options, args: &SetArgs, console: &mut Console<'_>) -> Re
     Ok(console.text(&told)?)
 }
 
+/// Says if a value looks like text as Windows saves it. It is not converted, since a binary key may begin with the same bytes.
+fn describe_encoding(value: &[u8]) -> Option<&'static str> {
+    match value {
+        [0xEF, 0xBB, 0xBF, ..] => Some("begins with a byte order mark"),
+        [0xFF, 0xFE, ..]
+        | [0xFE, 0xFF, ..]
+        | [1..=0x7F, 0, 1..=0x7F, 0, ..]
+        | [0, 1..=0x7F, 0, 1..=0x7F, ..] => Some("looks like UTF-16"),
+        _ => None,
+    }
+}
+
 async fn import(
     options: &Options,
     args: &ImportArgs,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     let file = shown(&args.file);
-    let bytes = console.read_text_within(&args.file, ENV_FILE_BYTES_MAX)?;
+    let bytes = console.read_decoded(&args.file, ENV_FILE_BYTES_MAX)?;
     let text = String::from_utf8(bytes)
         .map_err(|_| Failure::usage(format!("{file} is not UTF-8 or UTF-16")))?;
     let mut values = env_file::parse(&text)

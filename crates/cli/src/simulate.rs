@@ -55,7 +55,7 @@ pub(crate) fn run(
     args: &SimulateArgs,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let bytes = console.read(&args.trace)?;
+    let bytes = console.read_large(&args.trace)?;
     let trace = Trace::parse(&bytes)
         .map_err(|error| Failure::usage(format!("{}: {error}", shown(&args.trace))))?;
     let fixed = args.idle.iter().map(|idle| Policy::Fixed {

@@ -3,7 +3,7 @@
 use tabled::builder::Builder;
 use tabled::settings::{Padding, Style};
 
-/// Formats a heading and rows, with two spaces between columns and no trailing spaces.
+/// Formats a heading and rows, with two spaces between columns and no trailing spaces. Control characters are escaped, so a row is one line.
 pub(crate) fn table<const N: usize>(
     heading: [&str; N],
     rows: impl IntoIterator<Item = [String; N]>,
@@ -15,7 +15,7 @@ pub(crate) fn table<const N: usize>(
             if cell.is_empty() {
                 "-".to_owned()
             } else {
-                cell
+                support::printable::line(&cell)
             }
         }));
     }

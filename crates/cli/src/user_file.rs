@@ -41,7 +41,7 @@ impl UserFile {
     /// # Errors
     /// When the file cannot be read, or is not valid.
     pub(crate) fn read<T: Default + DeserializeOwned>(&self) -> Result<T, Failure> {
-        match fs::read(&self.path) {
+        match support::input::read_decoded(&self.path) {
             Ok(bytes) => serde_json::from_slice(&bytes).map_err(|error| {
                 self.failed("read", &self.path, &error.into())
                     .hint(self.repair)

@@ -1,7 +1,5 @@
 //! The certificates that a command trusts, for nodes whose certificate the system does not trust.
 
-use std::fs::File;
-use std::io::Read;
 use std::path::Path;
 
 use base64::Engine;
@@ -15,8 +13,6 @@ use sha2::{Digest, Sha256};
 
 use crate::failure::Failure;
 
-/// More than twice the size of all CA certificates that a system trusts.
-const FILE_BYTES_MAX: u64 = 1 << 20;
 /// The bytes that one line of PEM encodes.
 const PEM_LINE_BYTES: usize = 48;
 
@@ -45,9 +41,7 @@ impl Certificates {
     /// When the file cannot be read, or has no certificate.
     pub(crate) fn read(path: &Path) -> Result<Self, Failure> {
         let shown = path.display();
-        let mut text = Vec::new();
-        File::open(path)
-            .and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut text))
+        let text = support::input::read_decoded(path)
             .map_err(|error| Failure::usage(format!("cannot read --ca-file {shown}: {error}")))?;
         Self::parse(&text).ok_or_else(|| {
             Failure::usage(format!(

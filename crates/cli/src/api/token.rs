@@ -1,7 +1,5 @@
 //! The bearer token of a request, from a login or a file. It is never an argument, so process lists and shell histories do not show it.
 
-use std::fs::File;
-use std::io::Read;
 use std::path::Path;
 
 use reqwest::header::HeaderValue;
@@ -32,9 +30,7 @@ pub(super) fn of_login(token: &str) -> Result<HeaderValue, Failure> {
 /// When the file cannot be read, is empty, or has no valid token. The messages never show the token.
 pub(super) fn bearer(path: &Path) -> Result<HeaderValue, Failure> {
     let shown = path.display();
-    let mut text = String::new();
-    File::open(path)
-        .and_then(|file| file.take(TOKEN_BYTES_MAX + 1).read_to_string(&mut text))
+    let text = support::input::read_text(path)
         .map_err(|error| Failure::usage(format!("cannot read the token file {shown}: {error}")))?;
     let token = text.trim();
     if token.is_empty() {
@@ -74,6 +70,8 @@ mod tests {
     #[test]
     fn a_token_file_holds_one_token() {
         check("  secret-token\n", Ok("Bearer secret-token"));
+        check("\u{feff}token\r\n", Ok("Bearer token"));
+        check("o\0k\0", Ok("Bearer ok"));
         check("\n", Err("is empty"));
         check("two tokens", Err("one token on one line"));
         check("two\ntokens", Err("one token on one line"));

@@ -23,6 +23,8 @@ use crate::image::send::{blob_path, upload_blob};
 
 /// Twice the default of `packages.transfer_timeout`: to the node, and from there to its peers.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(600);
+/// Eight times the default of `packages.unpacked_max`, which limits an archive on the node.
+const ARCHIVE_BYTES_MAX: u64 = 2_000 << 20;
 
 /// The archives and blobs that a document names.
 #[derive(Debug)]
@@ -144,7 +146,7 @@ impl Code {
         for Listed { space, sha256 } in &self.archives {
             let sha256 = sha256.to_string();
             let file = dir.join(format!("{sha256}.zip"));
-            let bytes = std::fs::read(&file).map_err(|error| {
+            let bytes = support::input::read_bytes(&file, ARCHIVE_BYTES_MAX).map_err(|error| {
                 Failure::new(Exit::Failed, format!("cannot read {}: {error}", file.display()))
                     .hint("keep the directory FILE.code that `hearth export --out FILE` wrote beside FILE")
             })?;

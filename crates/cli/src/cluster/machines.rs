@@ -170,6 +170,7 @@ pub(super) async fn rotate_admin_token(
     options: &Options,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
+    console.out.make_private();
     let call = Call::new(Method::POST, &["v1", "cluster", "admin-token"], None);
     let answer = Api::config(options)?.call(call).await?.accept()?;
     if options.json {

@@ -144,7 +144,7 @@ impl Note {
     }
 
     fn read(&self) -> Option<String> {
-        let text = fs::read_to_string(&self.0).ok()?;
+        let text = support::input::read_text(&self.0).ok()?;
         Some(text.trim().to_owned())
     }
 
@@ -273,7 +273,7 @@ fn made_at(secret: &str) -> Option<SystemTime> {
 
 fn read(file: &Path) -> Result<Vec<String>, Failure> {
     let shown = file.display();
-    let text = fs::read_to_string(file)
+    let text = support::input::read_cluster_secrets(file)
         .map_err(|error| Failure::usage(format!("cannot read {shown}: {error}")))?;
     let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
     let secrets: Vec<String> = lines.map(str::to_owned).collect();

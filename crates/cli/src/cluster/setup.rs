@@ -113,6 +113,7 @@ pub(super) async fn run(
         .set_up_machine
         .ok_or_else(|| Failure::usage("this program cannot set up a machine"))?;
     let mut command = command.clone();
+    console.out.make_private();
     if let SetupCommand::Join { join_token, .. } = &mut command {
         *join_token = Some(read_token(options, join_token.as_deref(), console)?);
     }
@@ -153,7 +154,7 @@ fn read_token(
         }
         (None, _) => Path::new("-"),
     };
-    Ok(String::from_utf8_lossy(&console.read(file)?).into_owned())
+    console.read_text(file)
 }
 
 fn describe(command: &SetupCommand, setup: &MachineSetup, is_service: bool) -> String {

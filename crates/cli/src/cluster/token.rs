@@ -50,6 +50,7 @@ pub(super) async fn run(
     let api = Api::config(options)?;
     match &args.command {
         None => {
+            console.out.make_private();
             let query = format!("expiresInSeconds={}", args.expires_in.as_secs().max(1));
             let answer = api
                 .call(Call::new(Method::POST, &PATH, None).query(&query))

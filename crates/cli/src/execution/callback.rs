@@ -83,7 +83,7 @@ pub(super) async fn complete(
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     let result = match &args.result_file {
-        Some(path) => console.read(path)?,
+        Some(path) => console.read_large(path)?,
         None => args.result.clone().unwrap_or_default().into_bytes(),
     };
     let body = ("text/plain; charset=utf-8", result);

@@ -413,9 +413,27 @@ fn print(
     if options.json {
         writeln!(console.out, "{line}")?;
     } else {
-        writeln!(console.out, "{}", shown(line, args.id.is_none()))?;
+        let mut text = shown(line, args.id.is_none());
+        if console.is_terminal {
+            text = without_colours(&text);
+        }
+        writeln!(console.out, "{text}")?;
     }
     Ok(console.out.flush()?)
+}
+
+/// Removes the sequences that set colours. Many programs log them, and in escaped form they would bury the text.
+fn without_colours(text: &str) -> String {
+    let mut parts = text.split("\x1b[");
+    let mut plain = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let rest = part.trim_start_matches(|it: char| it.is_ascii_digit() || it == ';');
+        match rest.strip_prefix('m') {
+            Some(rest) => plain.push_str(rest),
+            None => plain.extend(["\x1b[", part]),
+        }
+    }
+    plain
 }
 
 /// The time of a line. A line in an unknown format counts as new, so that no output is lost.
@@ -443,7 +461,7 @@ fn shown(line: &str, with_function: bool) -> String {
         None => format!("{at} {node} {instance} {stream}: "),
     };
     // Lambda's runtimes join the lines of one message, such as a traceback, with carriage returns.
-    let text = text.replace('\r', &format!("\n{prefix}"));
+    let text = text.replace(['\r', '\n'], &format!("\n{prefix}"));
     format!("{prefix}{text}")
 }
 

@@ -8,13 +8,15 @@ use serde::ser::{Error as _, Serialize, Serializer};
 use serde_json::value::RawValue;
 use serde_saphyr::ser_options;
 
+use crate::console::Stream;
+
 /// Deeper JSON stays as it is; it is valid YAML too. The same limit as `serde_json`'s.
 const DEPTH_MAX: usize = 128;
 
 /// Converts JSON to YAML whenever it is flushed. Each JSON value becomes a document, and `---` separates documents. Other text stays as it
 /// is.
 pub(crate) struct YamlWriter<'a> {
-    out: &'a mut (dyn Write + Send),
+    out: &'a mut dyn Stream,
     /// What was written since the last flush.
     pending: Vec<u8>,
     has_document: bool,
@@ -22,12 +24,22 @@ pub(crate) struct YamlWriter<'a> {
 
 impl<'a> YamlWriter<'a> {
     /// Creates a writer in front of another one.
-    pub(crate) fn new(out: &'a mut (dyn Write + Send)) -> Self {
+    pub(crate) fn new(out: &'a mut dyn Stream) -> Self {
         Self {
             out,
             pending: Vec::new(),
             has_document: false,
         }
+    }
+}
+
+impl Stream for YamlWriter<'_> {
+    fn write_raw(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.out.write_raw(bytes)
+    }
+
+    fn make_private(&self) {
+        self.out.make_private();
     }
 }
 

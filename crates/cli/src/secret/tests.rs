@@ -155,3 +155,12 @@ fn a_function_is_registered_with_its_secrets() {
     ]);
     assert_eq!(sent["provider"]["secrets"], expected);
 }
+
+#[test]
+fn value_in_an_encoding_of_windows_gets_a_warning() {
+    let server = Server::new(&[("201 Created", &[], SET)]);
+    for (value, expected) in [("\u{feff}ab", "begins with a byte"), ("a\0b\0", "UTF-16")] {
+        let outcome = run_against(&server.url, "secret set db --file -", value, false);
+        assert!(outcome.err.contains(expected), "{outcome:?}");
+    }
+}

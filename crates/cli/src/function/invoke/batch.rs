@@ -22,7 +22,7 @@ pub(super) async fn run(
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     let file = shown(path);
-    let (lines, items) = parse(&console.read(path)?, &file)?;
+    let (lines, items) = parse(&console.read_large(path)?, &file)?;
     let body = BatchRequest {
         function_name: function.text.clone(),
         space: Some(options.space.clone()),

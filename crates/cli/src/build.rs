@@ -10,10 +10,12 @@ use protocol::FunctionId;
 use tokio::time::Instant;
 
 use crate::console::Console;
-use crate::engine::Engine;
+use crate::engine::{Engine, Origin};
 use crate::failure::Failure;
 use crate::manifest::{Manifest, Project};
 use crate::options::{self, Options};
+
+pub(crate) mod context;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -153,6 +155,9 @@ pub(crate) async fn images(
             continue;
         }
         let (origin, name) = (function.image_origin(), function.image_name()?);
+        if let Origin::Built(build) = &origin {
+            context::protect_secrets(&build.dir, &build.dockerfile, console)?;
+        }
         let began = Instant::now();
         let image = Box::pin(engine.build(&origin, &name, platform, source.build_timeout)).await;
         let image = image.map_err(|failure| hint_at_emulation(failure, platform))?;

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 
+use crate::build::context;
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::manifest::{FILE, image_part};
@@ -68,7 +69,7 @@ pub(crate) fn run(
         if functions.contains_key(&id) {
             id = format!("{id}-{}", functions.len() + 1);
         }
-        let dockerfile = console.read(&path)?;
+        let dockerfile = console.read_decoded(&path, support::input::TEXT_BYTES_MAX)?;
         let dockerfile = String::from_utf8_lossy(&dockerfile);
         let table = function_table(&id, &subdirectory, &host, &dockerfile);
         functions.insert(id, table);
@@ -85,6 +86,10 @@ pub(crate) fn run(
     );
     let path = args.dir.join(FILE);
     create(&path, &text)?;
+    if dir.join("Dockerfile").is_file() {
+        // Also for a `docker build` that Hearth does not start.
+        context::exclude(&dir, "Dockerfile", &[".hearth".into()], console)?;
+    }
     let ids: Vec<_> = functions.keys().map(String::as_str).collect();
     if options.json {
         let made = serde_json::json!({ "app": app, "functions": ids });
@@ -200,6 +205,11 @@ mod tests {
         fs::write(dir.join("Dockerfile"), "FROM a\nEXPOSE 8000").unwrap();
         fs::write(dir.join("Mail worker/Dockerfile"), "FROM a").unwrap();
         assert_eq!(init().code, 0);
+        assert!(context::is_ignored(
+            &dir,
+            "Dockerfile",
+            Path::new(".hearth/secret")
+        ));
         let text = fs::read_to_string(dir.join(FILE)).unwrap();
         for expected in [
             "app = \"my-shop\"\n",

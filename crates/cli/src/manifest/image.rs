@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use ignore::gitignore::GitignoreBuilder;
 use serde::Deserialize;
 
 use super::{Manifest, image_part, is_image_name};
+use crate::build::context::is_ignored;
 use crate::engine::{Build, Origin, SecretSource};
 use crate::failure::Failure;
 
@@ -222,27 +222,6 @@ impl BuildSecret {
         };
         Some(SecretSource::File(path))
     }
-}
-
-/// Whether the engine leaves a file of the directory out of the build's context.
-fn is_ignored(dir: &Path, dockerfile: &str, relative: &Path) -> bool {
-    let read = |name: &str| std::fs::read_to_string(dir.join(name));
-    let text = read(&format!("{dockerfile}.dockerignore")).or_else(|_| read(".dockerignore"));
-    let text = text.unwrap_or_default();
-    let mut patterns = GitignoreBuilder::new(dir);
-    let lines = text.lines().map(str::trim);
-    for line in lines.filter(|line| !line.is_empty() && !line.starts_with('#')) {
-        let (negation, pattern) = line.strip_prefix('!').map_or(("", line), |it| ("!", it));
-        // Unlike git, engines match each pattern from the top of the directory.
-        let pattern = pattern.trim_start_matches("./").trim_matches('/');
-        let anchored = format!("{negation}/{pattern}");
-        if patterns.add_line(None, &anchored).is_err() {
-            return false;
-        }
-    }
-    patterns
-        .build()
-        .is_ok_and(|it| it.matched_path_or_any_parents(relative, false).is_ignore())
 }
 
 fn is_name(text: &str) -> bool {

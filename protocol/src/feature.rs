@@ -86,11 +86,13 @@ pub enum Feature {
     Backoff,
     /// The work of a group runs in order.
     Groups,
+    /// A function says whether its containers have a user namespace.
+    UserNamespace,
 }
 
 impl Feature {
     /// The features of this version.
-    pub const ALL: [Self; 41] = [
+    pub const ALL: [Self; 42] = [
         Self::DiskLimit,
         Self::StoredImages,
         Self::LoopLimit,
@@ -132,6 +134,7 @@ impl Feature {
         Self::Pause,
         Self::Backoff,
         Self::Groups,
+        Self::UserNamespace,
     ];
 
     /// Its name in gossip and in messages. A released name never changes.
@@ -178,6 +181,7 @@ impl Feature {
             Self::Pause => "paused",
             Self::Backoff => "delivery.backoff",
             Self::Groups => "delivery.concurrentPerGroup",
+            Self::UserNamespace => "sandbox.userNamespace",
         }
     }
 

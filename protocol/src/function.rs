@@ -35,6 +35,7 @@ mod schema;
 mod server;
 mod server_defaults;
 mod user;
+mod user_namespace;
 mod variables;
 
 pub use attached_delivery::QualifiedDelivery;
@@ -278,6 +279,7 @@ impl Record for Function {
             .chain(delivery.and_then(|it| it.backoff).map(|_| Feature::Backoff))
             .chain(self.concurrent_per_group().map(|_| Feature::Groups))
             .chain(self.is_paused().then_some(Feature::Pause))
+            .chain(self.user_namespace().map(|_| Feature::UserNamespace))
             .chain(self.attached_features())
             .collect()
     }
@@ -412,6 +414,9 @@ impl Function {
         }
         if let Some(user) = self.user() {
             shape["user"] = user.into();
+        }
+        if self.has_user_namespace() {
+            shape["userNamespace"] = true.into();
         }
         if self.worker {
             shape["worker"] = true.into();

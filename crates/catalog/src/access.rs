@@ -57,6 +57,11 @@ pub enum Privilege {
         /// Those that members may grant.
         allowed: String,
     },
+    /// Root in the container is root on the machine.
+    #[error(
+        "sandbox.userNamespace is false, expected true: only admins switch it off, or change the provider or sandbox of a function that has it off"
+    )]
+    NoUserNamespace,
     /// A start or stop timeout above the bound for members.
     #[error("{field} is {seconds}, expected at most {max}: only admins set longer ones")]
     Timeout {
@@ -111,10 +116,16 @@ impl AccessRules {
             previous.provider == function.provider
                 && previous.sandbox() == function.sandbox()
                 && previous.user() == function.user()
+                && previous.disables_user_namespace() == function.disables_user_namespace()
         });
-        let name = self.admin_capability(function)?;
-        (!runs_same_code).then(|| Privilege::Capability {
-            name: name.to_owned(),
+        if runs_same_code {
+            return None;
+        }
+        if function.disables_user_namespace() {
+            return Some(Privilege::NoUserNamespace);
+        }
+        Some(Privilege::Capability {
+            name: self.admin_capability(function)?.to_owned(),
             allowed: self.member_capabilities.join(", "),
         })
     }

@@ -136,6 +136,29 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn function_from_before_the_upgrade_gets_a_user_namespace_only_on_request() {
+        let (node, nodes, _) = start();
+        let (catalog, plain) = (&node.catalog, || function(&Value::Null, &Value::Null));
+        let mut asking = plain();
+        asking.sandbox.get_or_insert_default().user_namespace = Some(true);
+        let refused = catalog.create(asking.clone()).await.unwrap_err();
+        assert!(
+            refused
+                .to_string()
+                .starts_with("sandbox.userNamespace needs")
+        );
+        assert_eq!(catalog.create(plain()).await.unwrap().record.sandbox, None);
+
+        nodes.are_upgraded.store(true, Ordering::Relaxed);
+        let updated = catalog.update(plain(), None).await.unwrap();
+        assert_eq!(updated.record.sandbox, None);
+        catalog.update(asking, None).await.unwrap();
+        nodes.are_upgraded.store(false, Ordering::Relaxed);
+        let updated = catalog.update(plain(), None).await.unwrap();
+        assert!(updated.record.has_user_namespace());
+    }
+
+    #[tokio::test]
     async fn groups_need_a_durable_queue() {
         let (node, nodes, _) = start();
         let ordered = || function(&Value::Null, &json!({"concurrentPerGroup": 1}));

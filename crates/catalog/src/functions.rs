@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use protocol::function::{DeliverySpec, Provider};
 use protocol::workflow::{running_prefix, version_prefix};
 use protocol::{
-    Destination, Function, FunctionUrl, Record, SecretName, SecretRecord, Subscription,
+    Destination, Feature, Function, FunctionUrl, Record, SecretName, SecretRecord, Subscription,
 };
 use tokio::time::Instant;
 
@@ -85,8 +85,10 @@ impl Rules for Function {
         }
     }
 
-    fn fill_unstaged_defaults(&mut self, previous: Option<&Self>) {
+    fn fill_unstaged_defaults(&mut self, previous: Option<&Self>, catalog: &Catalog) {
         self.fill_retry_in_workflows(previous);
+        let is_supported = catalog.require_features([Feature::UserNamespace]).is_ok();
+        self.fill_user_namespace(previous, is_supported);
     }
 
     async fn check(

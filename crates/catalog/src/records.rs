@@ -20,7 +20,7 @@ impl Catalog {
         self.require_new_features(&record, None)?;
         record.fill_defaults(None);
         if !self.is_staged {
-            record.fill_unstaged_defaults(None);
+            record.fill_unstaged_defaults(None, self);
         }
         let key = record.key();
         let permit = match record.is_exclusive() {
@@ -97,7 +97,7 @@ impl Catalog {
             self.require_new_features(&record, previous.record())?;
             record.fill_defaults((!self.is_staged).then_some(&previous));
             if !self.is_staged {
-                record.fill_unstaged_defaults(previous.record());
+                record.fill_unstaged_defaults(previous.record(), self);
             }
             let mut change = Change::default();
             change.require_unchanged(key.clone(), Some(&previous.entry));

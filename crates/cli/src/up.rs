@@ -294,6 +294,7 @@ impl Existing {
                 record.inherit_freeze(&existing);
                 record.fill_hops_max(Some(&existing));
                 record.fill_retry_in_workflows(Some(&existing));
+                record.fill_user_namespace(Some(&existing), true);
                 existing == record
             })
     }

@@ -21,6 +21,10 @@ pub struct SandboxSpec {
     /// Who runs the program of a container: `USER` or `USER:GROUP`, as names or numbers. The image's user when absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
+    /// Whether root in a container of the native runtime is an unprivileged user of the machine. True for new functions; only admins
+    /// set false.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub user_namespace: Option<bool>,
 }
 
 /// The effective sandbox of a function.

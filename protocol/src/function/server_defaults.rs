@@ -60,7 +60,7 @@ impl Function {
         }
     }
 
-    fn is_container(&self) -> bool {
+    pub(super) fn is_container(&self) -> bool {
         matches!(self.provider, Provider::Container(_))
     }
 }

@@ -17,6 +17,7 @@ enum Decision {
 
 const PROCESS: Decision = Checked("`type`: `process`");
 const CAPABILITIES: Decision = Checked("`sandbox.capabilities`");
+const USER_NAMESPACE: Decision = Checked("`sandbox.userNamespace`");
 const TIMEOUTS: Decision = Checked("`limits.startTimeoutSeconds`");
 const SECRET: Decision = Checked("the value of a secret");
 const IMAGE: Decision = Checked("`provider.image`");
@@ -99,6 +100,7 @@ const DECISIONS: &[(&str, Decision, &str)] = &[
     ("release::ReleasedFunction", PROCESS, "command"),
     ("release::ReleasedFunction", Harmless, "record version check domains subscriptions schedules"),
     ("sandbox::SandboxSpec", CAPABILITIES, "capabilities"),
+    ("sandbox::SandboxSpec", USER_NAMESPACE, "user_namespace"),
     ("sandbox::SandboxSpec", Harmless, "read_only_root network user"),
     ("scaling::ScalingSpec", Harmless, "min max idle_seconds freeze"),
     ("schedule::ScheduleRecord", Harmless, "space schedule_id cron time_zone every function_id event_type data missed enabled"),

@@ -148,6 +148,31 @@ async fn members_grant_only_harmless_capabilities() {
 }
 
 #[tokio::test]
+async fn only_admins_switch_the_user_namespace_off() {
+    let Scene { admin, member, .. } = &Scene::start(|_| {});
+    let function = |image: &str, value| {
+        let mut function = container("team", "f", json!({ "image": image }), &[]);
+        function.sandbox.get_or_insert_default().user_namespace = value;
+        function
+    };
+    let (off, why) = (
+        |image| function(image, Some(false)),
+        "userNamespace is false",
+    );
+    check_refused(member.create(off("app")).await, why);
+    let created = member.create(function("app", None)).await.unwrap();
+    assert!(created.record.has_user_namespace());
+    check_refused(member.update(off("app"), None).await, why);
+
+    admin.update(off("app"), None).await.unwrap();
+    member.update(off("app"), None).await.unwrap();
+    check_refused(member.update(off("other"), None).await, why);
+    check_refused(member.authorize_command(&off("app")), why);
+    let omitted = member.update(function("other", None), None).await.unwrap();
+    assert!(omitted.record.has_user_namespace());
+}
+
+#[tokio::test]
 async fn settings_let_members_grant_more() {
     let changes: [fn(&mut Settings); 3] = [
         |settings| settings.containers.member_capabilities = vec!["CAP_NET_RAW".into()],

@@ -280,8 +280,8 @@ impl Catalog {
         })
     }
 
-    /// Gives web servers, workers and functions with attempts their defaults. A function of the release in service, or one that is
-    /// taken over, keeps its values.
+    /// Gives containers, web servers, workers and functions with attempts their defaults. A function of the release in service, or one
+    /// that is taken over, keeps its values.
     async fn fill_release_defaults(
         &self,
         request: &ReleaseRequest,
@@ -298,7 +298,8 @@ impl Catalog {
             let is_server =
                 !function.domains.is_empty() && record.contract() == Some(Contract::Http);
             let is_program = is_server || record.worker;
-            if !is_program && !record.has_attempts() {
+            let is_container = matches!(record.provider, Provider::Container(_));
+            if !is_program && !is_container && !record.has_attempts() {
                 continue;
             }
             let previous = match live.remove(id) {
@@ -306,7 +307,7 @@ impl Catalog {
                 None => self.read::<Function>(space, id.as_str()).await?,
             };
             let previous = previous.as_ref();
-            record.fill_retry_in_workflows(previous);
+            record.fill_unstaged_defaults(previous, self);
             if !is_program {
                 continue;
             }

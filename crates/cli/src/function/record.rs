@@ -95,6 +95,7 @@ fn from_options(
             capabilities: (!args.capability.is_empty()).then(|| args.capability.clone()),
             network: args.no_network.then_some(false),
             user: None,
+            user_namespace: None,
         }),
         placement: placement(args)?,
         event_format: args.event_format.map(|format| match format {

@@ -1,0 +1,107 @@
+//! `sandbox.userNamespace`, and its value where a client sends none. See docs/adr/0083.
+//!
+//! The default is written into new records, so that an absent field means no user namespace, as it did before.
+
+use super::Function;
+
+/// The capabilities that act on a container's own files and processes, and one that it does not need. The kernel checks the others
+/// against the machine's user namespace, which also owns the container's network and mounts.
+const NAMESPACED_CAPABILITIES: [&str; 13] = [
+    "CHOWN",
+    "DAC_OVERRIDE",
+    "DAC_READ_SEARCH",
+    "FOWNER",
+    "FSETID",
+    "KILL",
+    "NET_BIND_SERVICE",
+    "SETFCAP",
+    "SETGID",
+    "SETPCAP",
+    "SETUID",
+    "SYS_CHROOT",
+    "SYS_PTRACE",
+];
+
+impl Function {
+    /// `sandbox.userNamespace`, if it is set. Other types than `container` ignore it.
+    pub fn user_namespace(&self) -> Option<bool> {
+        let sandbox = self.sandbox.as_ref().filter(|_| self.is_container())?;
+        sandbox.user_namespace
+    }
+
+    /// Whether its containers get a user namespace on a node that can create one.
+    pub fn has_user_namespace(&self) -> bool {
+        self.user_namespace() == Some(true)
+    }
+
+    /// Whether its user namespace was switched off.
+    pub fn disables_user_namespace(&self) -> bool {
+        self.user_namespace() == Some(false)
+    }
+
+    /// The first of its capabilities that has no effect because of its user namespace.
+    pub fn ineffective_capability(&self) -> Option<&str> {
+        let sandbox = self
+            .sandbox
+            .as_ref()
+            .filter(|_| self.has_user_namespace())?;
+        let mut names = sandbox.capabilities.iter().flatten().map(String::as_str);
+        names.find(|name| !NAMESPACED_CAPABILITIES.contains(&name.trim_start_matches("CAP_")))
+    }
+
+    /// Sets an absent `sandbox.userNamespace` to true: if the container function that this one replaces has the field, or if there is
+    /// no such function and the field `is_supported` by all nodes.
+    pub fn fill_user_namespace(&mut self, previous: Option<&Self>, is_supported: bool) {
+        let previous = previous.filter(|it| it.is_container());
+        if self.is_container() && previous.map_or(is_supported, |it| it.user_namespace().is_some())
+        {
+            let sandbox = self.sandbox.get_or_insert_default();
+            sandbox.user_namespace.get_or_insert(true);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn parse(record: &Value) -> Function {
+        Function::parse("default", Some("f"), record.to_string().as_bytes()).unwrap()
+    }
+
+    fn container(value: Option<bool>) -> Function {
+        let sandbox = json!({"userNamespace": value, "capabilities": ["CAP_CHOWN", "NET_RAW"]});
+        parse(&json!({"type": "container", "provider": {"image": "a"}, "sandbox": sandbox}))
+    }
+
+    #[test]
+    fn default_applies_unless_the_stored_container_lacks_the_field() {
+        let webhook = parse(&json!({"type": "http", "provider": {"url": "https://example.com"}}));
+        let (on, off) = (Some(true), Some(false));
+        for (sent, previous, is_supported, expected) in [
+            (None, None, true, on),
+            (None, None, false, None),
+            (off, None, true, off),
+            (None, Some(webhook), true, on),
+            (None, Some(container(None)), true, None),
+            (on, Some(container(None)), true, on),
+            (None, Some(container(on)), false, on),
+            (None, Some(container(off)), true, on),
+        ] {
+            let mut function = container(sent);
+            function.fill_user_namespace(previous.as_ref(), is_supported);
+            assert_eq!(function.user_namespace(), expected, "{sent:?} {previous:?}");
+        }
+    }
+
+    #[test]
+    fn only_true_changes_instances_and_capabilities() {
+        let [absent, off, on] = [None, Some(false), Some(true)].map(container);
+        assert_eq!(absent.instance_key(|_| None), off.instance_key(|_| None));
+        assert_ne!(absent.instance_key(|_| None), on.instance_key(|_| None));
+        assert_eq!(absent.ineffective_capability(), None);
+        assert_eq!(on.ineffective_capability(), Some("NET_RAW"));
+    }
+}

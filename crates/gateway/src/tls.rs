@@ -32,9 +32,6 @@ const HANDSHAKE: u8 = 22;
 pub(crate) const HTTP_2: &[u8] = b"h2";
 const HTTP_1: &[u8] = b"http/1.1";
 
-/// The largest file that is read: a chain of certificates has some kilobytes.
-const FILE_BYTES_MAX: u64 = 1 << 20;
-
 /// A certificate that cannot be used.
 #[derive(Debug, thiserror::Error)]
 #[error("{setting} {}: {why}", file.display())]
@@ -285,10 +282,7 @@ impl ResolvesServerCert for Resolver {
 
 impl NamedFile {
     fn read(&self) -> Result<Vec<u8>, CertificateError> {
-        let read = std::fs::metadata(&self.file).and_then(|metadata| match metadata.len() {
-            ..=FILE_BYTES_MAX => std::fs::read(&self.file),
-            _ => Err(io::Error::other("it is larger than a megabyte")),
-        });
+        let read = support::input::read_decoded(&self.file);
         read.map_err(|error| self.invalid(format!("a file that can be read, but {error}")))
     }
 

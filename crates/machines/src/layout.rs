@@ -136,19 +136,11 @@ pub(crate) fn file_time() -> String {
 
 /// Reads a file that may not exist.
 pub(crate) fn read(path: &Path) -> Result<Option<String>, Error> {
-    match fs::read(path) {
-        Ok(bytes) => decode(&bytes)
-            .map(Some)
-            .map_err(|why| Error::file("read", path, why)),
+    match support::input::read_text(path) {
+        Ok(text) => Ok(Some(text)),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         Err(error) => Err(Error::file("read", path, error)),
     }
-}
-
-/// Decodes text as an editor may have saved it.
-pub(crate) fn decode(bytes: &[u8]) -> Result<String, String> {
-    let text = protocol::text::decode(bytes).map_err(|error| error.to_string())?;
-    String::from_utf8(text.into_owned()).map_err(|error| error.to_string())
 }
 
 /// Replaces a file, which only its owner can read, unless it has this content.

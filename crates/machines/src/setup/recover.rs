@@ -272,7 +272,7 @@ impl Recovery {
         let Some(bytes) = restored
             .state
             .clone()
-            .or_else(|| std::fs::read(&beside).ok())
+            .or_else(|| support::input::read_decoded(&beside).ok())
         else {
             return Ok(None);
         };

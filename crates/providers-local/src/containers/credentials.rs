@@ -101,7 +101,7 @@ async fn read_client_config(
     registry: &str,
     timeout: Duration,
 ) -> Result<Option<Login>, String> {
-    let text = tokio::fs::read(file)
+    let text = support::input::read_decoded_async(file)
         .await
         .map_err(|error| error.to_string())?;
     // The parser's message has the position of the error, never the text there.

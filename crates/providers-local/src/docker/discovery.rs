@@ -111,7 +111,7 @@ struct ClientConfig {
 }
 
 fn current_context(dir: &Path) -> Option<String> {
-    let text = std::fs::read(dir.join("config.json")).ok()?;
+    let text = support::input::read_decoded(&dir.join("config.json")).ok()?;
     let config: ClientConfig = serde_json::from_slice(&text).ok()?;
     Some(config.current_context).filter(|name| !name.is_empty())
 }
@@ -138,7 +138,8 @@ struct Endpoint {
 fn context_host(contexts: &Path, name: &str) -> Result<String, String> {
     let id = hex::encode(Sha256::digest(name));
     let path = contexts.join("meta").join(&id).join("meta.json");
-    let text = std::fs::read(&path).map_err(|error| format!("{}: {error}", path.display()))?;
+    let text = support::input::read_decoded(&path)
+        .map_err(|error| format!("{}: {error}", path.display()))?;
     let context: Context =
         serde_json::from_slice(&text).map_err(|error| format!("{}: {error}", path.display()))?;
     let host = context.endpoints.docker.host;

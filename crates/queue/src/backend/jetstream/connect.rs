@@ -85,12 +85,12 @@ fn configure_tls(
     settings: &JetStreamSettings,
 ) -> Result<ConnectOptions, OpenError> {
     if let Some(path) = &settings.ca_file {
-        read("ca_file", path)?;
+        check_pem("ca_file", path)?;
         options = options.add_root_certificates(path.clone());
     }
     if let (Some(certificate), Some(key)) = (&settings.cert_file, &settings.key_file) {
-        read("cert_file", certificate)?;
-        read("key_file", key)?;
+        check_pem("cert_file", certificate)?;
+        check_pem("key_file", key)?;
         options = options.add_client_certificate(certificate.clone(), key.clone());
     }
     let uses_tls = settings.ca_file.is_some() || settings.cert_file.is_some();
@@ -98,8 +98,25 @@ fn configure_tls(
 }
 
 fn read(key: &'static str, path: &Path) -> Result<String, OpenError> {
-    std::fs::read_to_string(path)
+    support::input::read_text(path)
         .map_err(|error| setting_error(key, &path.display().to_string(), &error))
+}
+
+/// The client does not decode the files that it reads.
+fn check_pem(key: &'static str, path: &Path) -> Result<(), OpenError> {
+    let text = read(key, path)?;
+    if path
+        .metadata()
+        .is_ok_and(|file| file.len() != text.len() as u64)
+    {
+        let why = "it is UTF-16 or has a byte order mark; save it as UTF-8 without one";
+        return Err(setting_error(
+            key,
+            &path.display().to_string(),
+            &std::io::Error::other(why),
+        ));
+    }
+    Ok(())
 }
 
 fn setting_error(key: &'static str, value: &str, error: &std::io::Error) -> OpenError {

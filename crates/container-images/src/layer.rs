@@ -5,6 +5,7 @@ pub(crate) mod implied;
 pub(crate) mod pack;
 mod path;
 mod pax;
+pub(crate) mod shift;
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;

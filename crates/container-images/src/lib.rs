@@ -16,6 +16,7 @@ pub mod test_util;
 
 pub use archive::{Archive, Part, Parts};
 pub use error::Error;
+pub use layer::shift::OwnerMap;
 pub use oci_spec::image::Config;
 pub use registry::{Credentials, Registry, RegistryOptions};
 pub use store::{Image, Imported, Origin, Store, Tag, private_id};

@@ -1,4 +1,5 @@
-//! The images of a node: `index.json` lists them, `layers/HEX` has each layer by its diff id, and `tmp` has unfinished work.
+//! The images of a node: `index.json` lists them, `layers/HEX` has each layer by its diff id, `shifted/HEX` its owners for user
+//! namespaces, and `tmp` has unfinished work.
 
 mod add;
 mod collect;
@@ -7,13 +8,14 @@ mod index;
 mod load;
 mod pull;
 mod repack;
+mod shift;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -25,9 +27,10 @@ pub use self::index::Tag;
 use self::load::is_private;
 pub use self::load::private_id;
 use crate::digest::Digest;
-use crate::{Config, manifest};
+use crate::{Config, OwnerMap, manifest};
 
 const LAYERS: &str = "layers";
+const SHIFTED: &str = "shifted";
 const SCRATCH: &str = "tmp";
 
 /// The images of a node; cheap to clone.
@@ -43,12 +46,15 @@ pub struct Image {
     pub layers: Vec<PathBuf>,
     /// Entry point, environment, user and so on.
     pub config: Config,
+    /// Those of `layers`.
+    diff_ids: Vec<Digest>,
 }
 
 #[derive(Debug)]
 struct Shared {
     dir: PathBuf,
     bytes_max: u64,
+    owner_map: OnceLock<OwnerMap>,
     /// Never held during I/O, so that a start does not wait for the disk.
     state: Mutex<State>,
     /// Held by the blocking thread that changes `index.json` or `layers`. It is locked before `state`.
@@ -61,6 +67,8 @@ struct State {
     leases: BTreeMap<String, Weak<Image>>,
     /// A pull or import holds a clone for each layer that it needs, which keeps the layer.
     layers: BTreeMap<Digest, LayerSlot>,
+    /// The layers that have a directory in `shifted`.
+    shifted: BTreeSet<Digest>,
     /// The layers that came with the image of a space.
     private_layers: BTreeSet<Digest>,
     /// The finished layers of unfinished pulls, with the time at which they were last needed; oldest first.
@@ -100,10 +108,7 @@ impl Store {
             ..State::default()
         };
         // A layer that the index does not name may be incomplete, so its slot stays empty.
-        let found = list_or_create(&dir.join(LAYERS))?;
-        let found = found
-            .iter()
-            .filter_map(|path| Digest::from_hex(path.file_name()?.to_str()?));
+        let found = list_layers(&dir.join(LAYERS))?.into_iter();
         state
             .layers
             .extend(found.map(|diff_id| (diff_id, LayerSlot::default())));
@@ -126,9 +131,17 @@ impl Store {
                 state.layers.insert(diff_id, Arc::new(Some(bytes).into()));
             }
         }
+        if dir.join(SHIFTED).try_exists()? {
+            state.shifted = list_layers(&dir.join(SHIFTED))?;
+        }
+        // An earlier version removes a layer without that directory, which is collected if it has a slot.
+        for diff_id in &state.shifted {
+            state.layers.entry(diff_id.clone()).or_default();
+        }
         Ok(Self(Arc::new(Shared {
             dir,
             bytes_max,
+            owner_map: OnceLock::new(),
             state: Mutex::new(state),
             writer: Mutex::new(writer),
         })))
@@ -154,6 +167,7 @@ impl Store {
         let layers = record.layers.iter();
         let image = Arc::new(Image {
             id: id.to_owned(),
+            diff_ids: layers.clone().map(|(diff_id, _)| diff_id.clone()).collect(),
             layers: layers.map(|(diff_id, _)| self.layer_dir(diff_id)).collect(),
             config: record.config.clone(),
         });
@@ -181,9 +195,18 @@ impl Store {
         self.0.dir.join(LAYERS).join(diff_id.hex())
     }
 
+    fn shifted_dir(&self, diff_id: &Digest) -> PathBuf {
+        self.0.dir.join(SHIFTED).join(diff_id.hex())
+    }
+
     fn scratch_dir(&self) -> PathBuf {
         self.0.dir.join(SCRATCH)
     }
+}
+
+fn list_layers(dir: &Path) -> io::Result<BTreeSet<Digest>> {
+    let diff_id = |path: &PathBuf| Digest::from_hex(path.file_name()?.to_str()?);
+    Ok(list_or_create(dir)?.iter().filter_map(diff_id).collect())
 }
 
 fn list_or_create(dir: &Path) -> io::Result<Vec<PathBuf>> {

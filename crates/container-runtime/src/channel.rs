@@ -34,6 +34,8 @@ pub(crate) struct Mount {
     /// The layers of its image, lowest first.
     pub(crate) layers: Vec<PathBuf>,
     pub(crate) directories: Vec<ReadOnlyDir>,
+    /// Whether the layers have shifted owners, and [`IdsMapped`] follows [`Start`].
+    pub(crate) has_user_namespace: bool,
 }
 
 /// What a container runs.
@@ -44,6 +46,10 @@ pub(crate) struct Start {
     pub(crate) capabilities: u64,
     pub(crate) refused_calls: Filter,
 }
+
+/// The node has mapped the IDs of the container's user namespace.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct IdsMapped;
 
 /// The outcome of a step.
 pub(crate) type Reply = Result<(), StepError>;

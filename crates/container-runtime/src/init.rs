@@ -10,6 +10,7 @@ mod mount;
 mod privileges;
 mod root;
 mod user;
+mod user_namespace;
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
@@ -30,7 +31,7 @@ use self::kernel_mounts::KernelMounts;
 pub(crate) use self::mount::open_read_only;
 pub(crate) use self::privileges::parse_capabilities;
 use self::user::User;
-use crate::channel::{self, Mount, Prepare, Reply, Start, StepError};
+use crate::channel::{self, IdsMapped, Mount, Prepare, Reply, Start, StepError};
 use crate::container::EXIT_FILE;
 use crate::error::Context;
 use crate::{Error, Program};
@@ -52,11 +53,23 @@ pub fn main() -> ExitCode {
 /// Returns the program's exit code; `None` if a step failed, or the node closed the pipe before the start.
 fn serve() -> Option<u8> {
     let mut prepared = handle(prepare)?;
-    handle(|request: Mount| directories::enter_root(&request))?;
-    let (command, program) = handle(|start: Start| {
-        let command = confine(&start, prepared.mounts, &prepared.hostname)?;
-        Ok((command, start.program))
+    let has_user_namespace = handle(|request: Mount| {
+        directories::enter_root(&request)?;
+        Ok(request.has_user_namespace)
     })?;
+    let (command, program) = if has_user_namespace {
+        let (start, user) = handle(|start: Start| {
+            let user = complete_files(&start.program, prepared.mounts)?;
+            user_namespace::enter(&user)?;
+            Ok((start, user))
+        })?;
+        handle(|IdsMapped| confine(start, &user, &prepared.hostname))?
+    } else {
+        handle(|start: Start| {
+            let user = complete_files(&start.program, prepared.mounts)?;
+            confine(start, &user, &prepared.hostname)
+        })?
+    };
     let code = run(command, program);
     // For a node that adopted the container: only the parent of a process can read its exit code.
     let _ = write!(prepared.exit_file, "{code}");
@@ -118,9 +131,8 @@ fn detach_from_node() -> io::Result<()> {
     Ok(())
 }
 
-/// Completes the file system and drops privileges.
-fn confine(start: &Start, mounts: KernelMounts, hostname: &str) -> Result<Command, Error> {
-    let program = &start.program;
+/// Completes the file system, and finds the program's user in it.
+fn complete_files(program: &Program, mounts: KernelMounts) -> Result<User, Error> {
     // The image chooses these paths and their symbolic links, so they are used while /proc, /sys and /dev are still missing.
     if let Some(entry) = &program.passwd_entry {
         // A number needs no entry, so the program can run without it.
@@ -129,10 +141,16 @@ fn confine(start: &Start, mounts: KernelMounts, hostname: &str) -> Result<Comman
     let user = User::look_up(&program.user)?;
     root::complete(program)?;
     mounts.attach()?;
+    Ok(user)
+}
+
+/// Drops privileges, and finds the program.
+fn confine(start: Start, user: &User, hostname: &str) -> Result<(Command, Program), Error> {
     let capabilities = CapabilitySet::from_bits_retain(start.capabilities);
-    privileges::drop_to(&user, capabilities).context("dropping privileges")?;
+    privileges::drop_to(user, capabilities).context("dropping privileges")?;
     start.refused_calls.load()?;
-    command::build(program, &user, hostname)
+    let command = command::build(&start.program, user, hostname)?;
+    Ok((command, start.program))
 }
 
 fn run(mut command: Command, program: Program) -> u8 {

@@ -8,6 +8,7 @@ mod channel;
 mod container;
 pub mod disk_usage;
 mod error;
+pub mod id_map;
 pub mod init;
 mod network;
 mod runtime;

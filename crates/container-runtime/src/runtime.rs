@@ -11,6 +11,7 @@ use std::process::Command;
 use std::sync::Arc;
 
 use nix::sched::{CloneFlags, unshare};
+use rustix::fs::{XattrFlags, setxattr};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, netlink, socket_with};
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 use rustix::thread::CapabilitySet;
@@ -21,7 +22,7 @@ use crate::container::Resources;
 use crate::error::Context;
 use crate::network::{self, resolver};
 use crate::seccomp::Profile;
-use crate::{Bridge, Cgroup, Container, Error, Output, Sandbox, Started, init};
+use crate::{Bridge, Cgroup, Container, Error, Output, Program, Sandbox, Started, init};
 
 /// Creates the containers of one node.
 #[derive(Debug)]
@@ -101,10 +102,28 @@ impl Runtime {
     /// # Errors
     /// What keeps containers from running on this machine.
     pub fn check(&self) -> Result<(), Error> {
-        let sandbox = self.prepare(None)?;
+        let mut sandbox = self.prepare(None)?;
         let layer = sandbox.container().resources.dir.join("empty");
         fs::create_dir(&layer).context("creating a layer")?;
-        sandbox.mount(&[layer], &[])
+        sandbox.mount(&[layer], &[], false)
+    }
+
+    /// Like [`Runtime::check`], for a container with a user namespace.
+    ///
+    /// # Errors
+    /// What keeps such containers from running on this machine.
+    pub fn check_user_namespace(&self) -> Result<(), Error> {
+        let mut sandbox = self.prepare(None)?;
+        let layers = ["empty", "shifted"].map(|name| sandbox.container().dir().join(name));
+        layers
+            .iter()
+            .try_for_each(fs::create_dir)
+            .context("creating a layer")?;
+        // Without such attributes, overlayfs mounts but ignores `metacopy=on`.
+        setxattr(&layers[1], "trusted.hearth", b"", XattrFlags::empty())
+            .context("setting a trusted extended attribute in node.data_dir")?;
+        sandbox.mount(&layers, &[], true)?;
+        sandbox.request_start(Program::default())
     }
 
     /// Does all that does not depend on the image, which is most of the work of a start. Without a bridge, the container has only
@@ -128,6 +147,7 @@ impl Runtime {
         let sandbox = Sandbox {
             handles,
             profile: Arc::clone(&self.profile),
+            has_user_namespace: false,
         };
         let container = sandbox.container();
         let hostname = &container.id()[..HOSTNAME_LEN];

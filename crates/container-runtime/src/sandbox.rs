@@ -9,18 +9,19 @@ use std::sync::Arc;
 use nix::sched::{CloneFlags, setns};
 use serde::Serialize;
 
-use crate::channel::{self, Mount, Reply, Start};
+use crate::channel::{self, IdsMapped, Mount, Reply, Start};
 use crate::error::Context;
 use crate::init::parse_capabilities;
 use crate::runtime::on_own_thread;
 use crate::seccomp::Profile;
-use crate::{Container, Error, Limits, Output, Program, ReadOnlyDir};
+use crate::{Container, Error, Limits, Output, Program, ReadOnlyDir, id_map};
 
 /// A container whose init process waits for [`Sandbox::mount`] and then for [`Sandbox::start`]. It exits if the node does.
 #[derive(Debug)]
 pub struct Sandbox {
     pub(crate) handles: Started,
     pub(crate) profile: Arc<Profile>,
+    pub(crate) has_user_namespace: bool,
 }
 
 /// A container whose program runs.
@@ -56,20 +57,28 @@ impl Sandbox {
         })
     }
 
-    /// Mounts the layers of an image, lowest first, as the root, and directories over it.
+    /// Mounts the layers of an image, lowest first, as the root, and directories over it. For a container that
+    /// `has_user_namespace`, each layer is followed by a directory that gives its files the owners of [`id_map`].
     ///
     /// # Errors
     /// When overlayfs cannot be used, or the disk is full.
-    pub fn mount(&self, layers: &[PathBuf], directories: &[ReadOnlyDir]) -> Result<(), Error> {
-        if !(1..=LAYERS_MAX).contains(&layers.len()) {
+    pub fn mount(
+        &mut self,
+        layers: &[PathBuf],
+        directories: &[ReadOnlyDir],
+        has_user_namespace: bool,
+    ) -> Result<(), Error> {
+        let count = layers.len() / if has_user_namespace { 2 } else { 1 };
+        if !(1..=LAYERS_MAX).contains(&count) {
             return Err(Error::Invalid(format!(
-                "the image has {} layers, expected 1 to {LAYERS_MAX}",
-                layers.len()
+                "the image has {count} layers, expected 1 to {LAYERS_MAX}"
             )));
         }
+        self.has_user_namespace = has_user_namespace;
         self.request(&Mount {
             layers: layers.to_vec(),
             directories: directories.to_vec(),
+            has_user_namespace,
         })
     }
 
@@ -78,17 +87,29 @@ impl Sandbox {
     /// # Errors
     /// When the image lacks the program or its user.
     pub fn start(self, program: Program, limits: Limits) -> Result<Started, Error> {
-        let capabilities = parse_capabilities(&program.capabilities)?;
         self.container()
             .cgroup()
             .set_limits(limits)
             .context("setting limits")?;
+        self.request_start(program)?;
+        if self.has_user_namespace {
+            self.request(&IdsMapped)?;
+        }
+        Ok(self.handles)
+    }
+
+    /// In a user namespace, the program then waits for [`IdsMapped`].
+    pub(crate) fn request_start(&self, program: Program) -> Result<(), Error> {
+        let capabilities = parse_capabilities(&program.capabilities)?;
         self.request(&Start {
             program,
             capabilities: capabilities.bits(),
             refused_calls: self.profile.refused(capabilities)?,
         })?;
-        Ok(self.handles)
+        if self.has_user_namespace {
+            id_map::write(self.container().pid).context("mapping the IDs of a user namespace")?;
+        }
+        Ok(())
     }
 
     pub(crate) fn request(&self, request: &impl Serialize) -> Result<(), Error> {

@@ -221,7 +221,11 @@ pub(crate) fn start_failed(function: &Function, why: &str, tail: &str) -> Error 
     let hint = if sandbox.read_only_root && text.contains("read-only file system") {
         Some("sandbox.readOnlyRoot forbids writing")
     } else if text.contains("operation not permitted") || text.contains("permission denied") {
-        Some("all capabilities are dropped unless sandbox.capabilities lists them")
+        Some(if function.ineffective_capability().is_some() {
+            "in the native runtime, some of its sandbox.capabilities need sandbox.userNamespace = false"
+        } else {
+            "all capabilities are dropped unless sandbox.capabilities lists them"
+        })
     } else if !sandbox.network
         && (text.contains("network is unreachable") || text.contains("name resolution"))
     {

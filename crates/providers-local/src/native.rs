@@ -56,6 +56,8 @@ pub struct Native(Arc<Shared>);
 struct Shared {
     setup: Setup,
     runtime: Runtime,
+    /// Why containers get no user namespace on this machine.
+    user_namespace_failure: Option<String>,
     images: Images,
     networks: Networks,
     spares: Spares,
@@ -79,11 +81,16 @@ impl Native {
             if recovered.is_empty() {
                 runtime.check()?;
             }
-            Ok::<_, container::Error>((runtime, recovered))
+            let failure = fault::user_namespace_failure(&runtime);
+            Ok::<_, container::Error>((runtime, recovered, failure))
         });
-        let (runtime, recovered) = opened.await.map_err(|error| error.to_string())?;
+        let (runtime, recovered, user_namespace_failure) =
+            opened.await.map_err(|error| error.to_string())?;
         let networks = Networks::new(&setup).await?;
-        let images = Images::open(&setup);
+        if let Some(why) = &user_namespace_failure {
+            tracing::warn!(why, "containers run without user namespaces");
+        }
+        let images = Images::open(&setup, user_namespace_failure.is_none());
         let native = Self(Arc::new(Shared {
             images: images
                 .map_err(|error| format!("opening the images in node.data_dir: {error}"))?,
@@ -93,6 +100,7 @@ impl Native {
             watchers: Watchers::default(),
             networks,
             runtime,
+            user_namespace_failure,
             setup,
         }));
         for (container, output, labels) in recovered {
@@ -109,6 +117,11 @@ impl Native {
         tasks.spawn(stop.clone().run_until_cancelled_owned(rules));
         metrics::gauge!("hearth_engine_up").set(1.0);
         Ok(native)
+    }
+
+    /// Why containers get no user namespace on this machine, if they do not.
+    pub fn user_namespace_failure(&self) -> Option<&str> {
+        self.0.user_namespace_failure.as_deref()
     }
 
     /// Whether containers reach a name server of this machine. Those on its loopback interface they do not.

@@ -56,7 +56,7 @@ pub(crate) async fn kernel_and_devices_are_out_of_reach(host: &Host) {
             "3 refused",
         ),
     ];
-    let sandbox = json!({"capabilities": ["MKNOD", "CAP_SYS_CHROOT"]});
+    let sandbox = json!({"capabilities": ["MKNOD", "CAP_SYS_CHROOT"], "userNamespace": false});
     host.check(
         "capable",
         json!({"provider": provider, "sandbox": sandbox}),

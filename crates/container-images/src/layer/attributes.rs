@@ -1,16 +1,21 @@
 //! Owner, mode, time and extended attributes of a layer's file.
 
-use std::fs::{self, Permissions};
+use std::fs::{self, Metadata, Permissions};
 use std::io;
-use std::os::unix::fs::{PermissionsExt, lchown};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown};
 use std::path::Path;
 
-use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, XattrFlags, lsetxattr, utimensat};
+use rustix::fs::{
+    AtFlags, CWD, Timespec, Timestamps, XattrFlags, lgetxattr, llistxattr, lsetxattr, utimensat,
+};
 use rustix::io::Errno;
 use tar::{EntryType, Header};
 
 use super::pax;
+use super::shift::OwnerMap;
 
+/// Linux has no longer list of extended attributes, and no larger value.
+pub(super) const ATTRIBUTE_BYTES_MAX: usize = 64 << 10;
 const CAPABILITY: &str = "security.capability";
 /// The time of a directory without an entry. Its fraction tells it from the others, which have whole seconds.
 pub(super) const IMPLIED_TIME: Timespec = Timespec {
@@ -65,6 +70,30 @@ impl Attributes {
             }
         }
         Ok(attributes)
+    }
+
+    /// Those of an unpacked file, with other owners. `buffer` has [`ATTRIBUTE_BYTES_MAX`] bytes.
+    pub(super) fn shifted(
+        path: &Path,
+        metadata: &Metadata,
+        map: OwnerMap,
+        buffer: &mut [u8],
+    ) -> io::Result<Self> {
+        let len = llistxattr(path, &mut *buffer)?;
+        let names = String::from_utf8_lossy(&buffer[..len]).into_owned();
+        let mut extended = Vec::new();
+        // File capabilities that the machine's root has set hold in every user namespace.
+        for name in names.split('\0').filter(|name| is_kept(name)) {
+            let len = lgetxattr(path, name, &mut *buffer)?;
+            extended.push((name.to_owned(), buffer[..len].to_vec()));
+        }
+        Ok(Self {
+            uid: map(metadata.uid()),
+            gid: map(metadata.gid()),
+            mode: metadata.mode() & 0o7777,
+            modified: metadata.mtime(),
+            extended,
+        })
     }
 
     /// Sets them on a file that was just created as `kind`.

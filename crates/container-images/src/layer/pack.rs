@@ -11,11 +11,8 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{lgetxattr, llistxattr};
 use tar::{Builder, EntryType, Header};
 
-use super::attributes::is_kept;
+use super::attributes::{ATTRIBUTE_BYTES_MAX, is_kept};
 use super::{OPAQUE, OPAQUE_ATTRIBUTE, WHITEOUT};
-
-/// Linux has no longer list of extended attributes, and no larger value.
-const ATTRIBUTE_BYTES_MAX: usize = 64 << 10;
 
 pub(crate) fn pack(root: &Path, to: impl Write) -> io::Result<()> {
     let mut packer = Packer {

@@ -99,7 +99,14 @@ impl Store {
             Box::pin(self.correct_implied_directories(image)).await?;
         }
         let store = self.clone();
-        blocking(move || store.write_images(&images)).await
+        let images = blocking(move || store.write_images(&images)).await?;
+        for image in &images {
+            // A start that needs them tries again, and reports the error.
+            if let Err(error) = self.shifted_layers(image).await {
+                tracing::debug!(image = image.id, %error, "owners of an image not shifted");
+            }
+        }
+        Ok(images)
     }
 
     async fn correct_implied_directories(&self, image: &mut NewImage) -> Result<(), Error> {

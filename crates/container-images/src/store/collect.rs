@@ -60,8 +60,11 @@ impl Store {
 
     /// Moves a layer, if it exists, to the garbage in one step, so that no half-removed layer is ever used.
     pub(super) fn discard_layer(&self, diff_id: &Digest, writer: &mut Writer) -> io::Result<()> {
-        let layer = self.layer_dir(diff_id);
-        if layer.try_exists()? {
+        self.0.state.lock().shifted.remove(diff_id);
+        for layer in [self.shifted_dir(diff_id), self.layer_dir(diff_id)] {
+            if !layer.try_exists()? {
+                continue;
+            }
             let garbage = self
                 .scratch_dir()
                 .join(format!("{:x}", rand::random::<u128>()));

@@ -3,7 +3,7 @@
 use std::ffi::CString;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use rustix::mount::{MountFlags, mount};
 use tar::EntryType;
@@ -28,9 +28,13 @@ fn attributes(path: &Path) -> (u32, u32, u32, u64) {
 }
 
 fn mount_image(image: &Image, root: &Path) {
-    let layers = image.layers.iter().rev();
+    mount_layers(&image.layers, "", root);
+}
+
+fn mount_layers(layers: &[PathBuf], options: &str, root: &Path) {
+    let layers = layers.iter().rev();
     let lowers: Vec<_> = layers.map(|path| path.to_str().unwrap()).collect();
-    let options = CString::new(format!("lowerdir={}", lowers.join(":"))).unwrap();
+    let options = CString::new(format!("lowerdir={}{options}", lowers.join(":"))).unwrap();
     fs::create_dir(root).unwrap();
     mount("overlay", root, "overlay", MountFlags::RDONLY, &*options).unwrap();
 }
@@ -258,5 +262,55 @@ fn broken_layer_is_named_and_leaves_nothing() {
         );
         check_error(import(&store, other.bytes(), None).await, &expected);
         check_empty(&store, dir).await;
+    });
+}
+
+#[test]
+fn stored_layers_get_other_owners_without_a_copy() {
+    isolated(async |dir| {
+        let lower = Tar::new()
+            .file("deleted", "")
+            .file("emptied/old", "")
+            .xattr("user.note", b"kept")
+            .file("large", vec![7; MIB])
+            .hard_link("same", "large")
+            .symlink("link", "large")
+            .entry(EntryType::Fifo, "pipe", "", &[])
+            .bytes();
+        let upper = Tar::new()
+            .file(".wh.deleted", "")
+            .dir("emptied")
+            .file("emptied/.wh..wh..opq", "")
+            .file("emptied/new", "new")
+            .bytes();
+        let imported = import_layers(&open(dir), &[&lower, &upper], &[]).await;
+
+        let store = open(dir);
+        store.set_owner_map(|id| id + 1000);
+        let image = store.lease(&imported.unwrap().id).unwrap();
+        let (first, second) =
+            tokio::join!(store.shifted_layers(&image), store.shifted_layers(&image));
+        let layers = first.unwrap().unwrap();
+        assert_eq!(layers, second.unwrap().unwrap());
+        assert_eq!(attributes(&layers[0].join("large")).0, 12);
+        assert_eq!(fs::metadata(layers[1].join("large")).unwrap().blocks(), 0);
+
+        let root = dir.join("root");
+        mount_layers(&layers, ",metacopy=on", &root);
+        assert_eq!(list(&root), ["emptied", "large", "link", "pipe", "same"]);
+        assert_eq!(list(root.join("emptied")), ["new"]);
+        for name in ["emptied", "emptied/new", "large", "pipe", "same"] {
+            assert_eq!(attributes(&root.join(name)), (1012, 1034, 0o4751, MODIFIED));
+        }
+        for name in ["same", "link"] {
+            assert!(fs::read(root.join(name)).unwrap() == vec![7; MIB]);
+        }
+        assert_eq!(fs::metadata(root.join("same")).unwrap().nlink(), 2);
+        assert_eq!(xattr(&root.join("large"), "user.note").unwrap(), b"kept");
+
+        // As an earlier version would.
+        fs::remove_dir_all(&layers[0]).unwrap();
+        check_empty(&open(dir), dir).await;
+        assert_eq!(list(dir.join("images/shifted")), [""; 0]);
     });
 }

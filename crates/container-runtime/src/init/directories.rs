@@ -7,7 +7,7 @@ use std::os::fd::OwnedFd;
 use rustix::fs::CWD;
 use rustix::mount::{MountFlags, MoveMountFlags, OpenTreeFlags, move_mount, open_tree};
 
-use super::{mount, root};
+use super::{kernel_mounts, mount, root, user_namespace};
 use crate::channel::Mount;
 use crate::error::Context;
 use crate::{Error, ReadOnlyDir};
@@ -24,7 +24,15 @@ pub(super) fn enter_root(request: &Mount) -> Result<(), Error> {
         .iter()
         .map(open)
         .collect::<Result<_, _>>()?;
-    root::enter(&request.layers)?;
+    if request.has_user_namespace {
+        root::shift_writable_layer()
+            .and_then(|()| kernel_mounts::shift_dev())
+            .context("giving files to the container's root")?;
+    }
+    root::enter(request)?;
+    if request.has_user_namespace {
+        user_namespace::assume_root_ids().context("becoming the container's root")?;
+    }
     for (tree, dir) in trees.iter().zip(&request.directories) {
         attach(tree, &dir.target).context(format_args!("mounting {}", dir.target))?;
     }

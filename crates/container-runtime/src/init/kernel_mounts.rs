@@ -7,12 +7,14 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
 
 use rustix::fs::{CWD, FileType, Mode, makedev, mknodat};
-use rustix::mount::{MountFlags, MoveMountFlags, OpenTreeFlags, mount_bind, move_mount, open_tree};
+use rustix::mount::{
+    MountFlags, MoveMountFlags, OpenTreeFlags, mount_bind, mount_remount, move_mount, open_tree,
+};
 
 use super::mount::{self, DATA, READ_ONLY_DATA};
-use super::root::ROOT;
+use super::root::{ROOT, shift_directory};
 use crate::error::{Context, if_exists};
-use crate::{Cgroup, Error};
+use crate::{Cgroup, Error, id_map};
 
 /// Detached trees of mounts, in the order of [`MOUNT_POINTS`].
 pub(super) struct KernelMounts(Vec<OwnedFd>);
@@ -60,6 +62,9 @@ const MASKED: [&str; 12] = [
 ];
 /// An empty read-only directory, which covers masked ones.
 const EMPTY: &str = "empty";
+const WITH_DEVICES: MountFlags = MountFlags::NOSUID.union(MountFlags::NOEXEC);
+/// The group `tty`, which owns pseudo-terminals.
+const TTY_GID: u32 = 5;
 
 impl KernelMounts {
     /// Builds the trees in a scratch file system at the future root.
@@ -96,7 +101,6 @@ impl KernelMounts {
 /// Each device is a mount of its own, and every mount that can hold new files is `nodev`. So a container opens no other device,
 /// not even with `CAP_MKNOD`, under both versions of cgroups.
 fn mount_dev() -> io::Result<()> {
-    let with_devices = MountFlags::NOSUID | MountFlags::NOEXEC;
     mount::file_system("tmpfs", "dev", MountFlags::NOSUID, "mode=755,size=64m")?;
     for (path, major, minor) in DEVICES {
         mknodat(
@@ -113,10 +117,22 @@ fn mount_dev() -> io::Result<()> {
     for (path, target) in LINKS {
         symlink(target, path)?;
     }
-    let terminals = "newinstance,ptmxmode=0666,mode=0620,gid=5";
-    mount::file_system("devpts", "dev/pts", with_devices, terminals)?;
+    let terminals = terminal_options(TTY_GID);
+    mount::file_system("devpts", "dev/pts", WITH_DEVICES, &terminals)?;
     mount::file_system("mqueue", "dev/mqueue", DATA, "")?;
     mount::file_system("tmpfs", "dev/shm", DATA, "mode=1777,size=64m")
+}
+
+/// Gives the prepared `/dev` to the root of a user namespace, while the scratch file system still has it.
+pub(super) fn shift_dev() -> io::Result<()> {
+    let dev = Path::new(ROOT).join("dev");
+    let terminals = terminal_options(id_map::to_machine(TTY_GID));
+    mount_remount(dev.join("pts"), WITH_DEVICES, terminals)?;
+    shift_directory(&dev)
+}
+
+fn terminal_options(gid: u32) -> String {
+    format!("newinstance,ptmxmode=0666,mode=0620,gid={gid}")
 }
 
 /// Language runtimes read their limits here.

@@ -33,14 +33,7 @@ pub(crate) fn parse_capabilities(names: &[String]) -> Result<CapabilitySet, Erro
 
 pub(super) fn drop_to(user: &User, kept: CapabilitySet) -> io::Result<()> {
     let (uid, gid) = (Uid::from_raw(user.uid), Gid::from_raw(user.gid));
-    // Only the owner of a pipe can open it as /dev/stdout.
-    for pipe in [
-        io::stdin().as_fd(),
-        io::stdout().as_fd(),
-        io::stderr().as_fd(),
-    ] {
-        rustix::fs::fchown(pipe, Some(uid), None)?;
-    }
+    chown_pipes(uid, None)?;
     let all = (0..u64::BITS).map(|bit| CapabilitySet::from_bits_retain(1 << bit));
     let bounding = kept | TOLERATED;
     for capability in all.filter(|capability| !bounding.contains(*capability)) {
@@ -65,4 +58,16 @@ pub(super) fn drop_to(user: &User, kept: CapabilitySet) -> io::Result<()> {
     thread::set_capabilities(None, sets)?;
     // Hides the open files and the binary of this process, which are the machine's, from the program.
     Ok(set_dumpable_behavior(DumpableBehavior::NotDumpable)?)
+}
+
+/// Only the owner of a pipe can open it as `/dev/stdout`.
+pub(super) fn chown_pipes(uid: Uid, gid: Option<Gid>) -> io::Result<()> {
+    for pipe in [
+        io::stdin().as_fd(),
+        io::stdout().as_fd(),
+        io::stderr().as_fd(),
+    ] {
+        rustix::fs::fchown(pipe, Some(uid), gid)?;
+    }
+    Ok(())
 }

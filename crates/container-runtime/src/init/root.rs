@@ -4,7 +4,7 @@ use std::env::set_current_dir;
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, Write};
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, chown, symlink};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, chown, lchown, symlink};
 use std::path::{Path, PathBuf};
 
 use rustix::io::Errno;
@@ -12,18 +12,22 @@ use rustix::mount::{MountFlags, UnmountFlags, mount_bind, unmount};
 
 use super::kernel_mounts::MOUNT_POINTS;
 use super::mount::{self, DATA, READ_ONLY_DATA};
-use crate::channel::Prepare;
+use crate::channel::{Mount, Prepare};
 use crate::error::Context;
+use crate::id_map::ROOT_ID;
 use crate::{Error, Program, WritablePaths};
 
 /// Directories in that of the container: the mount point of its root, its writable layer, and the scratch space of overlayfs.
 pub(super) const ROOT: &str = "root";
 const UPPER: &str = "upper";
 const WORK: &str = "work";
+/// A link to `/proc/self/fd` beside them.
+const DESCRIPTORS: &str = "fd";
 
 /// Creates the writable layer in the working directory. Its entries hide those of the image, symbolic links included.
 pub(super) fn create_writable_layer(request: &Prepare) -> io::Result<()> {
     [ROOT, UPPER, WORK].iter().try_for_each(fs::create_dir)?;
+    symlink("/proc/self/fd", DESCRIPTORS)?;
     let upper = Path::new(UPPER);
     for name in MOUNT_POINTS.into_iter().chain(["etc"]) {
         fs::create_dir(upper.join(name))?;
@@ -37,10 +41,24 @@ pub(super) fn create_writable_layer(request: &Prepare) -> io::Result<()> {
     symlink("/proc/mounts", upper.join("etc/mtab"))
 }
 
+/// Gives the writable layer to the root of a user namespace.
+pub(super) fn shift_writable_layer() -> io::Result<()> {
+    lchown(UPPER, Some(ROOT_ID), Some(ROOT_ID))?;
+    shift_directory(&Path::new(UPPER).join("etc"))
+}
+
+/// Gives a directory and its entries to the root of a user namespace.
+pub(super) fn shift_directory(dir: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(dir)? {
+        lchown(entry?.path(), Some(ROOT_ID), Some(ROOT_ID))?;
+    }
+    lchown(dir, Some(ROOT_ID), Some(ROOT_ID))
+}
+
 /// Mounts the layers, lowest first, and makes them the root. The machine's files are out of reach afterwards.
-pub(super) fn enter(layers: &[PathBuf]) -> Result<(), Error> {
-    inherit_etc(layers).context("setting the owner and mode of /etc")?;
-    if let Err(error) = mount_overlay(layers) {
+pub(super) fn enter(request: &Mount) -> Result<(), Error> {
+    inherit_etc(&request.layers).context("setting the owner and mode of /etc")?;
+    if let Err(error) = mount_overlay(request) {
         return match Errno::from_io_error(&error) {
             Some(Errno::INVAL | Errno::NODEV) => Err(Error::Unsupported(format!(
                 "overlayfs cannot be mounted in node.data_dir ({error}): it needs Linux 5.10 or later, and a file system \
@@ -68,7 +86,8 @@ fn inherit_etc(layers: &[PathBuf]) -> io::Result<()> {
     fs::set_permissions(etc, of_image.permissions())
 }
 
-fn mount_overlay(layers: &[PathBuf]) -> io::Result<()> {
+fn mount_overlay(request: &Mount) -> io::Result<()> {
+    let layers = &request.layers;
     // overlayfs takes the highest layer first, and refuses one that is repeated.
     let mut lower = Vec::new();
     for (index, layer) in layers.iter().enumerate().rev() {
@@ -77,10 +96,14 @@ fn mount_overlay(layers: &[PathBuf]) -> io::Result<()> {
         }
     }
     // Options must fit 4 KiB, and paths may contain their separators. Descriptors are short and plain.
-    let path = |layer: &File| format!("/proc/self/fd/{}", layer.as_raw_fd());
+    let path = |layer: &File| format!("{DESCRIPTORS}/{}", layer.as_raw_fd());
     let paths = lower.iter().map(path).collect::<Vec<_>>().join(":");
     // Without `volatile`, the end of each container would flush the whole disk.
-    let options = format!("lowerdir={paths},upperdir={UPPER},workdir={WORK},index=off,volatile");
+    let mut options =
+        format!("lowerdir={paths},upperdir={UPPER},workdir={WORK},index=off,volatile");
+    if request.has_user_namespace {
+        options.push_str(",metacopy=on");
+    }
     mount::file_system("overlay", ROOT, MountFlags::NODEV, &options)
 }
 

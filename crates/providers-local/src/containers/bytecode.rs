@@ -118,6 +118,7 @@ fn compiler_of(function: &Function) -> Function {
     compiler.sandbox = Some(SandboxSpec {
         network: Some(false),
         user: Some(LAMBDA_USER.to_owned()),
+        user_namespace: function.user_namespace(),
         ..SandboxSpec::default()
     });
     if let Provider::Container(container) = &mut compiler.provider {

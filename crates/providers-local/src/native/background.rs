@@ -1,6 +1,6 @@
 //! Keeps the blocking work on containers off the threads that serve calls.
 
-use std::ops::Deref;
+use std::ops::{Deref, DerefMut};
 
 use tokio_util::task::TaskTracker;
 
@@ -49,6 +49,14 @@ impl<T: Send + 'static> Deref for DropInBackground<T> {
     fn deref(&self) -> &T {
         self.value
             .as_ref()
+            .expect("only methods that consume this take the value")
+    }
+}
+
+impl<T: Send + 'static> DerefMut for DropInBackground<T> {
+    fn deref_mut(&mut self) -> &mut T {
+        self.value
+            .as_mut()
             .expect("only methods that consume this take the value")
     }
 }

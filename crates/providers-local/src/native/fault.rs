@@ -8,9 +8,28 @@ use crate::containers::disk;
 
 /// Blames the node only if its disk is full or it cannot build an empty container either. The kernel's error does not tell: an image
 /// can cause most of them, such as "read-only file system" with a link into a read-only mount. Blocks for milliseconds.
-pub(super) fn classify(runtime: &Runtime, error: &container::Error) -> Error {
+pub(super) fn classify(
+    runtime: &Runtime,
+    error: &container::Error,
+    has_user_namespace: bool,
+) -> Error {
     let is_disk_full = || disk::is_full(runtime.dir());
-    classify_with(error, is_disk_full, || runtime.check())
+    classify_with(error, is_disk_full, || {
+        if has_user_namespace {
+            runtime.check_user_namespace()
+        } else {
+            runtime.check()
+        }
+    })
+}
+
+/// Why this machine runs containers only without a user namespace. A fault that passes, such as a full disk, is no such reason:
+/// containers would lack their namespace until the node restarts.
+pub(super) fn user_namespace_failure(runtime: &Runtime) -> Option<String> {
+    runtime.check_user_namespace().err()?;
+    runtime.check().ok()?;
+    let error = runtime.check_user_namespace().err()?;
+    (!disk::is_full(runtime.dir())).then(|| error.to_string())
 }
 
 fn classify_with(

@@ -6,7 +6,8 @@ mod export;
 mod fetch;
 
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::io;
+use std::io::{self, ErrorKind};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -63,7 +64,7 @@ struct Present {
 
 impl Images {
     /// Opens the store. Nothing is removed before the first fetch or import, or [`MAINTENANCE_INTERVAL`].
-    pub(super) fn open(setup: &Setup) -> io::Result<Self> {
+    pub(super) fn open(setup: &Setup, has_user_namespaces: bool) -> io::Result<Self> {
         let Setup {
             settings: docker,
             containers,
@@ -84,6 +85,9 @@ impl Images {
             tasks: tasks.clone(),
             stop: stop.clone(),
         }));
+        if has_user_namespaces {
+            images.0.store.set_owner_map(container::id_map::to_machine);
+        }
         tasks.spawn(
             stop.clone()
                 .run_until_cancelled_owned(images.clone().maintain()),
@@ -110,6 +114,23 @@ impl Images {
         }
         let image = self.fetch(space, &provider.image, digest).await?;
         Ok((image, Some(micros(began))))
+    }
+
+    /// The layers of an image for a container with a user namespace; `None` if the node creates none.
+    pub(super) async fn shifted_layers(
+        &self,
+        image: &Image,
+    ) -> Result<Option<Vec<PathBuf>>, Error> {
+        self.0.store.shifted_layers(image).await.map_err(|error| {
+            let why = format!("preparing its image for a user namespace: {error}");
+            let by_image = [ErrorKind::InvalidFilename, ErrorKind::ArgumentListTooLong];
+            match error {
+                images::Error::Disk(cause) if by_image.contains(&cause.kind()) => {
+                    Error::StartFailed { why }
+                }
+                _ => Error::NodeFault { why },
+            }
+        })
     }
 
     /// Leases an image of the store.

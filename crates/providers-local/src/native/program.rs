@@ -59,7 +59,14 @@ async fn create_and_start(
     let began = Instant::now();
     let (spec, package) = package::prepare(setup, spec).await?;
     let spec = &*spec;
-    let spare = spares::take(native, Network::of(function), &image, package.clone()).await?;
+    let shifted_layers = if function.has_user_namespace() {
+        native.0.images.shifted_layers(&image).await?
+    } else {
+        None
+    };
+    let has_user_namespace = shifted_layers.is_some();
+    let network = Network::of(function);
+    let spare = spares::take(native, network, &image, shifted_layers, package.clone()).await?;
     let token = issue_token(native, function, &spare);
     let api = (contract == Contract::Lambda)
         .then(|| listen(native, spec, &spare))
@@ -96,7 +103,7 @@ async fn create_and_start(
             {
                 Err(invalid_entrypoint(&why))
             }
-            Err(error) => Err(fault::classify(&shared.runtime, &error)),
+            Err(error) => Err(fault::classify(&shared.runtime, &error, has_user_namespace)),
         }
     });
     let started = started.await?.into_inner();

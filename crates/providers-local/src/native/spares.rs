@@ -2,6 +2,7 @@
 //! recently. Each serves one instance.
 
 use std::collections::HashSet;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -46,6 +47,8 @@ struct Kind {
     network: Network,
     /// The image that is mounted.
     image: Option<Arc<Image>>,
+    /// Its layers, if the container gets a user namespace.
+    shifted_layers: Option<Vec<PathBuf>>,
     /// The zip package that is mounted over it.
     package: Option<Unpacked>,
 }
@@ -135,9 +138,11 @@ impl Spare {
         let shared = Arc::clone(&native.0);
         let mounted = blocking(&native.0.setup.tasks, move || {
             let directories = mounts(kind.package.as_ref());
+            let has_user_namespace = kind.shifted_layers.is_some();
+            let layers = kind.shifted_layers.as_ref().unwrap_or(&image.layers);
             self.sandbox
-                .mount(&image.layers, &directories)
-                .map_err(|error| fault::classify(&shared.runtime, &error))?;
+                .mount(layers, &directories, has_user_namespace)
+                .map_err(|error| fault::classify(&shared.runtime, &error, has_user_namespace))?;
             self.kind = kind;
             Ok(self)
         });
@@ -150,6 +155,7 @@ impl Kind {
         Self {
             network,
             image: None,
+            shifted_layers: None,
             package: None,
         }
     }
@@ -160,6 +166,7 @@ impl PartialEq for Kind {
         let [own, others] = [self, other].map(|kind| kind.image.as_ref().map(|image| &image.id));
         self.network == other.network
             && own == others
+            && self.shifted_layers.is_some() == other.shifted_layers.is_some()
             && mounts(self.package.as_ref()) == mounts(other.package.as_ref())
     }
 }
@@ -169,12 +176,14 @@ pub(super) async fn take(
     native: &Native,
     network: Network,
     image: &Arc<Image>,
+    shifted_layers: Option<Vec<PathBuf>>,
     package: Option<Unpacked>,
 ) -> Result<Spare, Error> {
     let spares = &native.0.spares;
     let mounted = Kind {
         network,
         image: Some(Arc::clone(image)),
+        shifted_layers,
         package,
     };
     let plain = Kind::plain(network);

@@ -1,0 +1,24 @@
+//! The IDs that the users and groups of a container with a user namespace have on the machine. See docs/adr/0083.
+
+use std::{fs, io};
+
+use rustix::process::Pid;
+
+/// The ID of a container's root. Files on disk have it, so it never changes. The range lies above those of `/etc/subuid` and
+/// systemd-nspawn, and below 2^31, which parts of the kernel read as negative.
+pub const ROOT_ID: u32 = 1_900_000_000;
+/// A container has the IDs below this one.
+pub const ID_COUNT: u32 = 200_000_000;
+const NOBODY: u32 = 65_534;
+
+/// The ID on the machine for one in a container. One beyond the range becomes the container's `nobody`.
+pub fn to_machine(id: u32) -> u32 {
+    ROOT_ID + if id < ID_COUNT { id } else { NOBODY }
+}
+
+/// Maps the IDs of the user namespace that a process has just created. Only a process outside of it may do that.
+pub(crate) fn write(pid: Pid) -> io::Result<()> {
+    let (pid, map) = (pid.as_raw_pid(), format!("0 {ROOT_ID} {ID_COUNT}"));
+    fs::write(format!("/proc/{pid}/uid_map"), &map)?;
+    fs::write(format!("/proc/{pid}/gid_map"), &map)
+}

@@ -227,6 +227,7 @@ fn print(text: &str) -> ExitCode {
 
 fn fail(why: &str, code: u8) -> ExitCode {
     use std::io::Write;
+    let why = support::printable::text(why);
     let _ = writeln!(std::io::stderr(), "hearth: {why}");
     ExitCode::from(code)
 }

@@ -21,6 +21,7 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer, Registry};
 
+mod fields;
 mod logs;
 pub mod meters;
 mod otlp;
@@ -141,12 +142,13 @@ fn log_layer(settings: &Settings) -> anyhow::Result<Box<dyn Layer<Registry> + Se
     let logs: Box<dyn Layer<Registry> + Send + Sync> = match settings.logs.format {
         LogFormat::Json => tracing_subscriber::fmt::layer()
             .json()
-            .with_writer(std::io::stderr)
+            .with_writer(|| support::printable::Writer(std::io::stderr()))
             .with_filter(filter)
             .boxed(),
         LogFormat::Text => {
             let is_terminal = std::io::IsTerminal::is_terminal(&std::io::stderr());
             tracing_subscriber::fmt::layer()
+                .fmt_fields(fields::PrintableFields)
                 .with_ansi(is_terminal)
                 .with_writer(std::io::stderr)
                 .with_filter(filter)

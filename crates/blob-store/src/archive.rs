@@ -37,6 +37,8 @@ pub struct CheckedArchive {
     pub(crate) archive: Archive,
     pub(crate) bytes: Bytes,
     pub(crate) has_outside_link: bool,
+    /// The default name of a data directory, if the archive has one with secrets.
+    pub(crate) data_dir: Option<&'static str>,
     /// Limits how many are in memory.
     pub(crate) permit: Option<OwnedSemaphorePermit>,
 }
@@ -56,9 +58,11 @@ impl CheckedArchive {
     pub(crate) fn new(bytes: Bytes, settings: &PackagesSettings) -> Result<Self, Error> {
         check_directory(&bytes, settings.files_max)?;
         let (mut paths, mut has_outside_link) = (HashMap::new(), false);
+        let mut data_dir = None;
         let bytes_max = settings.unpacked_max.as_u64();
         let unpacked_size = walk(Cursor::new(&bytes), bytes_max, |path, content| {
             add_path(&mut paths, path, matches!(content, Content::Directory))?;
+            data_dir = data_dir.or_else(|| data_dir_of_secret(path));
             if paths.len() > settings.files_max {
                 return Err(too_many_files(settings.files_max));
             }
@@ -85,8 +89,22 @@ impl CheckedArchive {
             archive,
             bytes,
             has_outside_link,
+            data_dir,
             permit: None,
         })
+    }
+
+    /// Checks new code for the secrets of a node, which `zip -r` takes along from a project. Code that is restored is not checked.
+    ///
+    /// # Errors
+    /// When it has them.
+    pub fn refuse_node_secrets(self) -> Result<Self, Error> {
+        match self.data_dir {
+            Some(name) => Err(Error::Invalid(format!(
+                "The archive has the directory {name} with the secrets of a node. Create a new one without it: zip -r app.zip . -x '*{name}/*'"
+            ))),
+            None => Ok(self),
+        }
     }
 
     /// Its digest and sizes.
@@ -98,6 +116,14 @@ impl CheckedArchive {
     pub fn feature(&self) -> Option<Feature> {
         self.has_outside_link.then_some(Feature::OutsideLinks)
     }
+}
+
+fn data_dir_of_secret(path: &Path) -> Option<&'static str> {
+    let is_secret = ["secret", "cluster-secret", "store.redb"]
+        .iter()
+        .any(|name| path.ends_with(name));
+    let mut names = support::data_dir::DEFAULT_NAMES.into_iter();
+    names.find(|name| is_secret && path.iter().any(|part| part == *name))
 }
 
 pub(crate) fn digest(mut reader: impl Read) -> io::Result<Digest> {

@@ -74,6 +74,7 @@ impl Code {
                 )));
             }
         };
+        let checked = checked.and_then(CheckedArchive::refuse_node_secrets);
         let checked = checked.map_err(|error| match error {
             blob_store::Error::Invalid(why) => refuse(format!("{within}{member}: {why}")),
             error => error.into(),

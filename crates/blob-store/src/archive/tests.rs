@@ -150,3 +150,16 @@ fn later_archive_replaces_files_and_follows_no_link() {
     let modified = humantime::format_rfc3339(metadata("file").modified().unwrap());
     assert_eq!(modified.to_string(), "1980-01-01T00:00:00Z");
 }
+
+#[test]
+fn new_code_with_the_secrets_of_a_node_is_refused() {
+    for (name, is_refused) in [
+        (".hearth/secret", true),
+        ("app/hearth-data/store.redb", true),
+        (".hearth/.gitignore", false),
+        ("app/secret", false),
+    ] {
+        let checked = check(zip(&[(name, "")])).unwrap();
+        assert_eq!(checked.refuse_node_secrets().is_err(), is_refused, "{name}");
+    }
+}

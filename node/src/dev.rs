@@ -1,6 +1,7 @@
 //! `hearth dev`: a node, or a cluster, on this machine for trying things out.
 
 mod changes;
+mod data;
 mod function;
 mod process;
 
@@ -49,6 +50,7 @@ pub async fn run(arguments: &DevArguments) -> anyhow::Result<ExitCode> {
         "data directory: {}",
         settings.node.data_dir.display()
     ));
+    Box::pin(data::prepare(&settings.node.data_dir)).await?;
     let deployments = Deployments::new(arguments, &settings);
     let result = match (arguments.nodes, find_program("etcd")) {
         (1, _) => Box::pin(run_in_process(vec![settings], &telemetry, deployments)).await,
@@ -101,9 +103,6 @@ async fn run_in_process(
     let shared = match all.first().filter(|_| is_cluster) {
         Some(settings) => {
             let path = settings.node.data_dir.with_file_name("store.redb");
-            if let Some(parent) = path.parent() {
-                std::fs::create_dir_all(parent)?;
-            }
             Some(Arc::new(
                 tokio::task::spawn_blocking(move || EmbeddedStore::open(path)).await??,
             ))
@@ -167,7 +166,6 @@ async fn run_processes(
     deployments: Deployments,
 ) -> anyhow::Result<ExitCode> {
     let base = &settings.node.data_dir;
-    std::fs::create_dir_all(base).with_context(|| format!("node.data_dir {}", base.display()))?;
     let secret = secret_file(base)?;
     let mut children: Vec<(String, GuardedProcess)> = Vec::new();
     let endpoint = match etcd {
@@ -327,7 +325,6 @@ fn node_arguments(arguments: &DevArguments, node: &Settings, secret: &Path) -> V
 
 /// Returns the file with the secret of all nodes below a directory, and creates it if missing.
 fn secret_file(base: &Path) -> anyhow::Result<PathBuf> {
-    std::fs::create_dir_all(base).with_context(|| format!("node.data_dir {}", base.display()))?;
     let path = base.join("cluster-secret");
     let [first, second] = [(); 2].map(|()| protocol::NodeId::random());
     match support::files::create(&path, format!("{first}{second}")) {

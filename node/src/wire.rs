@@ -141,7 +141,7 @@ pub(crate) fn identity(settings: &Settings) -> Result<Identity, StartError> {
         path: path.clone(),
         why,
     };
-    std::fs::create_dir_all(path).map_err(|error| failed(error.to_string()))?;
+    support::data_dir::prepare(path).map_err(|error| failed(error.to_string()))?;
     Identity::load(path).map_err(|error| failed(error_chain(&error)))
 }
 

@@ -95,6 +95,7 @@ async fn dev_serves_changed_function() {
     let log = || dev.process.log();
     assert!(dev.process.exited(WAIT_MAX).await.success(), "{}", log());
     assert!(dir.join(".hearth/store.redb").is_file(), "{}", log());
+    assert!(dir.join(".hearth/.gitignore").is_file());
 }
 
 #[tokio::test(flavor = "multi_thread")]

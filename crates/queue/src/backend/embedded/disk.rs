@@ -51,7 +51,8 @@ pub(super) struct Directory {
 impl Directory {
     /// Opens the directory, or creates it. [`io::ErrorKind::WouldBlock`] when another process uses it.
     pub(super) fn open(path: &Path) -> io::Result<Self> {
-        fs::create_dir_all(path)?;
+        // Events have the credentials of their senders.
+        support::data_dir::create_private(path)?;
         let lock = OpenOptions::new()
             .create(true)
             .truncate(false)

@@ -1,0 +1,40 @@
+//! Keeps the data directory of `hearth dev` out of the project's repository.
+
+use std::path::Path;
+use std::process::Stdio;
+use std::time::Duration;
+
+use anyhow::Context;
+use support::data_dir;
+use tokio::process::Command;
+
+use super::print_line;
+
+const GIT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Creates and protects the directory. Warns if git tracks it already, which a `.gitignore` does not end.
+pub(super) async fn prepare(dir: &Path) -> anyhow::Result<()> {
+    // That of a cluster is within that of the project.
+    let project = dir.parent().filter(|it| data_dir::has_default_name(it));
+    for dir in project.into_iter().chain([dir]) {
+        data_dir::prepare(dir).with_context(|| format!("node.data_dir {}", dir.display()))?;
+    }
+    let dir = project.unwrap_or(dir);
+    if has_tracked_secret(dir).await {
+        print_line(&format!(
+            "warning: git tracks {0}, so readers of the repository have this node's secrets: run `git rm -r --cached {0}`, and replace them",
+            dir.display()
+        ));
+    }
+    Ok(())
+}
+
+async fn has_tracked_secret(dir: &Path) -> bool {
+    let mut git = Command::new("git");
+    git.args(["ls-files", "--", "secret", "*cluster-secret", "*store.redb"])
+        .current_dir(dir)
+        .stdin(Stdio::null())
+        .kill_on_drop(true);
+    let listed = tokio::time::timeout(GIT_TIMEOUT, git.output()).await;
+    matches!(listed, Ok(Ok(output)) if !output.stdout.is_empty())
+}

@@ -7,8 +7,21 @@ use http_body::Body;
 use http_body_util::BodyExt;
 
 pub(super) fn is_json(response: &Response<AnswerBody>) -> bool {
+    has_type(response, ["application/json", "application/x-amz-json"])
+}
+
+/// Whether a response has a JSON value in each line or event.
+pub(super) fn is_json_lines(response: &Response<AnswerBody>) -> bool {
+    has_type(response, ["application/x-ndjson", "text/event-stream"])
+}
+
+fn has_type(response: &Response<AnswerBody>, types: [&str; 2]) -> bool {
     let content_type = response.headers().get(header::CONTENT_TYPE);
-    content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/json"))
+    content_type.is_some_and(|value| {
+        types
+            .iter()
+            .any(|it| value.as_bytes().starts_with(it.as_bytes()))
+    })
 }
 
 /// Copies a body that a handler has built in memory; `None` for a stream.

@@ -1,6 +1,8 @@
 //! Removes credentials from the responses to viewers, who could act with them. It works on the JSON, so it covers every route.
 
 use accounts::Caller;
+use axum::body::Body;
+use futures_util::TryStreamExt;
 use gateway_core::{AnswerBody, Error};
 use http::request::Parts;
 use http::{Response, header};
@@ -9,6 +11,8 @@ use serde_json::Value;
 
 use super::json;
 use crate::auth::management::space_of;
+
+mod visitors;
 
 /// Stands for a value that a viewer may not read.
 const HIDDEN: &str = "(hidden)";
@@ -61,6 +65,13 @@ pub(super) fn is_viewer(parts: &Parts) -> bool {
 /// # Errors
 /// When the body cannot be checked, and so must not be sent.
 pub(super) async fn hide_credentials(response: &mut Response<AnswerBody>) -> Result<(), Error> {
+    if json::is_json_lines(response) {
+        response.headers_mut().remove(header::CONTENT_LENGTH);
+        let body = std::mem::replace(response.body_mut(), AnswerBody::full(""));
+        let pieces = Body::new(body).into_data_stream();
+        let pieces = pieces.map_ok(|piece| visitors::redact_lines(&piece));
+        *response.body_mut() = AnswerBody::Routed(Body::from_stream(pieces));
+    }
     if !json::is_json(response) {
         return Ok(());
     }
@@ -70,6 +81,7 @@ pub(super) async fn hide_credentials(response: &mut Response<AnswerBody>) -> Res
     if !body.is_empty() {
         let mut value: Value = serde_json::from_slice(&body).map_err(|_| unchecked())?;
         redact(&mut value);
+        visitors::redact(&mut value);
         *response.body_mut() = AnswerBody::full(format!("{value}\n"));
     }
     Ok(())
@@ -97,6 +109,11 @@ fn redact(value: &mut Value) {
                         for (name, field) in provider {
                             if URL_FIELDS.contains(&name.as_str()) {
                                 shorten_url(field);
+                            } else if let ("headers", Value::Object(headers)) =
+                                (name.as_str(), &mut *field)
+                            {
+                                let values = headers.values_mut();
+                                values.filter(|it| !is_secret_reference(it)).for_each(hide);
                             } else if !PROVIDER_FIELDS.contains(&name.as_str()) {
                                 hide(field);
                             }
@@ -128,14 +145,14 @@ fn hide(value: &mut Value) {
     match value {
         Value::String(text) => HIDDEN.clone_into(text),
         Value::Array(items) => items.iter_mut().for_each(hide),
-        Value::Object(fields) => {
-            // A header that is made of a secret has only the secret's name.
-            let is_reference = |field: &Value| field.get("secret").is_some();
-            let fields = fields.values_mut();
-            fields.filter(|field| !is_reference(field)).for_each(hide);
-        }
+        Value::Object(fields) => fields.values_mut().for_each(hide),
         _ => {}
     }
+}
+
+/// A header of a webhook that is made of a secret has only the secret's name.
+fn is_secret_reference(header: &Value) -> bool {
+    header.get("secret").is_some()
 }
 
 #[cfg(test)]

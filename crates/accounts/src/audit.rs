@@ -21,19 +21,23 @@ use tokio::time::Instant;
 
 use crate::{Caller, Error, Scope};
 
+mod end;
 mod entry;
 #[cfg(test)]
 mod tests;
 mod writer;
 
 use entry::Share;
-pub use entry::{ActorKind, AuditActor, AuditEntry};
+pub use entry::{ActorKind, AuditActor, AuditEntry, AuditOutcome};
 
 /// The most entries that wait for the store.
 const PENDING_MAX: usize = 5_000;
 
 /// Entries that are read from the store at once.
 const SCAN_PAGE_LEN: usize = 1_000;
+
+/// The most bytes of a text in an entry.
+const TEXT_BYTES_MAX: usize = 400;
 
 /// The audit log of the cluster; cheap to clone.
 #[derive(Debug, Clone)]
@@ -72,6 +76,20 @@ pub struct AuditedRequest {
     pub space: Option<Space>,
     pub name: Option<String>,
     pub status: Option<u16>,
+    pub annotation: Annotation,
+}
+
+/// What only the handler of a request knows.
+#[derive(Debug, Default)]
+pub struct Annotation {
+    /// The sender, if it has proved who it is in the body.
+    pub actor: Option<AuditActor>,
+    /// The space to which that sender got access, whose members read the entry.
+    pub space: Option<Space>,
+    pub target: Option<String>,
+    pub details: BTreeMap<String, String>,
+    /// The outcome, if the status does not show it.
+    pub outcome: Option<AuditOutcome>,
 }
 
 /// Selects entries.
@@ -111,10 +129,14 @@ impl AuditLog {
         }))
     }
 
-    /// Adds an entry, without waiting for the store. A request without a caller gets one only if it has succeeded.
+    /// Adds an entry, without waiting for the store. A request of an unknown sender gets one only if it has succeeded.
     pub fn record(&self, request: AuditedRequest) {
         let caller = request.caller.as_ref();
-        if caller.is_none() && !matches!(request.status, Some(200..=299)) {
+        let annotation = request.annotation;
+        if caller.is_none()
+            && annotation.actor.is_none()
+            && !matches!(request.status, Some(200..=299))
+        {
             return;
         }
         // Otherwise anybody could write into the log of any space, and get a share for each name that it invents.
@@ -123,19 +145,23 @@ impl AuditLog {
             scopes.any(|scope| caller.is_some_and(|caller| caller.can_access(space, scope)))
         });
         let id = entry::new_id();
-        let key = entry::record_key(readers, id);
+        let key = entry::record_key(annotation.space.as_ref().or(readers), id);
         let known = caller.filter(|caller| !self.0.is_auth_off || caller.user_id().is_some());
+        let actor = annotation.actor.or_else(|| known.map(Caller::actor));
         let entry = AuditEntry {
             id: format!("{id:032x}"),
             at_ms: entry::time_of(id),
-            actor: known.map(Caller::actor).unwrap_or_default(),
+            actor: actor.unwrap_or_default(),
             address: request.address.to_string(),
             node: self.0.node.to_string(),
             method: request.method,
             path: request.path,
-            space: request.space,
+            space: annotation.space.or(request.space),
             name: request.name,
             status: request.status,
+            target: annotation.target,
+            details: annotation.details,
+            outcome: annotation.outcome,
         };
         self.0.pending.lock().insert(id, key, entry);
         self.0.has_pending.notify_one();
@@ -218,13 +244,23 @@ impl Pending {
     }
 }
 
+/// As much of a text as an entry takes.
+pub fn shortened(text: &str) -> String {
+    text[..text.floor_char_boundary(TEXT_BYTES_MAX)].to_owned()
+}
+
 fn with_ids(stored: Vec<Entry>) -> impl Iterator<Item = (u128, Entry)> {
     let stored = stored.into_iter();
     stored.filter_map(|stored| Some((entry::id_of(&stored.key)?, stored)))
 }
 
 fn parse(stored: &Entry) -> Option<AuditEntry> {
-    serde_json::from_slice(&stored.value).ok()
+    let mut entry: AuditEntry = serde_json::from_slice(&stored.value).ok()?;
+    // It is stored only where the status does not show it.
+    entry.outcome = entry
+        .outcome
+        .or_else(|| entry.status.map(AuditOutcome::of_status));
+    Some(entry)
 }
 
 fn parse_id(text: &str) -> Result<u128, Error> {

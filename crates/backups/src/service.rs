@@ -156,13 +156,14 @@ impl Backups {
         Ok(self.update(change).await?.status)
     }
 
-    /// Removes the schedule, if there is one. A running backup ends, and complete ones stay.
+    /// Removes the schedule, if there is one. A running backup ends, and complete ones stay. Returns whether there was a schedule.
     ///
     /// # Errors
     /// When the store fails.
-    pub async fn unschedule(&self) -> Result<(), Error> {
+    pub async fn unschedule(&self) -> Result<bool, Error> {
+        let was_scheduled = self.0.store.get(STATUS_KEY).await?.is_some();
         self.0.store.delete(STATUS_KEY, None).await?;
-        Ok(())
+        Ok(was_scheduled)
     }
 
     /// Requests a backup. It has ended when `served` reaches the returned `requested`.

@@ -334,6 +334,12 @@ fn gone() -> Response {
     (StatusCode::NO_CONTENT, content_type).into_response()
 }
 
+/// The answer to a removal that also succeeds if there is nothing to remove.
+fn removed(was_present: bool) -> Response {
+    let unchanged = (!was_present).then_some([(headers::UNCHANGED, "true")]);
+    (unchanged, gone()).into_response()
+}
+
 /// A JSON answer that ends with a newline, as Event Gateway's do.
 pub(crate) struct JsonLine<T>(pub(crate) T);
 

@@ -1,5 +1,6 @@
 //! Runs the releases of applications on this node, and ends those of nodes that have stopped.
 
+mod audit;
 mod verify;
 
 use std::sync::Arc;
@@ -9,8 +10,10 @@ use catalog::Catalog;
 use catalog::applications::{Deploy, ReleaseRequest};
 use futures_util::FutureExt;
 use gateway_core::{Error, Shared};
-use protocol::application::ReleasePlan;
+use protocol::application::{ReleaseId, ReleasePlan};
 
+use self::audit::OpenReleases;
+pub use self::audit::audit_name;
 use self::verify::NodeVerifier;
 
 const SWEEP_INTERVAL: Duration = Duration::from_secs(3);
@@ -21,15 +24,18 @@ const RETAINED_EVERY: u32 = 10;
 /// Ends releases and deletions whose lease has expired, and deletes the functions of earlier releases that are no longer needed,
 /// until dropped. Sends no request to the store while there are none of either.
 pub async fn sweep(shared: Arc<Shared>) {
+    let mut open = OpenReleases::default();
     for round in (0..RETAINED_EVERY).cycle() {
         tokio::time::sleep(SWEEP_INTERVAL).await;
         let catalog = shared.catalog();
         for (space, name) in catalog.claimed_applications() {
+            open.add(&shared, &space, &name).boxed().await;
             let recovered = catalog.recover_application(space.as_str(), name.as_str());
             if let Err(error) = recovered.boxed().await {
                 tracing::debug!(%space, application = %name, %error, "claim of application not checked or not ended, retrying");
             }
         }
+        open.record_ended(&shared).boxed().await;
         if round > 0 {
             continue;
         }
@@ -49,15 +55,21 @@ pub(crate) async fn start(
     request: ReleaseRequest,
 ) -> Result<ReleasePlan, Error> {
     let (plan, deploy) = catalog.begin_release(&request).boxed().await?;
-    if let Some(deploy) = deploy {
-        let job = run(NodeVerifier(Arc::clone(shared)), deploy, request);
+    if let Some((deploy, release)) = deploy.zip(plan.release.as_ref()) {
+        let id = ReleaseId {
+            space: request.space,
+            application: request.name,
+            number: release.number,
+        };
+        let job = run(NodeVerifier(Arc::clone(shared)), deploy, id);
         shared.tasks.spawn(job.boxed());
     }
     Ok(plan)
 }
 
-async fn run(verifier: NodeVerifier, deploy: Deploy, request: ReleaseRequest) {
+async fn run(verifier: NodeVerifier, deploy: Deploy, id: ReleaseId) {
     if let Err(error) = deploy.run(&verifier).boxed().await {
-        tracing::warn!(space = %request.space, application = %request.name, %error, "end of release not stored; a sweep or a rollback ends it");
+        tracing::warn!(space = %id.space, application = %id.application, %error, "end of release not stored; a sweep or a rollback ends it");
     }
+    audit::record_end(&verifier.0, &id).boxed().await;
 }

@@ -29,6 +29,16 @@ impl AnswerBody {
         Self::Pieces([piece.into(), Bytes::new(), Bytes::new()])
     }
 
+    /// Whether its pieces are still being written.
+    pub fn is_streamed(&self) -> bool {
+        match self {
+            Self::Pieces(_) => false,
+            Self::Stream(_) => true,
+            Self::Routed(body) => body.size_hint().exact().is_none(),
+            Self::Counted(body, _) => body.is_streamed(),
+        }
+    }
+
     /// The deadline of the invocation that is still writing the body.
     pub fn deadline(&self) -> Option<Instant> {
         match self {

@@ -19,6 +19,8 @@ pub const START: HeaderName = HeaderName::from_static("x-hearth-start");
 pub const VERSION: HeaderName = HeaderName::from_static("x-hearth-version");
 /// `local` or `forwarded`.
 pub const ROUTE: HeaderName = HeaderName::from_static("x-hearth-route");
+/// `true`, on the 204 of a removal that found nothing to remove.
+pub const UNCHANGED: HeaderName = HeaderName::from_static("x-hearth-unchanged");
 /// `<code>;<component>`, on errors.
 pub const ERROR: HeaderName = HeaderName::from_static("x-hearth-error");
 /// The listener that refused a request with a 4xx status, so that a client notices a wrong port.

@@ -6,6 +6,7 @@
 pub mod access;
 mod answer_body;
 mod archives;
+mod audit;
 pub mod body;
 pub mod client;
 mod error;
@@ -23,6 +24,7 @@ pub mod shares;
 pub mod spans;
 
 pub use answer_body::AnswerBody;
+pub use audit::AuditNote;
 pub use error::{AwsKind, Error, OtherService, Shape};
 pub use extract::{Query, Segments};
 pub use machines::Machines;

@@ -1,92 +1,122 @@
 //! Ends a long response when its caller loses the access that it began with.
 
+use std::fmt;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use accounts::Caller;
-use config::settings::Secret;
-use futures_util::StreamExt;
+use axum::body::Body;
+use bytes::Bytes;
 use futures_util::stream::{self, BoxStream};
-use http::{HeaderMap, header};
+use futures_util::{FutureExt, Stream, StreamExt};
+use http::Response;
 use protocol::Failure;
+use protocol::invocation::BodyStream;
 use tokio::sync::mpsc;
 use tokio_util::task::TaskTracker;
 
+use crate::answer_body::AnswerBody;
 use crate::error::Error;
 use crate::shared::Shared;
 
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The time between two checks of a credential.
+pub const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Checks the caller of a request again and again.
-#[derive(Debug)]
-pub struct AccessWatch {
-    shared: Arc<Shared>,
+/// Checks a caller with the permissions that it has now.
+pub type Authorize = Arc<dyn Fn(&Caller) -> Result<(), Error> + Send + Sync>;
+
+/// As an extension of a router's response: its client also sends input, so it is dropped even if the client reads nothing.
+#[derive(Clone)]
+pub struct Interactive {
+    /// What the caller needs beyond the access of the route.
+    pub authorize: Authorize,
+    /// Encodes the reason as the end of the body.
+    pub last_piece: fn(&Failure) -> Bytes,
+}
+
+impl fmt::Debug for Interactive {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Interactive").finish_non_exhaustive()
+    }
+}
+
+/// Passes a streamed response on while the caller's credential lasts and `authorize` accepts it. Then the response is cut.
+pub fn guard(
+    shared: &Arc<Shared>,
     caller: Caller,
-    /// The admin token of a managed cluster, which can be rotated while the node runs.
-    admin_token: Option<Secret>,
+    authorize: Authorize,
+    mut response: Response<AnswerBody>,
+) -> Response<AnswerBody> {
+    let interactive = response.extensions_mut().remove::<Interactive>();
+    let mut checks = vec![authorize];
+    checks.extend(interactive.as_ref().map(|it| Arc::clone(&it.authorize)));
+    let end = revoked(Arc::clone(shared), caller, checks).boxed();
+    response.map(|body| match (body, interactive) {
+        (AnswerBody::Stream(pieces), _) => {
+            let (length, deadline) = (pieces.length(), pieces.deadline());
+            AnswerBody::Stream(BodyStream::new(
+                length,
+                deadline,
+                cut_at(pieces, end.map(Err)),
+            ))
+        }
+        (body, None) => {
+            let end = end.map(|failure| Err(axum::Error::new(failure)));
+            let pieces = cut_at(Body::new(body).into_data_stream(), end);
+            AnswerBody::Routed(Body::from_stream(pieces))
+        }
+        (body, Some(Interactive { last_piece, .. })) => {
+            let end = end.map(move |failure| Ok(last_piece(&failure)));
+            let pieces = Body::new(body).into_data_stream().boxed();
+            AnswerBody::Routed(Body::from_stream(forward_until(&shared.tasks, pieces, end)))
+        }
+    })
 }
 
-impl AccessWatch {
-    /// Call it as soon as the request is admitted.
-    pub fn new(shared: &Arc<Shared>, caller: &Caller, fields: &HeaderMap) -> Self {
-        let value = fields
-            .get(header::AUTHORIZATION)
-            .and_then(|it| it.to_str().ok());
-        let token = value
-            .and_then(|it| it.split_once(' '))
-            .map(|(_, token)| token.trim());
-        Self {
-            shared: Arc::clone(shared),
-            caller: caller.clone(),
-            admin_token: token.filter(|it| is_rotatable(shared, it)).map(Secret::new),
-        }
-    }
-
-    /// Passes a stream on while the caller's credential lasts and `authorize` accepts the caller as it is then. Otherwise it drops
-    /// the stream, even if the client reads nothing, and ends with the reason.
-    pub fn guard<T: Send + 'static>(
-        self,
-        items: BoxStream<'static, Result<T, Failure>>,
-        authorize: impl Fn(&Shared, &Caller) -> Result<(), Error> + Send + 'static,
-    ) -> BoxStream<'static, Result<T, Failure>> {
-        let tasks = self.shared.tasks.clone();
-        let revoked = async move {
-            loop {
-                tokio::time::sleep(CHECK_INTERVAL).await;
-                let current = self.current_caller().await;
-                if let Err(error) = current.and_then(|caller| authorize(&self.shared, &caller)) {
-                    let mut failure = error.into_failure();
-                    failure.message.insert_str(0, "access was revoked: ");
-                    return failure;
-                }
-            }
+/// Waits until a caller has lost its access, and returns the reason.
+async fn revoked(shared: Arc<Shared>, caller: Caller, checks: Vec<Authorize>) -> Failure {
+    loop {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        let current = match &shared.accounts {
+            Some(accounts) => accounts.recheck(&caller).await.map_err(Failure::from),
+            None => Ok(caller.clone()),
         };
-        forward_until(&tasks, items, Box::pin(revoked))
-    }
-
-    async fn current_caller(&self) -> Result<Caller, Error> {
-        if (self.admin_token.as_ref()).is_some_and(|it| !is_rotatable(&self.shared, it.expose())) {
-            return Err(Error::unauthorized());
+        let checked = current.and_then(|caller| {
+            let checked = checks.iter().try_for_each(|check| check(&caller));
+            checked.map_err(Error::into_failure)
+        });
+        if let Err(mut failure) = checked {
+            failure.message.insert_str(0, "access was revoked: ");
+            return failure;
         }
-        let Some(accounts) = &self.shared.accounts else {
-            return Ok(self.caller.clone());
-        };
-        let current = accounts.recheck(&self.caller).await;
-        current.map_err(|denied| Failure::from(denied).into())
     }
 }
 
-/// Whether a token is the current admin token of a managed cluster.
-fn is_rotatable(shared: &Shared, token: &str) -> bool {
-    (shared.machines.get()).is_some_and(|machines| machines.is_admin_token(token.as_bytes()))
+/// Makes the output of `end` the last item. It needs no task: a client that has paused is checked when it reads on.
+fn cut_at<T>(
+    items: impl Stream<Item = T> + Unpin,
+    end: impl Future<Output = T> + Unpin,
+) -> impl Stream<Item = T> {
+    let mut open = Some((items, end));
+    stream::poll_fn(move |context| {
+        let Some((items, end)) = &mut open else {
+            return Poll::Ready(None);
+        };
+        let Poll::Ready(last) = end.poll_unpin(context) else {
+            return items.poll_next_unpin(context);
+        };
+        open = None;
+        Poll::Ready(Some(last))
+    })
 }
 
 /// A task owns the stream, since a client that reads nothing polls nothing, but may still send input.
 fn forward_until<T: Send + 'static>(
     tasks: &TaskTracker,
-    mut items: BoxStream<'static, Result<T, Failure>>,
-    end: impl Future<Output = Failure> + Send + 'static,
-) -> BoxStream<'static, Result<T, Failure>> {
+    mut items: BoxStream<'static, T>,
+    end: impl Future<Output = T> + Send + 'static,
+) -> BoxStream<'static, T> {
     let (sender, mut receiver) = mpsc::channel(1);
     tasks.spawn(async move {
         let forward = async {
@@ -96,13 +126,13 @@ fn forward_until<T: Send + 'static>(
                 }
             }
         };
-        let failure = tokio::select! {
+        let last = tokio::select! {
             () = forward => return,
             () = sender.closed() => return,
-            failure = end => failure,
+            last = end => last,
         };
         drop(items);
-        let _ = sender.send(Err(failure)).await;
+        let _ = sender.send(last).await;
     });
     stream::poll_fn(move |context| receiver.poll_recv(context)).boxed()
 }
@@ -121,7 +151,7 @@ mod tests {
         let failure = || Error::unauthorized().into_failure();
         let end = async move {
             tokio::time::sleep(CHECK_INTERVAL).await;
-            failure()
+            Err(failure())
         };
         let guarded = forward_until(&TaskTracker::new(), items, end);
         let dropped = tokio::time::timeout(2 * CHECK_INTERVAL, source.closed());

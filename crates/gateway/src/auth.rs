@@ -15,7 +15,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use accounts::{Accounts, Caller};
+use accounts::{Accounts, Caller, Scope};
 use bytes::Bytes;
 use catalog::quotas::Admitted;
 use config::settings::Secret;
@@ -33,6 +33,7 @@ use protocol::function_url::AuthType;
 use crate::listener::Listener;
 
 mod endpoint;
+mod grant;
 mod guard;
 mod host;
 mod instances;
@@ -40,9 +41,11 @@ pub(crate) mod management;
 mod required_access;
 mod signed;
 
+use grant::Grant;
 pub(crate) use guard::Guard;
 use instances::InnerApi;
 pub use instances::{Callers, CallingInstance, UnknownCaller};
+use required_access::RequiredAccess;
 
 /// Who may call a node.
 #[derive(Debug, Default)]
@@ -102,6 +105,8 @@ pub(crate) struct Admission {
     pub(crate) origin: Option<HeaderValue>,
     pub(crate) quota: Admitted,
     pub(crate) share: SharePermit,
+    /// The access that a streamed response needs.
+    pub(crate) grant: Option<Grant>,
     /// Whether the body was consumed, as it is for a signature.
     pub(crate) is_body_read: bool,
 }
@@ -205,7 +210,8 @@ impl Guard {
         let caller = if is_preflight {
             Ok(None)
         } else {
-            self.authorize(listener, parts).await
+            let grant = (!is_invoke).then_some(&mut admission.grant);
+            self.authorize(listener, parts, grant).await
         };
         if is_event && self.shared.closing.is_cancelled() {
             return Err(Error::draining());
@@ -303,6 +309,11 @@ impl Guard {
         DurableOperation::check(&parts.method, parts.uri.path())?;
         admission.share = shared.enter_call(|| Holder::of(&caller))?;
         admission.quota = self.count(&caller).await?;
+        // No other operation streams.
+        if parts.uri.path().contains("/response-streaming-invocations") {
+            let access = RequiredAccess::Space(caller.home_space(), Scope::Invoke);
+            admission.grant = self.grant(&caller, access, &parts.headers);
+        }
         let caller = LambdaCaller {
             caller,
             region,
@@ -336,6 +347,8 @@ impl Guard {
         let mut caller = None;
         if let Some(unverified) = unverified {
             let (verified, identity) = unverified.verify_for_url(parts, &body, &url.space).await?;
+            let access = RequiredAccess::Space(url.space.clone(), Scope::Invoke);
+            admission.grant = self.grant(&verified, access, &parts.headers);
             parts.headers.remove(header::AUTHORIZATION);
             admission.quota = self.count(&verified).await?;
             caller = Some(identity);

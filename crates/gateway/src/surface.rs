@@ -11,6 +11,7 @@ use config::Settings;
 use config::settings::Network;
 use gateway_core::{AnswerBody, Error, OtherService, Shape, Shared, body, headers, invoke};
 use gateway_events::DomainLookup;
+use gateway_lambda::LambdaCaller;
 use http::request::Parts;
 use http::{HeaderValue, Request, Response, StatusCode, header};
 use http1::server::{FieldLines, Incoming};
@@ -157,10 +158,7 @@ impl Surface {
             }
             Ok(Destination::Lambda(call)) if matches!(entrance, Entrance::Logs) => {
                 let (caller, body) = *call;
-                let answered = Box::pin(gateway_lambda::filter_log_events(
-                    shared, &id, &body, caller,
-                ))
-                .await;
+                let answered = Box::pin(self.filter_log_events(&id, &body, caller)).await;
                 answered.unwrap_or_else(|error| error.answer_cloudwatch(&id, shared.node.name()))
             }
             Ok(Destination::Lambda(call)) => {
@@ -219,10 +217,15 @@ impl Surface {
                     Entrance::Logs => error.answer_cloudwatch(&id, shared.node.name()),
                     _ => self.render(&error, &id, shape),
                 };
-                self.audit_refusal(&mut parts, sender, response.status());
+                self.audit_refusal(&mut parts, sender, &response);
                 response
             }
         };
+        if let Some(grant) = admission.grant
+            && response.body().is_streamed()
+        {
+            response = self.guard.watch(grant, response);
+        }
         if let Some(rate_limit_status) = &admission.quota.rate_limit_status {
             headers::rate_limit(response.headers_mut(), rate_limit_status);
         }
@@ -371,10 +374,10 @@ impl Surface {
 
     /// Sends a request through the router, as all but the warm path need. Client and caller are in the request's extensions.
     async fn route(&self, id: &InvocationId, request: Request<Body>) -> Response<AnswerBody> {
-        let (parts, body) = request.into_parts();
+        let (mut parts, body) = request.into_parts();
         let shape = self.shape(parts.uri.path());
         let is_viewer = viewers::is_viewer(&parts);
-        let entry = PendingEntry::begin(&self.shared, self.listener, &parts);
+        let entry = PendingEntry::begin(&self.shared, self.listener, &mut parts);
         let request = Request::from_parts(parts, body);
         let mut response = self.call_router(id, request, shape).await;
         if let Some(entry) = entry {
@@ -384,6 +387,21 @@ impl Surface {
             return self.render(&error, id, shape);
         }
         response
+    }
+
+    async fn filter_log_events(
+        &self,
+        id: &InvocationId,
+        body: &[u8],
+        sender: LambdaCaller,
+    ) -> Result<Response<AnswerBody>, Error> {
+        let is_viewer = sender.caller.is_viewer(&sender.caller.home_space());
+        let mut response =
+            gateway_lambda::filter_log_events(&self.shared, id, body, sender).await?;
+        if is_viewer {
+            viewers::hide_credentials(&mut response).await?;
+        }
+        Ok(response)
     }
 
     async fn call_router(
@@ -416,11 +434,11 @@ impl Surface {
     }
 
     /// Records a change that the guard has refused to a caller that it knows.
-    fn audit_refusal(&self, parts: &mut Parts, sender: &Sender, status: StatusCode) {
+    fn audit_refusal(&self, parts: &mut Parts, sender: &Sender, response: &Response<AnswerBody>) {
         if parts.extensions.get::<Caller>().is_some() {
             sender.name_client(parts);
-            if let Some(entry) = PendingEntry::begin(&self.shared, self.listener, parts) {
-                entry.refuse(status);
+            if let Some(mut entry) = PendingEntry::begin(&self.shared, self.listener, parts) {
+                entry.note_response(response);
             }
         }
     }

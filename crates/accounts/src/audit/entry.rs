@@ -1,5 +1,7 @@
 //! `audit/<space>/<inverted id>`: one changing request. The bits of the id are inverted, so the newest entry has the first key.
 
+use std::collections::BTreeMap;
+
 use protocol::Space;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -41,6 +43,42 @@ pub struct AuditEntry {
     /// The status of the response; absent if the client left before it, so the change may have happened.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub status: Option<u16>,
+    /// Whom or what it concerns, where `path` and `name` have only an id: the email of a user, the name of a key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub target: Option<String>,
+    /// What it asked for, such as `role`, and its `error`. Never a password or the value of a secret.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub details: BTreeMap<String, String>,
+    /// How it ended; absent if that is unknown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outcome: Option<AuditOutcome>,
+}
+
+/// How a request ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub enum AuditOutcome {
+    /// It had its effect.
+    Succeeded,
+    /// There was nothing to remove.
+    Unchanged,
+    /// Its work has begun. The entry of a release changes to `succeeded` or `failed` when the release ends.
+    Accepted,
+    /// It was not allowed, or not valid.
+    Refused,
+    /// The node or the work failed.
+    Failed,
+}
+
+impl AuditOutcome {
+    pub(super) fn of_status(status: u16) -> Self {
+        match status {
+            202 => Self::Accepted,
+            400..=499 => Self::Refused,
+            500.. => Self::Failed,
+            _ => Self::Succeeded,
+        }
+    }
 }
 
 /// The sender of a request.
@@ -80,16 +118,19 @@ pub enum ActorKind {
     AdminToken,
     /// The token of a function's instance.
     Function,
+    /// The token of a CI job.
+    Ci,
 }
 
-/// The entries that compete only with each other when the log is full: those of one actor in one space. Refused requests have
-/// a share of their own, so that they cannot displace changes.
+/// The entries that compete only with each other when the log is full: those of one actor in one space. Refused requests and
+/// logins have shares of their own, so that they cannot displace changes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Share {
     prefix: String,
     kind: ActorKind,
     user: Option<UserId>,
     is_refused: bool,
+    is_login: bool,
 }
 
 impl AuditEntry {
@@ -101,6 +142,8 @@ impl AuditEntry {
             kind: self.actor.kind,
             user: self.actor.user_id.clone(),
             is_refused: matches!(self.status, Some(400..=499)),
+            is_login: self.path.starts_with("/api/v1/oidc/")
+                || self.path.starts_with("/api/v1/users/login"),
         }
     }
 }

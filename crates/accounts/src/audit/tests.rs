@@ -47,6 +47,7 @@ fn request(caller: &Caller, space: &str, path: &str, status: u16) -> AuditedRequ
         space: space.parse().ok(),
         name: None,
         status: Some(status),
+        annotation: Annotation::default(),
     }
 }
 

@@ -77,7 +77,7 @@ impl AuditLog {
     }
 
     /// An entry stays pending until the store has confirmed it. Writing it twice does no harm.
-    async fn flush(&self) -> Result<(), Error> {
+    pub(super) async fn flush(&self) -> Result<(), Error> {
         let _permit = self.0.writing.acquire().await;
         let ids: Vec<u128> = self.0.pending.lock().entries.keys().copied().collect();
         for batch in ids.chunks(BATCH_LEN) {

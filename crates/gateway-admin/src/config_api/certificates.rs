@@ -17,7 +17,7 @@ use utoipa_axum::routes;
 use vault::Plaintext;
 
 use super::stored_images::parse_space;
-use super::{JsonLine, gone, read_json};
+use super::{JsonLine, gone, read_json, removed};
 
 pub(super) fn routes() -> OpenApiRouter<Arc<Shared>> {
     OpenApiRouter::new()
@@ -177,12 +177,13 @@ async fn enable_acme(
     path = "/v1/cluster/acme",
     operation_id = "disable_acme",
     tag = "config",
-    responses((status = 204, description = "No certificates are ordered")),
+    responses((status = 204, description = "No certificates are ordered", headers(("x-hearth-unchanged" = Option<String>, description = "`true` if that was so before")))),
 )]
 async fn disable_acme(State(shared): State<Arc<Shared>>) -> Result<Response, Error> {
+    let was_enabled = service(&shared)?.acme().await?.is_some();
     service(&shared)?.disable_acme().await?;
     tracing::info!("ACME disabled");
-    Ok(gone())
+    Ok(removed(was_enabled))
 }
 
 fn service(shared: &Shared) -> Result<&Service, Error> {

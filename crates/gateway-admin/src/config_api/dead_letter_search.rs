@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use axum::extract::{Request, State};
-use gateway_core::{Error, Query, Segments, Shared};
+use gateway_core::{AuditNote, Error, Query, Segments, Shared};
 use monitor::api::{DeadLetterFilter, DeadLetterSearch, DeadLettersChanged};
 use monitor::dead_letters::{Change, Selection};
 use protocol::{FunctionId, Space};
@@ -69,9 +69,10 @@ async fn search_cluster_dead_letters(
 )]
 async fn redrive_cluster_dead_letters(
     State(shared): State<Arc<Shared>>,
+    note: AuditNote,
     request: Request,
 ) -> Result<JsonLine<DeadLettersChanged>, Error> {
-    change(&shared, None, request, Change::Redrive).await
+    change(&shared, &note, None, request, Change::Redrive).await
 }
 
 /// Delete the dead letters of the cluster that match a filter.
@@ -85,9 +86,10 @@ async fn redrive_cluster_dead_letters(
 )]
 async fn delete_cluster_dead_letters(
     State(shared): State<Arc<Shared>>,
+    note: AuditNote,
     request: Request,
 ) -> Result<JsonLine<DeadLettersChanged>, Error> {
-    change(&shared, None, request, Change::Delete).await
+    change(&shared, &note, None, request, Change::Delete).await
 }
 
 /// Search the dead letters of a space, on all nodes.
@@ -119,10 +121,11 @@ async fn search_space_dead_letters(
 )]
 async fn redrive_space_dead_letters(
     State(shared): State<Arc<Shared>>,
+    note: AuditNote,
     Segments(space): Segments<Space>,
     request: Request,
 ) -> Result<JsonLine<DeadLettersChanged>, Error> {
-    change(&shared, Some(space), request, Change::Redrive).await
+    change(&shared, &note, Some(space), request, Change::Redrive).await
 }
 
 /// Delete the dead letters of a space that match a filter.
@@ -137,10 +140,11 @@ async fn redrive_space_dead_letters(
 )]
 async fn delete_space_dead_letters(
     State(shared): State<Arc<Shared>>,
+    note: AuditNote,
     Segments(space): Segments<Space>,
     request: Request,
 ) -> Result<JsonLine<DeadLettersChanged>, Error> {
-    change(&shared, Some(space), request, Change::Delete).await
+    change(&shared, &note, Some(space), request, Change::Delete).await
 }
 
 async fn search(
@@ -170,6 +174,7 @@ async fn search(
 
 async fn change(
     shared: &Shared,
+    note: &AuditNote,
     space: Option<Space>,
     request: Request,
     change: Change,
@@ -182,12 +187,11 @@ async fn change(
         return Err(Error::invalid(why));
     }
     let selection = select(space, filter)?;
-    Ok(JsonLine(
-        shared
-            .monitor()?
-            .change_dead_letters(&selection, change)
-            .await,
-    ))
+    note.detail("filter", &selection.filter);
+    let changing = shared.monitor()?.change_dead_letters(&selection, change);
+    let result = changing.await;
+    note.detail("changed", result.changed);
+    Ok(JsonLine(result))
 }
 
 fn select(space: Option<Space>, filter: DeadLetterFilter) -> Result<Selection, Error> {

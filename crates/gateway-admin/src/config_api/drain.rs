@@ -6,16 +6,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::State;
+use axum::response::Response;
 use config::etcd::MemberHealth;
 use config::retry_on_conflict;
 use gateway_core::{Error, Query, Segments, Shared};
-use http::{StatusCode, Uri};
+use http::Uri;
 use protocol::api::{ClusterNode, DrainRequested, Errors};
 use protocol::{Component, Effect, ErrorCode, Failure, Feature, NodeId};
 use serde::Deserialize;
 use utoipa::IntoParams;
 
-use super::JsonLine;
+use super::{JsonLine, removed};
 
 #[cfg(test)]
 mod tests;
@@ -95,21 +96,21 @@ pub(super) async fn drain(
     tag = "config",
     params(("name" = String, Path, description = "The node's name")),
     responses(
-        (status = 204, description = "The node has no mark"),
+        (status = 204, description = "The node has no mark", headers(("x-hearth-unchanged" = Option<String>, description = "`true` if that was so before"))),
         (status = 404, description = "There is no such node, and no mark with this name", body = Errors),
     ),
 )]
 pub(super) async fn undrain(
     State(shared): State<Arc<Shared>>,
     Segments(name): Segments<String>,
-) -> Result<StatusCode, Error> {
+) -> Result<Response, Error> {
     // Gossip forgets a node that has been off for long.
     let marks = shared.catalog().drains().marks().await?;
     if !marks.names.contains(&name) {
         require_node(&shared.node.cluster().nodes, &name)?;
     }
     delete_drain_mark(&shared, &name).await?;
-    Ok(StatusCode::NO_CONTENT)
+    Ok(removed(marks.names.contains(&name)))
 }
 
 /// Deletes the mark of a node, if it has one. A mark applies to any later node with the same name.

@@ -1,8 +1,10 @@
 //! Runs a user's command with the image, variables and secrets of a function. See docs/adr/0077.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use accounts::audit::AuditOutcome;
 use accounts::{Caller, Scope};
 use actors::invoker;
 use axum::Extension;
@@ -11,15 +13,15 @@ use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use gateway_core::access::may;
-use gateway_core::revocation::AccessWatch;
-use gateway_core::{Error, Segments, Shared};
+use gateway_core::revocation::Interactive;
+use gateway_core::{AuditNote, Error, Segments, Shared};
 use http::header;
 use http1::server::FullDuplex;
 use protocol::api::Errors;
 use protocol::id::InvalidId;
 use protocol::invocation::{self, Call, RequestStream, StreamKind, TraceContext};
 use protocol::one_off::{JsonLines, OneOff, RunCommand, RunOutput, json_line};
-use protocol::{Function, FunctionId, InvocationId, Space};
+use protocol::{Failure, Function, FunctionId, InvocationId, Space};
 
 const FIRST_LINE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -47,11 +49,11 @@ const COMMAND_BYTES_MAX: usize = 32 * 1024;
 )]
 pub(super) async fn run(
     State(shared): State<Arc<Shared>>,
+    note: AuditNote,
     Segments((space, id)): Segments<(String, String)>,
     Extension(caller): Extension<Caller>,
     request: Request,
 ) -> Result<Response, Error> {
-    let access = AccessWatch::new(&shared, &caller, request.headers());
     let not_found = |_: InvalidId| Error::function_not_found(&id);
     let (space, function_id) = (
         space.parse().map_err(not_found)?,
@@ -60,6 +62,8 @@ pub(super) async fn run(
     let mut body = request.into_body().into_data_stream();
     let read = tokio::time::timeout(FIRST_LINE_TIMEOUT, read_command(&mut body)).await;
     let (command, rest) = read.map_err(|_| Error::body_slow(FIRST_LINE_TIMEOUT))??;
+    // Its arguments may be secrets.
+    note.detail("program", command.command.first());
     let function = shared
         .node
         .registry()
@@ -81,22 +85,27 @@ pub(super) async fn run(
     let invocation::Body::Stream(output) = shared.node.run_one_off(request).await?.body else {
         return Err(Error::lost());
     };
-    let output = access.guard(output.boxed(), move |shared, caller| {
-        authorize(shared, caller, &function)
-    });
-    let lines = output.map(|piece| {
-        // Ends a line that was cut.
-        let failed = |why| {
-            [&b"\n"[..], &json_line(&RunOutput::Error(why))]
-                .concat()
-                .into()
-        };
-        Ok::<Bytes, std::convert::Infallible>(
-            piece.unwrap_or_else(|failure| failed(failure.to_string())),
-        )
-    });
+    note.outcome(AuditOutcome::Accepted);
+    let interactive = Interactive {
+        authorize: Arc::new(move |caller| authorize(&shared, caller, &function)),
+        last_piece: error_line,
+    };
+    let lines = output
+        .map(|piece| Ok::<_, Infallible>(piece.unwrap_or_else(|failure| error_line(&failure))));
     let headers = [(header::CONTENT_TYPE, "application/x-ndjson")];
-    Ok((headers, Extension(FullDuplex), Body::from_stream(lines)).into_response())
+    Ok((
+        headers,
+        Extension(FullDuplex),
+        Extension(interactive),
+        Body::from_stream(lines),
+    )
+        .into_response())
+}
+
+fn error_line(failure: &Failure) -> Bytes {
+    let line = json_line(&RunOutput::Error(failure.to_string()));
+    // Ends a line that was cut.
+    [&b"\n"[..], &line].concat().into()
 }
 
 fn authorize(shared: &Shared, caller: &Caller, function: &Function) -> Result<(), Error> {

@@ -11,7 +11,7 @@ use protocol::api::{BackupReport, BackupSchedule, Errors};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::{JsonLine, gone, read_json};
+use super::{JsonLine, read_json, removed};
 
 pub(super) fn routes() -> OpenApiRouter<Arc<Shared>> {
     OpenApiRouter::new()
@@ -46,7 +46,7 @@ async fn show(State(shared): State<Arc<Shared>>) -> Result<JsonLine<BackupReport
     responses(
         (status = 202, description = "The backup is requested", body = BackupReport),
         (status = 400, description = "The node is the copy of a drill", body = Errors),
-        (status = 409, description = "No backups are scheduled", body = Errors),
+        (status = 409, description = "No backups are scheduled", headers(("x-hearth-unchanged" = Option<String>, description = "`true` if that was so before")), body = Errors),
     ),
 )]
 async fn request_backup(
@@ -98,9 +98,10 @@ async fn schedule(
     responses((status = 204, description = "No backups are scheduled")),
 )]
 async fn unschedule(State(shared): State<Arc<Shared>>) -> Result<Response, Error> {
+    let mut was_scheduled = false;
     if let Some(backups) = shared.backups.get() {
-        backups.unschedule().await?;
+        was_scheduled = backups.unschedule().await?;
         tracing::info!("backups unscheduled");
     }
-    Ok(gone())
+    Ok(removed(was_scheduled))
 }

@@ -10,7 +10,7 @@ use axum::response::{IntoResponse, Response};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use catalog::{Versioned, Written};
-use gateway_core::{Error, Segments, Shared};
+use gateway_core::{AuditNote, Error, Segments, Shared};
 use http::StatusCode;
 use protocol::api::{self, Errors};
 use protocol::event::rfc3339;
@@ -105,6 +105,7 @@ pub(super) async fn set(
 )]
 pub(super) async fn set_several(
     State(shared): State<Arc<Shared>>,
+    note: AuditNote,
     Segments(space): Segments<String>,
     Extension(caller): Extension<Caller>,
     request: Request,
@@ -126,7 +127,9 @@ pub(super) async fn set_several(
         let value = value_of(fields).map_err(|why| Error::invalid(format!("{name}: {why}")))?;
         Ok((name, value))
     });
-    let values = values.collect::<Result<_, Error>>()?;
+    let values = values.collect::<Result<Vec<_>, Error>>()?;
+    let names: Vec<_> = values.iter().map(|(name, _)| name.as_str()).collect();
+    note.target(&names.join(","));
     let written = store(&shared, &caller, &space, values, is_forced).await?;
     let secrets = written
         .iter()

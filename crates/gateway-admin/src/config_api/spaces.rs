@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use accounts::{Events, SpaceSettings};
 use axum::extract::{Request, State};
-use gateway_core::{Error, Segments, Shared};
+use gateway_core::{AuditNote, Error, Segments, Shared};
 use protocol::domain::pattern;
 use protocol::{Space, SpaceLimits};
 use serde::{Deserialize, Serialize};
@@ -64,6 +64,7 @@ pub(super) async fn read(
 )]
 pub(super) async fn change(
     State(shared): State<Arc<Shared>>,
+    note: AuditNote,
     Segments(space): Segments<Space>,
     request: Request,
 ) -> Result<JsonLine<Shown>, Error> {
@@ -80,6 +81,9 @@ pub(super) async fn change(
     for host in change.domains.iter().flatten() {
         pattern::check(host).map_err(|why| Error::invalid(format!("domains has {why}")))?;
     }
+    note.detail("events", change.events);
+    note.detail("limits", change.limits);
+    note.detail("domains", &change.domains);
     let accounts = shared.accounts()?;
     let changed = accounts.change_space(&space, |settings| {
         settings.events = change.events.unwrap_or(settings.events);

@@ -7,14 +7,14 @@ use axum::Extension;
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use config::settings::Secret;
-use gateway_core::{Error, Query, Segments, Shared};
+use gateway_core::{AuditNote, Error, Query, Segments, Shared};
 use http::StatusCode;
 use protocol::api::Errors;
 use protocol::{Feature, Space, UserLimits};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use super::{JsonLine, gone, read_json};
+use super::{JsonLine, gone, read_json, removed};
 use crate::deletion::begin_delete;
 
 /// The default number of users on a page.
@@ -113,6 +113,7 @@ pub(super) async fn list(
 )]
 pub(super) async fn create(
     State(shared): State<Arc<Shared>>,
+    note: AuditNote,
     Extension(caller): Extension<Caller>,
     request: Request,
 ) -> Result<Response, Error> {
@@ -121,6 +122,8 @@ pub(super) async fn create(
     let accounts = shared.accounts()?;
     let created = accounts.sign_up(Some(&caller), &new.email, &new.password);
     let mut user = created.await?;
+    note.target(&user.email);
+    note.detail("role", new.role.unwrap_or(user.role));
     if let Some(role) = new.role.filter(|role| *role != user.role) {
         user = accounts.set_role(&user.id, role).await?;
     }
@@ -164,6 +167,7 @@ pub(super) async fn read(
 )]
 pub(super) async fn change(
     State(shared): State<Arc<Shared>>,
+    note: AuditNote,
     Segments(id): Segments<UserId>,
     request: Request,
 ) -> Result<JsonLine<User>, Error> {
@@ -174,6 +178,11 @@ pub(super) async fn change(
         limits.check().map_err(Error::invalid)?;
     }
     let accounts = shared.accounts()?;
+    let before = note_user(&shared, &note, &id).await?;
+    note.detail("role", change.role);
+    note.detail("previousRole", change.role.map(|_| before.role));
+    note.detail("password", change.password.as_ref().map(|_| "reset"));
+    note.detail("limits", change.limits);
     if let Some(password) = &change.password {
         accounts.set_password(&id, password).await?;
     }
@@ -201,8 +210,10 @@ pub(super) async fn change(
 )]
 pub(super) async fn delete(
     State(shared): State<Arc<Shared>>,
+    note: AuditNote,
     Segments(id): Segments<UserId>,
 ) -> Result<Response, Error> {
+    note_user(&shared, &note, &id).await?;
     begin_delete(&shared, &id).await?;
     Ok(gone())
 }
@@ -222,8 +233,10 @@ pub(super) async fn delete(
 )]
 pub(super) async fn join(
     State(shared): State<Arc<Shared>>,
+    note: AuditNote,
     Segments((space, id)): Segments<(Space, UserId)>,
 ) -> Result<JsonLine<User>, Error> {
+    note_user(&shared, &note, &id).await?;
     Ok(JsonLine(shared.accounts()?.join_space(&id, &space).await?))
 }
 
@@ -245,8 +258,10 @@ pub(super) async fn join(
 )]
 pub(super) async fn join_as_viewer(
     State(shared): State<Arc<Shared>>,
+    note: AuditNote,
     Segments((space, id)): Segments<(Space, UserId)>,
 ) -> Result<JsonLine<User>, Error> {
+    note_user(&shared, &note, &id).await?;
     shared.catalog().require_features([Feature::Viewers])?;
     let user = shared.accounts()?.join_space_as_viewer(&id, &space).await?;
     Ok(JsonLine(user))
@@ -260,15 +275,26 @@ pub(super) async fn join_as_viewer(
     tag = "config",
     params(("space" = Space, Path, description = "The space"), ("id" = UserId, Path, description = "The user's id")),
     responses(
-        (status = 204, description = "The user is neither a member nor a viewer of the space"),
+        (status = 204, description = "The user is neither a member nor a viewer of the space", headers(("x-hearth-unchanged" = Option<String>, description = "`true` if that was so before"))),
         (status = 404, description = "There is no such user", body = Errors),
         (status = 409, description = "The user is being deleted", body = Errors),
     ),
 )]
 pub(super) async fn leave(
     State(shared): State<Arc<Shared>>,
+    note: AuditNote,
     Segments((space, id)): Segments<(Space, UserId)>,
 ) -> Result<Response, Error> {
+    let before = note_user(&shared, &note, &id).await?;
     shared.accounts()?.leave_space(&id, &space).await?;
-    Ok(gone())
+    Ok(removed(
+        before.spaces.contains(&space) || before.viewer_spaces.contains(&space),
+    ))
+}
+
+/// Reads a user before a change, and names it in the audit entry, which outlasts its id.
+async fn note_user(shared: &Shared, note: &AuditNote, id: &UserId) -> Result<User, Error> {
+    let user = shared.accounts()?.user(id).await?;
+    note.target(&user.email);
+    Ok(user)
 }

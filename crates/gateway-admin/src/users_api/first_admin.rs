@@ -7,7 +7,7 @@ use axum::Json;
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use config::settings::Secret;
-use gateway_core::{Error, Shared};
+use gateway_core::{AuditNote, Error, Shared};
 use http::StatusCode;
 use protocol::api::InvokeError;
 use serde::{Deserialize, Serialize};
@@ -56,12 +56,15 @@ struct Made {
 )]
 pub(super) async fn init(
     State(shared): State<Arc<Shared>>,
+    note: AuditNote,
     request: Request,
 ) -> Result<Response, Error> {
     let init: Init = read_json(&shared, request, r#"{"token","email","password"}"#).await?;
     let accounts = shared.accounts()?;
     let admin = accounts.init_admin(&init.token, &init.email, &init.password);
     let admin = admin.await?;
+    note.target(&admin.email);
+    note.detail("role", admin.role);
     let answer = Made {
         message: "Admin created successfully.",
         user_id: admin.id.to_string(),
@@ -106,6 +109,7 @@ pub(super) struct RecoveredAdmin {
 )]
 pub(super) async fn recover(
     State(shared): State<Arc<Shared>>,
+    note: AuditNote,
     request: Request,
 ) -> Result<Json<RecoveredAdmin>, Error> {
     let sent: AdminRecovery =
@@ -113,6 +117,8 @@ pub(super) async fn recover(
     let accounts = shared.accounts()?;
     let recovered = accounts.recover_admin(&sent.token, &sent.email, &sent.password);
     let (admin, recovery) = recovered.await?;
+    note.target(&admin.email);
+    note.detail("role", admin.role);
     let message = match recovery {
         Recovery::Created => "Admin created.",
         Recovery::Promoted => {

@@ -6,7 +6,7 @@ use accounts::{Caller, Key, NewKey};
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
-use gateway_core::{Error, Segments, Shared};
+use gateway_core::{AuditNote, Error, Segments, Shared};
 use http::{HeaderValue, StatusCode, header};
 use protocol::api::InvokeError;
 use serde::Serialize;
@@ -59,12 +59,16 @@ struct Keys {
 )]
 async fn create(
     State(shared): State<Arc<Shared>>,
+    note: AuditNote,
     Extension(caller): Extension<Caller>,
     request: Request,
 ) -> Result<Response, Error> {
     let expected = r#"{"name","scopes","spaces"?,"expiresInSeconds"?,"aws"?}"#;
     let new: NewKey = read_json(&shared, request, expected).await?;
     let (record, key) = shared.accounts()?.create_key(&caller, new).await?;
+    note.target(&record.name);
+    note.detail("scopes", &record.scopes);
+    note.detail("spaces", &record.spaces);
     let is_access_key = record.access_key_id.is_some();
     let created = Created {
         key: (!is_access_key).then(|| key.expose()),
@@ -106,10 +110,15 @@ async fn list(
 )]
 async fn revoke(
     State(shared): State<Arc<Shared>>,
+    note: AuditNote,
     Extension(caller): Extension<Caller>,
     Segments(id): Segments<String>,
 ) -> Result<Json<Message>, Error> {
     let owner = caller.user_id().ok_or_else(Error::no_account)?;
+    let keys = shared.accounts()?.keys(owner).await?;
+    if let Some(key) = keys.iter().find(|key| key.id == id) {
+        note.target(&key.name);
+    }
     shared.accounts()?.revoke_key(owner, &id).await?;
     Ok(Message::new("Key revoked successfully."))
 }

@@ -3,13 +3,14 @@
 
 use std::sync::Arc;
 
+use accounts::audit::{ActorKind, AuditActor};
 use accounts::{Caller, Tokens, UserId};
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use config::settings::Secret;
 use gateway_core::client::Client;
-use gateway_core::{Error, Shared};
+use gateway_core::{AuditNote, Error, Shared};
 use http::{HeaderValue, StatusCode, header};
 use protocol::api::InvokeError;
 use serde::{Deserialize, Serialize};
@@ -123,6 +124,7 @@ struct Me {
 )]
 async fn sign_up(
     State(shared): State<Arc<Shared>>,
+    note: AuditNote,
     caller: Option<Extension<Caller>>,
     request: Request,
 ) -> Result<Response, Error> {
@@ -130,6 +132,7 @@ async fn sign_up(
     let caller = caller.as_deref();
     let accounts = shared.accounts()?;
     accounts.sign_up(caller, &email, &password).await?;
+    note.target(&email);
     let message = Message::new("User created successfully.");
     Ok((StatusCode::CREATED, message).into_response())
 }
@@ -146,12 +149,19 @@ async fn sign_up(
 )]
 async fn login(
     State(shared): State<Arc<Shared>>,
+    note: AuditNote,
     client: Client,
     request: Request,
 ) -> Result<Response, Error> {
     let Credentials { email, password } = read_json(&shared, request, CREDENTIALS).await?;
     let accounts = shared.accounts()?;
     let tokens = accounts.login(&email, &password, client.address).await?;
+    note.actor(AuditActor {
+        kind: ActorKind::Session,
+        user_id: Some(tokens.user.clone()),
+        email: Some(email),
+        ..AuditActor::default()
+    });
     let message = "User logged successfully.";
     Ok(tokens_response(StatusCode::CREATED, message, &tokens))
 }

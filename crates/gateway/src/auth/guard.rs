@@ -19,6 +19,7 @@ use http::{HeaderMap, HeaderValue, header};
 use protocol::{Failure, Space};
 use subtle::ConstantTimeEq;
 
+use super::grant::Grant;
 use super::host::{check_host, is_own_by_name, own_origins};
 use super::required_access::RequiredAccess;
 use crate::listener::Listener;
@@ -89,7 +90,7 @@ impl Guard {
     }
 
     /// Authenticates and authorizes a request before any handler sees it. If the body names the space of
-    /// a call, its handler checks it.
+    /// a call, its handler checks it. `grant` is filled in for a request whose response may stream.
     ///
     /// # Errors
     /// When a credential is missing, invalid or insufficient; without auth, when the Host is not a loopback name.
@@ -97,6 +98,7 @@ impl Guard {
         &self,
         listener: Listener,
         parts: &mut Parts,
+        grant: Option<&mut Option<Grant>>,
     ) -> Result<Option<Caller>, Error> {
         // The inner listener has rules of its own, and these admit nobody there.
         if listener == Listener::Inner {
@@ -124,6 +126,9 @@ impl Guard {
             // For the audit log.
             parts.extensions.insert(caller);
             return Err(error);
+        }
+        if let Some(grant) = grant {
+            *grant = self.grant(&caller, access, &parts.headers);
         }
         Ok(Some(caller))
     }
@@ -173,7 +178,7 @@ impl Guard {
         }
     }
 
-    fn is_admin_token(&self, token: &[u8]) -> bool {
+    pub(super) fn is_admin_token(&self, token: &[u8]) -> bool {
         let own = self.admin_token.as_ref();
         own.is_some_and(|own| token.ct_eq(own.expose().as_bytes()).into())
             || (self.shared.machines.get()).is_some_and(|machines| machines.is_admin_token(token))
@@ -234,7 +239,7 @@ pub(super) fn token(headers: &HeaderMap) -> Option<&[u8]> {
     bearer(value.as_bytes())
 }
 
-fn bearer(value: &[u8]) -> Option<&[u8]> {
+pub(super) fn bearer(value: &[u8]) -> Option<&[u8]> {
     let (scheme, token) = value.split_at_checked(7)?;
     scheme
         .eq_ignore_ascii_case(b"bearer ")

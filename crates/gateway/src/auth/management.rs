@@ -8,7 +8,7 @@ use protocol::Space;
 use super::required_access::QUERIES;
 use crate::listener::Listener;
 
-/// Whether a request may change something. All do, except reads, invocations, events, checkpoints and heartbeats of workflows, and the steps of a session.
+/// Whether a request may change something. All do, except reads, invocations, events, checkpoints and heartbeats of workflows, refreshes and logouts.
 pub(crate) fn is_change(listener: Listener, method: &Method, path: &str) -> bool {
     let is_managing = matches!(
         listener,
@@ -32,7 +32,8 @@ pub(crate) fn is_change(listener: Listener, method: &Method, path: &str) -> bool
             !is_post
         }
         ["api", "v1", "functions", _, ..]
-        | ["api", "v1", "users", "login" | "refresh" | "logout"] => !is_post,
+        | ["api", "v1", "oidc", "start"]
+        | ["api", "v1", "users", "refresh" | "logout"] => !is_post,
         ["v1", "spaces", _, "functions", _, "check"]
         | ["v1", "spaces", _, "missing-blobs"]
         | ["v1", "spaces", _, "executions", "callbacks", _, "heartbeat"] => !is_post,
@@ -139,7 +140,10 @@ mod tests {
             (Functions, "POST /api/v1/functions/f", false),
             (Functions, "DELETE /api/v1/functions/f", true),
             (Functions, "POST /api/v1/users", true),
-            (Functions, "POST /api/v1/users/login", false),
+            (Functions, "POST /api/v1/users/login", true),
+            (Functions, "POST /api/v1/users/refresh", false),
+            (Functions, "POST /api/v1/oidc/exchange", true),
+            (Functions, "POST /api/v1/oidc/start", false),
             (Functions, "POST /v1/spaces/team/executions/7/retry", true),
             (Functions, "POST /2015-03-31/functions/", true),
             (Functions, "POST /2015-03-31/functions/f/invocations", false),

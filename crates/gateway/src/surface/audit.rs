@@ -1,19 +1,17 @@
 //! Records the changing requests of all routes in the audit log.
 
 use accounts::Caller;
-use accounts::audit::{AuditLog, AuditedRequest};
+use accounts::audit::{Annotation, AuditLog, AuditOutcome, AuditedRequest, shortened};
+use gateway_admin::releases;
 use gateway_core::client::Client;
-use gateway_core::{AnswerBody, Shared};
+use gateway_core::{AnswerBody, AuditNote, Shared, headers};
 use http::request::Parts;
-use http::{Method, Response, StatusCode, Uri};
+use http::{Method, Response, Uri};
 use serde_json::Value;
 
 use super::json;
 use crate::auth::management::{is_change, is_dry_run, space_of};
 use crate::listener::Listener;
-
-/// The most bytes of a path or a name in an entry.
-const TEXT_BYTES_MAX: usize = 400;
 
 /// The most bytes of a method, which a client may invent.
 const METHOD_BYTES_MAX: usize = 16;
@@ -47,19 +45,23 @@ const NAME_FIELDS: [&str; 11] = [
 /// A changing request. It is recorded when it is dropped, so also if its client disconnects.
 pub(super) struct PendingEntry {
     log: AuditLog,
+    note: AuditNote,
     request: Option<AuditedRequest>,
 }
 
 impl PendingEntry {
     /// `None` if the request changes nothing. Client and caller are in its extensions.
-    pub(super) fn begin(shared: &Shared, listener: Listener, parts: &Parts) -> Option<Self> {
+    pub(super) fn begin(shared: &Shared, listener: Listener, parts: &mut Parts) -> Option<Self> {
         let path = parts.uri.path();
         if !is_change(listener, &parts.method, path) || is_dry_run(&parts.method, &parts.uri) {
             return None;
         }
+        let note = AuditNote::default();
+        parts.extensions.insert(note.clone());
         let caller = parts.extensions.get::<Caller>();
         Some(Self {
             log: shared.accounts.as_ref()?.audit().clone(),
+            note,
             request: Some(AuditedRequest {
                 caller: caller.cloned(),
                 address: parts.extensions.get::<Client>()?.address,
@@ -68,24 +70,31 @@ impl PendingEntry {
                 space: caller.and_then(|caller| space_of(path, caller)),
                 name: None,
                 status: None,
+                annotation: Annotation::default(),
             }),
         })
     }
 
-    /// Records the request with the status of its refusal.
-    pub(super) fn refuse(mut self, status: StatusCode) {
+    /// Notes how the request ended. Of an error it takes only the code, since the message may quote the body.
+    pub(super) fn note_response(&mut self, response: &Response<AnswerBody>) {
         if let Some(request) = &mut self.request {
-            request.status = Some(status.as_u16());
+            request.status = Some(response.status().as_u16());
+        }
+        let error = response.headers().get(headers::ERROR);
+        let code = error.and_then(|value| value.to_str().ok()?.split(';').next());
+        self.note.detail("error", code);
+        if response.headers().contains_key(headers::UNCHANGED) {
+            self.note.outcome(AuditOutcome::Unchanged);
         }
     }
 
     /// Records the request with its response, which names a record that was created.
     pub(super) async fn finish(mut self, response: &mut Response<AnswerBody>) {
+        self.note_response(response);
         let Some(request) = &mut self.request else {
             return;
         };
         let status = response.status();
-        request.status = Some(status.as_u16());
         if request.method == Method::POST.as_str() && status.is_success() && json::is_json(response)
         {
             let body = json::copy(response.body_mut()).await;
@@ -98,7 +107,8 @@ impl PendingEntry {
 
 impl Drop for PendingEntry {
     fn drop(&mut self) {
-        if let Some(request) = self.request.take() {
+        if let Some(mut request) = self.request.take() {
+            request.annotation = self.note.take();
             self.log.record(request);
         }
     }
@@ -114,21 +124,21 @@ fn recorded_path(uri: &Uri) -> String {
         path.push(if position == 0 { '?' } else { '&' });
         path.push_str(parameter);
     }
-    truncated(&path, TEXT_BYTES_MAX)
+    shortened(&path)
 }
 
 fn record_name(path: &str, body: &[u8]) -> Option<String> {
     let record: Value = serde_json::from_slice(body).ok()?;
     if let Some(application) = released_application(path) {
         return Some(match record["release"]["number"].as_u64() {
-            Some(number) => format!("{application} release {number}"),
+            Some(number) => releases::audit_name(application, number),
             None => application.to_owned(),
         });
     }
     let name = NAME_FIELDS
         .iter()
         .find_map(|field| record[*field].as_str())?;
-    Some(truncated(name, TEXT_BYTES_MAX))
+    Some(shortened(name))
 }
 
 /// The application in the path of a deploy or a rollback, whose response does not name it.

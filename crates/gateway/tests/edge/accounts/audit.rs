@@ -1,11 +1,12 @@
-//! The audit log has the changes of all APIs, and nothing of their bodies.
+//! The audit log has the changes of all APIs, and no secret of their bodies.
 
 use accounts::Scope;
 use config::settings::AuthMode;
+use protocol::{Component, Effect, ErrorCode};
 use serde_json::{Value, json};
 
 use super::{OPERATOR, Scene, check};
-use crate::support::Call;
+use crate::support::{Call, PATIENCE, failed};
 
 /// `WHO STATUS METHOD PATH NAME` of each entry, oldest first.
 fn lines(page: &Value) -> Vec<String> {
@@ -77,4 +78,97 @@ async fn changes_of_all_apis_are_recorded_without_bodies() {
     check(config, of_team(), stranger, 403, "a stranger").await;
     let page = check(config, of_team(), member, 200, "a member").await;
     assert_eq!(lines(&page.json()), [expected[1], expected[4]]);
+}
+
+#[tokio::test]
+async fn entries_name_the_user_the_change_and_the_outcome() {
+    let scene = Scene::start(AuthMode::Required).await;
+    let (ports, id) = (scene.sandbox.addresses, &scene.member.0.id);
+    let login = |password| {
+        let body = json!({"email": "member@example.com", "password": password});
+        Call::post("/api/v1/users/login", body.to_string())
+    };
+    check(ports.functions, login(super::PASSWORD), "", 201, "login").await;
+    check(ports.functions, login("a wrong one"), "", 401, "login").await;
+    let (user, member) = (
+        format!("/v1/users/{id}"),
+        format!("/v1/spaces/team/members/{id}"),
+    );
+    let (reset, promotion) = (
+        r#"{"password":"reset"}"#,
+        r#"{"previousRole":"member","role":"admin"}"#,
+    );
+    let changes = [
+        (
+            "PATCH",
+            &user,
+            r#"{"password":"s3cret s3cret"}"#,
+            200,
+            reset,
+            "succeeded",
+        ),
+        (
+            "PATCH",
+            &user,
+            r#"{"role":"admin"}"#,
+            200,
+            promotion,
+            "succeeded",
+        ),
+        ("DELETE", &member, "", 204, "null", "succeeded"),
+        ("DELETE", &member, "", 204, "null", "unchanged"),
+        ("DELETE", &user, "", 204, "null", "succeeded"),
+    ];
+    for (method, path, body, status, _, outcome) in changes {
+        let call = Call::new(method, path).body(body);
+        let answer = check(ports.config, call, OPERATOR, status, path).await;
+        assert_eq!(
+            answer.header("x-hearth-unchanged").is_some(),
+            outcome == "unchanged"
+        );
+    }
+    let page = check(ports.config, Call::get("/v1/audit"), OPERATOR, 200, "all").await;
+    let mut entries = page.json()["entries"].as_array().unwrap().clone();
+    assert_eq!(
+        entries.pop().unwrap()["actor"]["email"],
+        "member@example.com"
+    );
+    for (.., details, outcome) in changes {
+        let entry = entries.pop().unwrap();
+        assert_eq!(entry["target"], "member@example.com", "{entry}");
+        assert_eq!(entry["details"].to_string(), details);
+        assert_eq!(entry["outcome"], outcome);
+    }
+}
+
+#[tokio::test]
+async fn entry_of_a_release_gets_its_end() {
+    let scene = Scene::start(AuthMode::Required).await;
+    let config = scene.sandbox.addresses.config;
+    let failure = || failed(ErrorCode::StartFailed, Component::Provider, Effect::Refused);
+    (scene.sandbox.node).on_invoke(move |_| std::future::ready(Err(failure())));
+    for (health, outcome) in [
+        (json!({"health": "/"}), "failed"),
+        (Value::Null, "succeeded"),
+    ] {
+        let function = json!({"type": "container", "provider": {"image": "present"}});
+        let spec = json!({"functions": {"web": {"function": function, "check": health}}});
+        let deploy = Call::post(
+            "/v1/spaces/team/applications/shop/releases",
+            spec.to_string(),
+        );
+        check(config, deploy, OPERATOR, 202, "deploy").await;
+        let ended = async {
+            loop {
+                let page = check(config, Call::get("/v1/audit"), OPERATOR, 200, "all").await;
+                let entry = page.json()["entries"][0].take();
+                if entry["outcome"] != "accepted" {
+                    return entry;
+                }
+            }
+        };
+        let entry = tokio::time::timeout(PATIENCE, ended).await.unwrap();
+        assert_eq!(entry["outcome"], outcome, "{entry}");
+        assert_eq!(entry["details"]["error"].is_string(), outcome == "failed");
+    }
 }

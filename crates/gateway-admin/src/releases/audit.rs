@@ -1,0 +1,94 @@
+//! Records in the audit log how releases end, also those whose node has stopped.
+
+use std::time::Duration;
+
+use gateway_core::{Error, Shared};
+use protocol::application::{Application, ReleaseId, ReleaseStatus};
+use protocol::{ApplicationName, Space};
+
+/// A release can end before its request has an entry, or before the rollback that cancels it has stored that.
+const ATTEMPTS_MAX: usize = 5;
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+
+/// The releases that this node has seen under way, on whichever node.
+#[derive(Default)]
+pub(super) struct OpenReleases(Vec<ReleaseId>);
+
+impl OpenReleases {
+    /// Adds the release that has claimed an application.
+    pub(super) async fn add(&mut self, shared: &Shared, space: &Space, name: &ApplicationName) {
+        let stored = shared
+            .catalog()
+            .get::<Application>(space.as_str(), name.as_str());
+        let number = stored.await.ok().and_then(|it| it.record.deploying());
+        let id = number.map(|number| ReleaseId {
+            space: space.clone(),
+            application: name.clone(),
+            number,
+        });
+        let new = id.filter(|id| !self.0.contains(id));
+        self.0.extend(new);
+    }
+
+    /// Records and forgets those that have ended.
+    pub(super) async fn record_ended(&mut self, shared: &Shared) {
+        for id in std::mem::take(&mut self.0) {
+            if matches!(
+                try_record_end(shared, &id).await,
+                Ok(Progress::Running) | Err(_)
+            ) {
+                self.0.push(id);
+            }
+        }
+    }
+}
+
+/// The `name` in the audit entry of a release.
+pub fn audit_name(application: &str, number: u64) -> String {
+    format!("{application} release {number}")
+}
+
+/// Records the end of a release that ran on this node.
+pub(super) async fn record_end(shared: &Shared, id: &ReleaseId) {
+    for _ in 0..ATTEMPTS_MAX {
+        match try_record_end(shared, id).await {
+            Ok(Progress::Done) => return,
+            Ok(Progress::Running | Progress::NoEntry) => tokio::time::sleep(RETRY_DELAY).await,
+            Err(error) => {
+                tracing::warn!(space = %id.space, application = %id.application, ?error, "end of release not added to the audit log");
+                return;
+            }
+        }
+    }
+}
+
+enum Progress {
+    Running,
+    NoEntry,
+    Done,
+}
+
+async fn try_record_end(shared: &Shared, id: &ReleaseId) -> Result<Progress, Error> {
+    let Some(accounts) = &shared.accounts else {
+        return Ok(Progress::Done);
+    };
+    let (space, application) = (id.space.as_str(), id.application.as_str());
+    let release = match shared
+        .catalog()
+        .release(space, application, id.number)
+        .await
+    {
+        Err(catalog::Error::NotFound { .. }) => return Ok(Progress::Done),
+        release => release?,
+    };
+    if release.status == ReleaseStatus::Checking {
+        return Ok(Progress::Running);
+    }
+    let (name, error) = (audit_name(application, id.number), release.error.as_deref());
+    let has_entry = accounts.audit().record_end(&id.space, &name, error).await?;
+    Ok(if has_entry {
+        Progress::Done
+    } else {
+        Progress::NoEntry
+    })
+}

@@ -210,6 +210,7 @@ async fn bad_input_changes_neither_machine_nor_cluster() {
 }
 
 async fn bad_tokens_are_refused(first: &Machine, new: &Machine, token: &str, foreign: &str) {
+    let orphaned = token_of_former_admin(&first.node()).await;
     let revoked = first.cluster(&["token"]).await.assert_ok();
     first
         .cluster(&["token", "revoke", &revoked])
@@ -229,7 +230,7 @@ async fn bad_tokens_are_refused(first: &Machine, new: &Machine, token: &str, for
     until("the token expires", WAIT_MAX, || async {
         let listed = first.cluster(&["token", "list"]).await.assert_ok();
         assert!(listed.contains(&id(token)), "{listed}");
-        !listed.contains(&id(&expired))
+        !listed.contains(&id(&expired)) && !listed.contains(&id(&orphaned))
     })
     .await;
     assert_refused(new, "join", &[], 64, "this is no join token").await;
@@ -237,10 +238,32 @@ async fn bad_tokens_are_refused(first: &Machine, new: &Machine, token: &str, for
         (&token[..token.len() - 8], 64, "the token is incomplete"),
         (expired.as_str(), 77, "the token expired at"),
         (revoked.as_str(), 77, "it was revoked"),
+        (orphaned.as_str(), 77, "its creator has lost access"),
         (foreign, 77, "the token is for another authority"),
     ] {
         assert_refused(new, "join", &[bad], code, text).await;
     }
+}
+
+async fn token_of_former_admin(node: &Node) -> String {
+    let login = json!({"email": "bob@example.com", "password": "password123"});
+    let mut admin = login.clone();
+    admin["role"] = json!("admin");
+    let user = node.config(Method::POST, "/v1/users", Some(&admin)).await;
+    let token_of = async |request| {
+        let answer = send(request).await.expect("the node answers").json();
+        answer["token"].as_str().expect("a token").to_owned()
+    };
+    let log_in = node
+        .client()
+        .post(node.functions_url("/api/v1/users/login"));
+    let session = token_of(log_in.json(&login)).await;
+    let create = node.client().post(node.config_url("/v1/cluster/tokens"));
+    let token = token_of(create.bearer_auth(session)).await;
+    let path = format!("/v1/users/{}", user.json()["id"].as_str().expect("an id"));
+    let demotion = json!({"role": "member"});
+    node.config(Method::PATCH, &path, Some(&demotion)).await;
+    token
 }
 
 async fn bad_options_are_refused(new: &Machine, token: &str, stopped_token: &str) {

@@ -5,6 +5,7 @@ pub mod audit;
 pub mod backup;
 mod cache;
 mod caller;
+mod credential_id;
 mod disk;
 mod error;
 mod first_admin;

@@ -2,5 +2,6 @@
 
 pub mod config_api;
 pub mod deletion;
+pub mod join_tokens;
 pub mod releases;
 pub mod users_api;

@@ -18,11 +18,18 @@ pub trait Machines: Send + Sync {
     /// Begins to replace the secret and the authority.
     async fn rotate(&self) -> Result<(), Failure>;
 
-    /// Creates a join token.
-    async fn create_token(&self, lifetime: Duration) -> Result<JoinToken, Failure>;
+    /// Creates a join token. `owner` is the id of the credential with which it ends.
+    async fn create_token(
+        &self,
+        lifetime: Duration,
+        owner: Option<&str>,
+    ) -> Result<JoinToken, Failure>;
 
     /// Lists the join tokens that have not expired.
     async fn tokens(&self) -> Result<JoinTokens, Failure>;
+
+    /// The ID and the owner of each valid join token that has one, from memory.
+    fn token_owners(&self) -> Vec<(String, String)>;
 
     /// Revokes a join token.
     async fn revoke_token(&self, id: &str) -> Result<(), Failure>;

@@ -10,7 +10,7 @@ use axum::Router;
 use config::Settings;
 use config::settings::{AuthMode, CertificateFiles};
 use events::Emitter;
-use gateway_admin::{deletion, releases};
+use gateway_admin::{deletion, join_tokens, releases};
 use gateway_core::body::EdgeLimits;
 use gateway_core::meters::{EventMeters, InvocationMeters};
 use gateway_core::shares::Shares;
@@ -408,6 +408,8 @@ impl Edge {
             let sweep = async move { deletion::sweep(&shared, &accounts, interval).await };
             tracker.spawn(shutdown.clone().run_until_cancelled_owned(sweep));
         }
+        let sweep = join_tokens::sweep(Arc::clone(&self.shared));
+        tracker.spawn(shutdown.clone().run_until_cancelled_owned(sweep));
         let sweep = releases::sweep(Arc::clone(&self.shared));
         tracker.spawn(shutdown.clone().run_until_cancelled_owned(sweep));
         let closing = self.shared.closing.clone();

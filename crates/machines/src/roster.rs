@@ -1,5 +1,6 @@
 //! The list of machines: one record in etcd, of which every machine keeps a copy. It has no secret.
 
+use std::collections::BTreeMap;
 use std::net::Ipv6Addr;
 
 use protocol::ErrorCode;
@@ -42,6 +43,9 @@ pub(crate) struct Roster {
     pub(crate) is_etcd_shared: bool,
     pub(crate) machines: Vec<Machine>,
     pub(crate) tokens: Vec<TokenRecord>,
+    /// The session or key that made a token, by the token's ID. Earlier versions would drop such a field of the token itself.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) token_owners: BTreeMap<String, String>,
     pub(crate) admin_token: AdminTokenHash,
     /// Further names in all certificates, such as that of a load balancer.
     pub(crate) tls_names: Vec<String>,
@@ -195,6 +199,8 @@ impl Roster {
     ) -> Result<Token, Error> {
         self.refuse_during_rotation()?;
         self.tokens.retain(|token| token.expires_at > now_ms);
+        let is_listed = |id: &str| self.tokens.iter().any(|token| token.id() == id);
+        self.token_owners.retain(|id, _| is_listed(id));
         if self.tokens.len() >= TOKENS_MAX {
             let cause = format!("the cluster has {TOKENS_MAX} join tokens, which is the limit");
             return Err(Error::conflict(
@@ -213,6 +219,13 @@ impl Roster {
         Ok(token)
     }
 
+    /// Replaces the admin token. The join tokens that no user has made end with it.
+    pub(crate) fn replace_admin_token(&mut self, token: &str) {
+        self.admin_token = AdminTokenHash::of(token);
+        self.tokens
+            .retain(|it| self.token_owners.contains_key(it.id()));
+    }
+
     /// Checks the secret of a join token.
     pub(crate) fn check_token(&self, secret: &str, now_ms: u64) -> Result<(), Error> {
         let hash = sha256_hex(secret.as_bytes());
@@ -220,7 +233,7 @@ impl Roster {
             Some(token) if token.expires_at > now_ms => return Ok(()),
             Some(token) => format!("the token expired at {}", token.expiry()),
             None => {
-                "the cluster does not know the token: it was revoked, or has expired".to_owned()
+                "the cluster does not know the token: it was revoked, has expired, or its creator has lost access".to_owned()
             }
         };
         Err(Error::new(

@@ -25,12 +25,20 @@ impl gateway::Machines for ManagedMachines {
         Ok(self.0.rotate().await?)
     }
 
-    async fn create_token(&self, lifetime: Duration) -> Result<JoinToken, Failure> {
-        Ok(self.0.create_token(lifetime).await?)
+    async fn create_token(
+        &self,
+        lifetime: Duration,
+        owner: Option<&str>,
+    ) -> Result<JoinToken, Failure> {
+        Ok(self.0.create_token(lifetime, owner).await?)
     }
 
     async fn tokens(&self) -> Result<JoinTokens, Failure> {
         Ok(self.0.tokens().await?)
+    }
+
+    fn token_owners(&self) -> Vec<(String, String)> {
+        self.0.token_owners()
     }
 
     async fn revoke_token(&self, id: &str) -> Result<(), Failure> {

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use accounts::Caller;
+use axum::Extension;
 use axum::extract::State;
 use gateway_core::{Error, Query, Segments, Shared};
 use http::StatusCode;
@@ -145,6 +147,8 @@ async fn rotate(State(shared): State<Arc<Shared>>) -> Result<StatusCode, Error> 
 }
 
 /// Create a token with which any number of machines can join.
+///
+/// It ends early with the session, key or role of its creator.
 #[utoipa::path(
     post,
     operation_id = "create_join_token",
@@ -161,6 +165,7 @@ async fn rotate(State(shared): State<Arc<Shared>>) -> Result<StatusCode, Error> 
 async fn create_token(
     State(shared): State<Arc<Shared>>,
     Query(query): Query<TokenQuery>,
+    Extension(caller): Extension<Caller>,
 ) -> Result<JsonLine<JoinToken>, Error> {
     let seconds = query.expires_in_seconds.unwrap_or(DAY_SECONDS);
     if !(1..=TOKEN_SECONDS_MAX).contains(&seconds) {
@@ -170,7 +175,10 @@ async fn create_token(
     }
     Ok(JsonLine(
         machines(&shared)?
-            .create_token(Duration::from_secs(seconds))
+            .create_token(
+                Duration::from_secs(seconds),
+                caller.credential_id().as_deref(),
+            )
             .await?,
     ))
 }

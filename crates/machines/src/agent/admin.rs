@@ -13,7 +13,7 @@ use support::clock::now_ms;
 use super::Agent;
 use crate::Error;
 use crate::authority::{random_hex, sha256_hex};
-use crate::roster::{AdminTokenHash, Machine, Roster, host_and_port};
+use crate::roster::{Machine, Roster, host_and_port};
 use crate::token::TokenRecord;
 
 impl Agent {
@@ -122,15 +122,26 @@ impl Agent {
         .await
     }
 
-    /// Creates a join token.
+    /// Creates a join token, and notes the credential that owns it.
     ///
     /// # Errors
     /// When there are too many, the authority is being replaced, or etcd does not answer.
-    pub async fn create_token(&self, lifetime: Duration) -> Result<JoinToken, Error> {
+    pub async fn create_token(
+        &self,
+        lifetime: Duration,
+        owner: Option<&str>,
+    ) -> Result<JoinToken, Error> {
         let now = now_ms();
         let expires_at = now.saturating_add(duration_ms(lifetime));
         let token = self
-            .change_roster(|roster| roster.add_token(&self.machine.key, now, expires_at))
+            .change_roster(|roster| {
+                let token = roster.add_token(&self.machine.key, now, expires_at)?;
+                if let Some(owner) = owner {
+                    let id = token.record(expires_at).id().to_owned();
+                    roster.token_owners.insert(id, owner.to_owned());
+                }
+                Ok(token)
+            })
             .await?;
         Ok(JoinToken {
             token: Some(token.expose()),
@@ -150,6 +161,17 @@ impl Agent {
         Ok(JoinTokens {
             tokens: valid.map(describe).collect(),
         })
+    }
+
+    /// The ID and the owner of each valid join token that has one. Needs no etcd.
+    pub fn token_owners(&self) -> Vec<(String, String)> {
+        let state = self.state();
+        let roster = state.roster();
+        let valid = roster.tokens.iter().filter(|it| it.expires_at > now_ms());
+        let owned = valid.filter_map(|it| roster.token_owners.get_key_value(it.id()));
+        owned
+            .map(|(id, owner)| (id.clone(), owner.clone()))
+            .collect()
     }
 
     /// Revokes a join token.
@@ -184,7 +206,7 @@ impl Agent {
     pub async fn replace_admin_token(&self) -> Result<AdminToken, Error> {
         let token = random_hex::<32>();
         self.change_roster(|roster| {
-            roster.admin_token = AdminTokenHash::of(&token);
+            roster.replace_admin_token(&token);
             Ok(())
         })
         .await?;

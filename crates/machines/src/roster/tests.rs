@@ -25,6 +25,7 @@ pub(crate) fn voters(count: u8) -> Roster {
         admin_token: AdminTokenHash::of("token"),
         tls_names: Vec::new(),
         notices: Vec::new(),
+        token_owners: BTreeMap::new(),
         unknown: serde_json::Map::new(),
     }
 }
@@ -120,4 +121,15 @@ fn recovery_replaces_a_stored_roster_whose_rotation_the_machine_missed() {
     stored.version += 1;
     recovered.begin_recovery("ef".repeat(32));
     assert!(recovered.is_newer_than(&stored));
+}
+
+#[test]
+fn new_admin_token_ends_only_join_tokens_without_owner() {
+    let mut roster = voters(3);
+    let [owned, other] = [(); 2].map(|()| roster.add_token("key2", 0, 1000).unwrap());
+    let id = owned.record(0).id().to_owned();
+    roster.token_owners.insert(id, "key/u/k".to_owned());
+    roster.replace_admin_token("new");
+    roster.check_token(&owned.secret, 0).unwrap();
+    assert!(roster.check_token(&other.secret, 0).is_err());
 }

@@ -1,5 +1,6 @@
 //! `hearth cluster init`: makes this machine the first of a cluster.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use config::Settings;
@@ -160,6 +161,7 @@ async fn create(mut draft: Draft, target: &Target, options: &Init) -> Result<Pre
         admin_token: AdminTokenHash::of(&admin_token),
         tls_names: options.tls_names.clone(),
         notices: Vec::new(),
+        token_owners: BTreeMap::new(),
         unknown: serde_json::Map::new(),
     };
     let token = roster.add_token(

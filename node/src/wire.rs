@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use accounts::Accounts;
 use actors::executor::{Journal, Launchers};
@@ -87,6 +87,8 @@ pub(crate) struct Backends<'a> {
     pub(crate) blocked: providers_local::BlockedDestinations,
     /// Receives the bridges whose firewall rules could not be set.
     pub(crate) firewall_failures: watch::Sender<BTreeMap<String, String>>,
+    /// Receives whether the native runtime creates user namespaces, or why not.
+    pub(crate) user_namespaces: &'a OnceLock<Result<(), String>>,
     /// Calls AWS with the node's credentials.
     pub(crate) aws: AwsClient,
     /// The URL of the engine if `docker.host` is not set.
@@ -348,7 +350,8 @@ impl Backends<'_> {
         };
         let (mut container, mut process) = (None, None);
         if self.runs_functions {
-            container = containers::open(setup, self.default_engine.clone()).await?;
+            container =
+                containers::open(setup, self.default_engine.clone(), self.user_namespaces).await?;
             process = self.processes(&outputs, secrets, tracker, stop)?;
         }
         let launchers = Launchers { container, process };

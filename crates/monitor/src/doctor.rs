@@ -58,6 +58,8 @@ pub struct DoctorArgs {
     pub machines: Option<Arc<dyn MachineList>>,
     /// The bridges of containers whose firewall rules could not be set, each with the error.
     pub firewall_failures: watch::Receiver<BTreeMap<String, String>>,
+    /// Whether containers can have user namespaces, or why not; `None` without the native runtime.
+    pub user_namespaces: Option<Result<(), String>>,
     /// The certificates of domains.
     pub certificates: certificates::Service,
     /// Whether the node is the copy of `hearth cluster recover --drill`.
@@ -104,7 +106,11 @@ impl Monitor {
     pub(crate) async fn findings_here(&self) -> Findings {
         let readiness = self.control.view.readiness();
         let queries = &self.control.queries;
-        let facts = Box::pin(self.doctor.gather(queries, readiness, &self.emitter)).await;
+        let registry = self.control.registry.get();
+        let facts = self
+            .doctor
+            .gather(queries, readiness, &self.emitter, &registry);
+        let facts = Box::pin(facts).await;
         let report = rules::apply(&facts);
         export(&report.findings);
         report

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use accounts::Accounts;
 use actors::Control;
@@ -62,6 +62,7 @@ struct Startup<'a> {
     base: LocalState,
     store: Arc<dyn Store>,
     firewall_failures: watch::Sender<BTreeMap<String, String>>,
+    user_namespaces: OnceLock<Result<(), String>>,
     stop: CancellationToken,
     tracker: TaskTracker,
 }
@@ -103,6 +104,7 @@ impl Node {
             base: wire::local_state(settings, ports.clients.addresses()),
             store,
             firewall_failures: watch::Sender::default(),
+            user_namespaces: OnceLock::new(),
             stop,
             tracker,
         };
@@ -305,6 +307,7 @@ impl Startup<'_> {
             outbound,
             blocked,
             firewall_failures: self.firewall_failures.clone(),
+            user_namespaces: &self.user_namespaces,
             aws: self.aws.clone(),
             default_engine: self.default_engine.clone(),
             runs_functions: !self.is_drill,
@@ -495,6 +498,7 @@ impl Startup<'_> {
                 .clone()
                 .map(|agent| Arc::new(wire::ManagedMachines(agent)) as _),
             firewall_failures: self.firewall_failures.subscribe(),
+            user_namespaces: self.user_namespaces.get().cloned(),
             certificates,
             is_drill: self.is_drill,
         };

@@ -1,6 +1,6 @@
 //! Selects the runtime of functions of type `container`.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use config::settings::ContainerRuntime;
 use providers::Launch;
@@ -13,6 +13,7 @@ use crate::node::StartError;
 pub(super) async fn open(
     mut setup: Setup,
     default_engine: Option<String>,
+    user_namespaces: &OnceLock<Result<(), String>>,
 ) -> Result<Option<Arc<dyn Launch>>, StartError> {
     let wanted = setup.containers.runtime;
     let engine_reason = match wanted {
@@ -21,7 +22,7 @@ pub(super) async fn open(
         ContainerRuntime::Native => None,
     };
     setup.settings.host = setup.settings.host.or(default_engine);
-    match open_native(&setup, engine_reason).await {
+    match open_native(&setup, engine_reason, user_namespaces).await {
         Ok(native) => {
             let why = match wanted {
                 ContainerRuntime::Native => "containers.runtime is \"native\"",
@@ -71,6 +72,7 @@ fn engine_setting(setup: &Setup) -> Option<&'static str> {
 async fn open_native(
     setup: &Setup,
     engine_reason: Option<&str>,
+    user_namespaces: &OnceLock<Result<(), String>>,
 ) -> Result<Arc<dyn Launch>, String> {
     use providers_local::native::Native;
 
@@ -87,11 +89,18 @@ async fn open_native(
     if let Some(drawback) = drawback {
         tracing::warn!("{drawback}");
     }
-    Ok(Arc::new(Native::open(setup.clone(), &binary).await?))
+    let native = Native::open(setup.clone(), &binary).await?;
+    let failure = native.user_namespace_failure().map(str::to_owned);
+    user_namespaces.get_or_init(|| failure.map_or(Ok(()), Err));
+    Ok(Arc::new(native))
 }
 
 #[cfg(not(feature = "native-standalone"))]
-async fn open_native(_: &Setup, engine_reason: Option<&str>) -> Result<Arc<dyn Launch>, String> {
+async fn open_native(
+    _: &Setup,
+    engine_reason: Option<&str>,
+    _: &OnceLock<Result<(), String>>,
+) -> Result<Arc<dyn Launch>, String> {
     Err(engine_reason
         .unwrap_or("this hearth was built without the feature native")
         .to_owned())

@@ -9,7 +9,7 @@ use config::Settings;
 use config::etcd::MemberHealth;
 use events::PausedFunction;
 use protocol::certificate::CertificateStatus;
-use protocol::{ExecutionId, Space};
+use protocol::{ExecutionId, FunctionId, Space};
 use serde::Deserialize;
 use support::Disk;
 
@@ -35,6 +35,10 @@ pub(super) struct Facts<'a> {
     pub(super) seeds: Vec<(SocketAddr, Reach)>,
     /// Why firewall rules of containers are missing.
     pub(super) firewall_failure: Option<String>,
+    /// Whether containers can have user namespaces, or why not; `None` without the native runtime.
+    pub(super) user_namespaces: Option<Result<(), String>>,
+    /// The functions with a capability that has no effect in their user namespace, and its name.
+    pub(super) ineffective_capabilities: BTreeMap<(Space, FunctionId), String>,
     pub(super) disk: Result<Disk, String>,
     pub(super) certificates: Vec<Certificate>,
     pub(super) domain_certificates: Vec<CertificateStatus>,

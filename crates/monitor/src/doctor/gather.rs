@@ -8,12 +8,13 @@ use std::time::Duration;
 
 use actors::queries::PeerQueries;
 use actors::view::Readiness;
+use catalog::Registry;
 use cluster::{Member, Members};
 use config::etcd::MemberHealth;
 use events::Emitter;
 use events::executions::Capacity;
 use futures_util::future::join_all;
-use protocol::NodeId;
+use protocol::{FunctionId, NodeId, Space};
 use serde::{Deserialize, Serialize};
 use support::clock::{self, local_ms, now_ms};
 use tokio::net::{TcpStream, lookup_host};
@@ -69,6 +70,7 @@ impl Doctor {
         queries: &PeerQueries,
         readiness: Readiness,
         emitter: &Emitter,
+        registry: &Registry,
     ) -> Facts<'_> {
         let args = &self.args;
         let members: Arc<Members> = Arc::clone(&args.members.borrow());
@@ -140,6 +142,8 @@ impl Doctor {
             is_drill: args.is_drill,
             seeds,
             firewall_failure,
+            user_namespaces: args.user_namespaces.clone(),
+            ineffective_capabilities: ineffective_capabilities(registry),
             disk,
             certificates,
             domain_certificates: args.certificates.statuses(None),
@@ -267,6 +271,15 @@ impl Doctor {
             Ok(Err(_)) | Err(_) => Backup::Unknown,
         }
     }
+}
+
+fn ineffective_capabilities(registry: &Registry) -> BTreeMap<(Space, FunctionId), String> {
+    let found = registry.iter().filter_map(|registered| {
+        let function = &registered.function;
+        let name = function.ineffective_capability()?.to_owned();
+        Some(((function.space.clone(), function.function_id.clone()), name))
+    });
+    found.collect()
 }
 
 async fn read_capacity(emitter: &Emitter, checks_store: bool) -> Option<Capacity> {

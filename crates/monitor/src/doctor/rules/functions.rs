@@ -1,4 +1,4 @@
-//! The rule about paused functions.
+//! The rules about functions.
 
 use protocol::api::Severity::Warning;
 
@@ -16,6 +16,24 @@ pub(super) fn paused(facts: &Facts<'_>) -> Outcome {
         let text = format!("function {id} of space {space} has been paused since {since}, with {queued} waiting in the node's queue");
         let remedy = format!("run `hearth function resume {id} --space {space}`");
         Problem::new(Warning, text, remedy).here(facts)
+    });
+    Some(problems.collect())
+}
+
+pub(super) fn user_namespaces(facts: &Facts<'_>) -> Outcome {
+    if let Err(why) = facts.user_namespaces.as_ref()? {
+        let text = format!(
+            "containers have no user namespace, so their root is root on the machine: {why}"
+        );
+        let remedy = "allow user namespaces (`sysctl user.max_user_namespaces`, RestrictNamespaces= of the service, \
+                      no chroot or unprivileged container around the node), and restart the node";
+        return Some(vec![Problem::new(Warning, text, remedy).here(facts)]);
+    }
+    let listed = facts.ineffective_capabilities.iter().take(LISTED_MAX);
+    let problems = listed.map(|((space, id), name)| {
+        let text = format!("function {id} of space {space} has the capability {name}, which does not reach beyond its user namespace");
+        let remedy = "remove it from sandbox.capabilities, or set sandbox.userNamespace = false";
+        Problem::new(Warning, text, remedy)
     });
     Some(problems.collect())
 }

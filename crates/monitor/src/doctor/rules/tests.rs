@@ -87,6 +87,8 @@ fn healthy(settings: &Settings) -> Facts<'_> {
         is_drill: false,
         seeds: Vec::new(),
         firewall_failure: None,
+        user_namespaces: None,
+        ineffective_capabilities: [].into(),
         disk: Ok(Disk {
             size_bytes: 100 * GIB,
             free_bytes: 50 * GIB,

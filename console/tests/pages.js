@@ -167,7 +167,8 @@ await step('an application is rolled back, and its failed call leads to its logs
   await page.getByRole('log').filter({ hasNotText: 'received' }).waitFor();
   await check('logs', 'web stderr');
   await visit(page, 'audit');
-  await page.getByRole('row', { name: `${ada.email} POST applications/site/rollback` }).waitFor();
+  const rollback = page.getByRole('row', { name: `${ada.email} POST applications/site/rollback` });
+  await rollback.getByText('succeeded').waitFor();
   await check('audit', 'admin token');
 
   await visit(page, 'functions/web');

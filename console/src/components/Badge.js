@@ -4,7 +4,7 @@ const TONES = Object.entries({
   good: ['healthy', 'alive', 'active', 'warm', 'delivered', 'matched', 'enabled', 'current', 'succeeded', 'valid'],
   info: ['live', 'frozen', 'queued', 'started', 'running', 'admin', 'checking', 'ordering', 'waiting', 'ready'],
   warn: ['reconnecting', 'draining', 'drained', 'silent', 'retrying', 'warning', 'degraded', 'recent errors', 'paused'],
-  bad: ['dead', 'failing', 'failed', 'expired', 'critical', 'error', 'timed out', 'down', 'unhealthy'],
+  bad: ['dead', 'failing', 'failed', 'expired', 'critical', 'error', 'timed out', 'down', 'unhealthy', 'refused'],
 });
 
 /**

@@ -66,7 +66,7 @@ pub(crate) async fn run(
         return Ok(());
     }
     let heading = [
-        "TIME", "WHO", "KEY", "ADDRESS", "STATUS", "METHOD", "PATH", "NAME",
+        "TIME", "WHO", "KEY", "ADDRESS", "STATUS", "OUTCOME", "METHOD", "PATH", "NAME", "DETAILS",
     ];
     Ok(console.text(&table(heading, entries.iter().map(row)))?)
 }
@@ -97,21 +97,25 @@ async fn read(options: &Options, args: &AuditArgs) -> Result<Vec<Value>, Failure
     Ok(entries)
 }
 
-fn row(entry: &Value) -> [String; 8] {
+fn row(entry: &Value) -> [String; 10] {
     let actor = &entry["actor"];
     let status = entry["status"].as_u64();
-    let cells = [
+    let details = entry["details"].as_object().into_iter().flatten();
+    let details: Vec<_> = details
+        .map(|(name, value)| format!("{name}={}", text(value)))
+        .collect();
+    [
         format_time(entry["atMs"].as_u64().unwrap_or_default()),
         text(actor.get("email").unwrap_or_else(|| &actor["kind"])),
         text(&actor["keyName"]),
         text(&entry["address"]),
         status.map(|status| status.to_string()).unwrap_or_default(),
+        text(&entry["outcome"]),
         text(&entry["method"]),
         text(&entry["path"]),
-        text(&entry["name"]),
-    ];
-    // Other users chose these texts.
-    cells.map(|cell| cell.replace(char::is_control, "?"))
+        text(entry.get("target").unwrap_or_else(|| &entry["name"])),
+        details.join(" "),
+    ]
 }
 
 #[cfg(test)]
@@ -130,15 +134,15 @@ mod tests {
 
     #[test]
     fn audit_reads_all_pages_and_names_the_actor() {
-        let first = r#"{"entries":[{"atMs":0,"actor":{"kind":"key","email":"a@b.c","keyName":"ci"},"address":"::1","status":201,"method":"POST","path":"/p","name":"f"}],"next":"7"}"#;
+        let first = r#"{"entries":[{"atMs":0,"actor":{"kind":"key","email":"a@b.c","keyName":"ci"},"address":"::1","status":201,"method":"POST","path":"/p","name":"7","target":"e@b.c","details":{"role":"admin"},"outcome":"succeeded"}],"next":"7"}"#;
         let last = r#"{"entries":[{"atMs":0,"actor":{"kind":"adminToken"},"address":"::1","method":"PUT","path":"/q"}]}"#;
         let server = Server::new(&[("200 OK", &[], first), ("200 OK", &[], last)]);
         let outcome = server.run("audit --all");
         let words = |line: &str| line.split_whitespace().collect::<Vec<_>>().join(" ");
         let rows: Vec<_> = outcome.out.lines().skip(1).map(words).collect();
         let expected = [
-            "1970-01-01T00:00:00Z a@b.c ci ::1 201 POST /p f",
-            "1970-01-01T00:00:00Z adminToken - ::1 - PUT /q -",
+            "1970-01-01T00:00:00Z a@b.c ci ::1 201 succeeded POST /p e@b.c role=admin",
+            "1970-01-01T00:00:00Z adminToken - ::1 - - PUT /q - -",
         ];
         assert_eq!(rows, expected, "{outcome:?}");
         assert_eq!(server.requests()[1].line, "GET /v1/audit?limit=99&after=7");

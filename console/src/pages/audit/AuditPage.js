@@ -1,7 +1,6 @@
 import { Badge } from '../../components/Badge.js';
 import { Card } from '../../components/Card.js';
 import { Empty } from '../../components/Empty.js';
-import { HttpStatus } from '../../components/HttpStatus.js';
 import { Page } from '../../components/Page.js';
 import { Pager } from '../../components/Pager.js';
 import { Pending } from '../../components/Pending.js';
@@ -26,11 +25,10 @@ const columnsBelow = (base) => [
     kind: 'wide',
     cell: ({ method, path }) => `${method} ${path.startsWith(base) ? path.slice(base.length) : path}`,
   },
-  { title: 'Record', cell: (entry) => entry.name ?? '–' },
-  {
-    title: 'Status',
-    cell: ({ status }) => (status ? html`<${HttpStatus} status=${status} />` : html`<${Badge} state="unknown" />`),
-  },
+  { title: 'Record', cell: (entry) => entry.target ?? entry.name ?? '–' },
+  { title: 'Details', kind: 'wide', cell: describeDetails },
+  { title: 'Outcome', cell: ({ outcome }) => html`<${Badge} state=${outcome ?? 'unknown'} />` },
+  { title: 'Status', cell: ({ status }) => status ?? '–' },
   { title: 'From', cell: (entry) => entry.address },
 ];
 
@@ -65,6 +63,13 @@ export function AuditPage({ space, query: { all, after } }) {
 /** @param {Api['AuditActor']} actor */
 function describeActor({ kind, email, userId, keyName, keyId }) {
   const [user, key] = [email ?? userId, keyName ?? keyId];
+  if (kind === 'ci') return key ? `CI (${key})` : 'CI';
   if (user) return key ? `${user} (key ${key})` : user;
   return kind === 'adminToken' ? 'admin token' : kind;
+}
+
+/** @param {Api['AuditEntry']} entry */
+function describeDetails({ details }) {
+  const pairs = Object.entries(details ?? {}).map(([name, value]) => `${name}: ${value}`);
+  return pairs.join(', ') || '–';
 }

@@ -13,7 +13,7 @@ use url::form_urlencoded;
 use crate::api::{Api, Call};
 use crate::app::select_environment;
 use crate::console::Console;
-use crate::failure::Failure;
+use crate::failure::{Exit, Failure};
 use crate::options::{Options, duration};
 use crate::table::short_id;
 
@@ -128,10 +128,18 @@ pub(crate) async fn run(
         print_by_time(&mut lines, options, console).await?;
         return warn(&warnings, console);
     }
-    while let Some(line) = lines.next().await? {
-        print(&line, options, args, console)?;
-    }
-    Ok(())
+    let broken = loop {
+        match lines.next().await {
+            Ok(Some(line)) => print(&line, options, args, console)?,
+            Ok(None) => return Ok(()),
+            Err(failure) => break failure,
+        }
+    };
+    // A node cuts the stream of a caller that has lost its access. A new request shows whether that is the cause.
+    let refusal = LineReader::open(&api, options, args, "").await.err();
+    Err(refusal
+        .filter(|it| it.exit == Exit::Unauthorised)
+        .unwrap_or(broken))
 }
 
 /// Prints the stored lines of these invocations, one invocation after the other.

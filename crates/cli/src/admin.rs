@@ -202,14 +202,42 @@ pub(crate) async fn run(
             let done = format!("added {} to space {space}{role}", args.user);
             show(options, &answer, &done, console)
         }
-        AdminCommand::Leave(args) => {
-            let id = user_id(options, &args.user).await?;
-            let path = ["v1", "spaces", space.as_str(), "members", &id];
-            let answer = send(options, Method::DELETE, &path, None).await?;
-            let done = format!("removed {} from space {space}", args.user);
-            show(options, &answer, &done, console)
-        }
+        AdminCommand::Leave(args) => leave(options, &args.user, console).await,
     }
+}
+
+async fn leave(options: &Options, name: &str, console: &mut Console<'_>) -> Result<(), Failure> {
+    let (id, space) = (user_id(options, name).await?, options.space.as_str());
+    let path = ["v1", "spaces", space, "members", &id];
+    let answer = send(options, Method::DELETE, &path, None).await?;
+    let user = send(options, Method::GET, &["v1", "users", &id], None).await?;
+    let user: Value = user.json()?;
+    if user["role"] == "admin" {
+        writeln!(
+            console.err,
+            "warning: {name} is an admin, and still has access to every space"
+        )?;
+    } else if space == format!("u-{id}") {
+        writeln!(
+            console.err,
+            "warning: {name} owns space {space}, and still has access to it"
+        )?;
+    }
+    if answer.is_unchanged() {
+        let message = format!("nobody was removed: {name} is not in space {space}");
+        let spaces = [spaces_of(&user, "spaces"), spaces_of(&user, "viewerSpaces")].concat();
+        let hint = if spaces.is_empty() {
+            "the user has joined no space".to_owned()
+        } else {
+            format!(
+                "name one of the user's spaces with --space: {}",
+                spaces.join(", ")
+            )
+        };
+        return Err(Failure::new(Exit::Failed, message).hint(hint));
+    }
+    let done = format!("removed {name} from space {space}");
+    show(options, &answer, &done, console)
 }
 
 async fn init(
@@ -378,6 +406,26 @@ mod tests {
             let outcome = run_against(&server.url, &line, "password123", false);
             assert_eq!(outcome.code, 0, "{line}: {}", outcome.err);
             assert_eq!(server.requests()[2].line, expected);
+        }
+    }
+
+    #[test]
+    fn removal_of_nothing_says_so() {
+        for (line, code, expected) in [
+            ("admin leave 7 --space taem", 1, "7 is not in space taem"),
+            ("admin leave 7", 1, "with --space: team"),
+            ("admin leave 7", 1, "still has access to every space"),
+            ("cluster undrain n2", 0, "nothing changed"),
+            ("cluster backup unschedule", 0, "nothing changed"),
+            ("certificate acme disable", 0, "nothing changed"),
+        ] {
+            let server = Server::new(&[
+                ("204 No Content", &["x-hearth-unchanged: true"], ""),
+                ("200 OK", &[], r#"{"role":"admin","spaces":["team"]}"#),
+            ]);
+            let outcome = server.run(line);
+            assert_eq!(outcome.code, code, "{outcome:?}");
+            assert!(outcome.err.contains(expected), "{outcome:?}");
         }
     }
 

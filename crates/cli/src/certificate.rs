@@ -153,6 +153,9 @@ async fn acme(
         }
     };
     let answer = Api::config(options)?.call(call).await?.accept()?;
+    if answer.is_unchanged() {
+        writeln!(console.err, "nothing changed: ACME was not enabled")?;
+    }
     let report = match command {
         AcmeCommand::Disable => AcmeReport { acme: None },
         _ => answer.json::<AcmeReport>()?,

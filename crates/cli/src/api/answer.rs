@@ -71,6 +71,11 @@ impl Answer {
         error.split(';').next().unwrap_or_default()
     }
 
+    /// Whether a removal found nothing to remove.
+    pub(crate) fn is_unchanged(&self) -> bool {
+        self.header("x-hearth-unchanged").is_some()
+    }
+
     fn header(&self, name: &str) -> Option<&str> {
         self.headers.get(name)?.to_str().ok()
     }

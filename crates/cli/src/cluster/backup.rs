@@ -80,7 +80,10 @@ pub(super) async fn run(
             api.call(call).await?.accept()?
         }
         Some(BackupCommand::Unschedule) => {
-            api.call(Call::delete(&SCHEDULE)).await?.accept()?;
+            let answer = api.call(Call::delete(&SCHEDULE)).await?.accept()?;
+            if answer.is_unchanged() {
+                writeln!(console.err, "nothing changed: there was no schedule")?;
+            }
             api.get(&BACKUPS).await?
         }
         Some(BackupCommand::Now { wait }) => Box::pin(back_up(&api, *wait)).await?,

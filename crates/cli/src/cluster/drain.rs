@@ -75,20 +75,27 @@ pub(super) async fn undrain(
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     let (api, node) = (Api::config(options)?, args.node.as_str());
-    delete_mark(&api, node).await?;
+    let was_drained = delete_mark(&api, node).await?;
+    if !was_drained {
+        writeln!(console.err, "nothing changed: node {node} was not drained")?;
+    }
     if options.json {
         return Ok(console.json(&json!({ "node": node }).to_string())?);
     }
-    Ok(console.text(&format!("node {node} may take work again"))?)
+    if was_drained {
+        console.text(&format!("node {node} may take work again"))?;
+    }
+    Ok(())
 }
 
-/// Lets a node take work again.
+/// Lets a node take work again. Returns whether it was marked as drained.
 ///
 /// # Errors
 /// When the request fails.
-pub(super) async fn delete_mark(api: &Api, node: &str) -> Result<(), Failure> {
+pub(super) async fn delete_mark(api: &Api, node: &str) -> Result<bool, Failure> {
     let path = ["v1", "cluster", "nodes", node, "drain"];
-    api.call(Call::delete(&path)).await?.accept().map(drop)
+    let answer = api.call(Call::delete(&path)).await?.accept()?;
+    Ok(!answer.is_unchanged())
 }
 
 /// Whether a live node reports a drain, finished or not.

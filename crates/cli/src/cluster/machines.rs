@@ -194,7 +194,7 @@ fn drain_state<'a>(cluster: &'a Cluster, name: &str) -> Option<&'a str> {
 /// Undrains a node whose removal was refused, and adds the result to the refusal.
 async fn undo_drain(api: &Api, node: &str, refusal: Failure) -> Failure {
     let hint = match delete_mark(api, node).await {
-        Ok(()) => format!("node {node} was drained for the removal, and takes work again"),
+        Ok(_) => format!("node {node} was drained for the removal, and takes work again"),
         Err(Failure { message, .. }) => {
             format!("node {node} is still drained ({message}): run `hearth cluster undrain {node}`")
         }

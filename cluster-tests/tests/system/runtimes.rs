@@ -10,6 +10,7 @@ mod leftovers;
 mod lifecycle;
 mod selection;
 mod support;
+mod user_namespaces;
 
 /// Runs each case once for each runtime.
 macro_rules! conformance {

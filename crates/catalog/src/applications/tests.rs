@@ -4,7 +4,7 @@ use config::Store;
 use config::store::MemoryStore;
 use parking_lot::Mutex;
 use protocol::application::{ReleasePlan, ReleaseStatus};
-use protocol::{Alias, Domain, Function, ScheduleRecord, Space, Subscription};
+use protocol::{Alias, Domain, Feature, Function, ScheduleRecord, Space, Subscription};
 use serde_json::{Value, json};
 
 use super::*;
@@ -51,6 +51,7 @@ impl Verifier for Runs {
 #[derive(Debug, Default)]
 struct Images {
     is_closed: AtomicBool,
+    lacks_user_namespaces: AtomicBool,
 }
 
 #[async_trait::async_trait]
@@ -65,6 +66,12 @@ impl Capabilities for Images {
 
     async fn resolve_public_image(&self, image: &str) -> Result<String, Failure> {
         self.resolve_image(image).await
+    }
+
+    fn nodes_without(&self, feature: Feature) -> Vec<String> {
+        let lacks =
+            feature == Feature::UserNamespace && self.lacks_user_namespaces.load(Ordering::SeqCst);
+        Vec::from_iter(lacks.then(|| "old".to_owned()))
     }
 
     fn allows_processes(&self) -> bool {
@@ -475,5 +482,25 @@ async fn unbuilt_image_counts_as_unchanged() {
         };
         let (plan, _) = shop.begin(request).await.unwrap();
         assert_eq!(plan.changes.len(), expected, "{image}");
+    }
+}
+
+#[tokio::test]
+async fn only_functions_added_after_the_upgrade_get_a_user_namespace() {
+    let cluster = Arc::new(Images::default());
+    let shop = Shop::with_images(Arc::clone(&cluster));
+    cluster.lacks_user_namespaces.store(true, Ordering::SeqCst);
+    let first = deploy(json!({"old": container("web:1")}));
+    shop.apply(first.clone()).await;
+    cluster.lacks_user_namespaces.store(false, Ordering::SeqCst);
+    assert_eq!(shop.begin(first).await.unwrap().0.changes, []);
+
+    let second = deploy(json!({"old": container("web:2"), "new": container("web:2")}));
+    shop.apply(second.clone()).await;
+    assert_eq!(shop.begin(second).await.unwrap().0.changes, []);
+    for (id, expected) in [("old", None), ("new", Some(true))] {
+        let versions = shop.node.catalog.versions("default", id).await.unwrap();
+        let function = &versions.last().unwrap().record.function;
+        assert_eq!(function.user_namespace(), expected, "{id}");
     }
 }

@@ -34,9 +34,9 @@ eventually() {
   done
 }
 
-# inside COMMAND: prints the output of a shell command that the function `shell` runs.
+# inside COMMAND: prints the output of a shell command that the function `shell`, or $FUNCTION, runs.
 inside() {
-  curl --silent --max-time 300 127.0.0.1:3000/invoke --json "{\"function_name\":\"shell\",\"payload\":\"$(base64 -w 0 <<<"$1")\"}" \
+  curl --silent --max-time 300 127.0.0.1:3000/invoke --json "{\"function_name\":\"${FUNCTION:-shell}\",\"payload\":\"$(base64 -w 0 <<<"$1")\"}" \
     | jq --raw-output '.result // .'
 }
 
@@ -162,6 +162,30 @@ check_function() {
   check "$1: it runs after a restart of the service" survives_restart
 }
 
+# root_is ID NAME [SANDBOX]: the machine sees the root of a new function's container as this user and group.
+root_is() {
+  local ids
+  jq --null-input --arg name "$2" --argjson sandbox "${3:-null}" '{
+    functionId: $name, type: "container", limits: {timeoutMs: 120000}, sandbox: ({user: "0"} + $sandbox),
+    provider: {image: "shell:1", port: 80, command: ["httpd", "-f", "-p", "80", "-h", "/www", "-r", "realm-\($name)"]}
+  }' | curl --silent --fail-with-body 127.0.0.1:4001/v1/spaces/default/functions --json @- || return
+  FUNCTION=$2 prints 0 'id -u' || return
+  ids=$(grep --files-with-matches --no-messages "realm[-]$2" /proc/[0-9]*/cmdline | sed 's/cmdline/status/' \
+    | xargs grep --no-filename --no-messages '^[UG]id:' | cut -f 2- | tr '\t' '\n' | sort -u)
+  echo "expected the ID $1, found '$ids'"
+  hearth function delete "$2" && [ "$ids" = "$1" ]
+}
+
+warns_without_user_namespaces() {
+  local limit=/proc/sys/user/max_user_namespaces before status
+  before=$(<"$limit")
+  echo 0 >"$limit"
+  restart && root_is 0 refused && grep 'root on the machine: the sysctl' <(hearth doctor)
+  status=$?
+  echo "$before" >"$limit"
+  restart && return "$status"
+}
+
 runs_in_privileged_container() {
   docker run --rm --privileged --user 0 --volume /usr:/usr:ro --volume /etc/alternatives:/etc/alternatives:ro \
     --volume /opt/test:/test:ro --volume /data shell:1 sh -ec '
@@ -232,6 +256,9 @@ check 'the native runtime runs in a privileged container' runs_in_privileged_con
 check 'native: the service starts with the drop-in' use_native_runtime
 check_function native
 check 'native: a process is killed beyond the memory limit' is_killed_over_its_memory
+check 'native: root in a container is user 1900000000 on the machine' root_is 1900000000 mapped
+check '  and user 0 without its user namespace' root_is 0 unmapped '{"userNamespace": false}'
+check '  hearth doctor warns if the kernel allows none' warns_without_user_namespaces
 check 'ufw is reloaded' ufw reload
 check '  the network still works' network_works
 check 'firewalld replaces ufw' use_firewalld

@@ -7,12 +7,13 @@ use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 
 use config::settings::Network;
-use gateway_core::client::{Client, FORWARDED_PREFIX};
+use gateway_core::client::Client;
 use gateway_core::headers;
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Uri, header};
 
 mod claims;
+mod reserved;
 
 use claims::Claims;
 
@@ -162,14 +163,7 @@ impl Sender {
     }
 
     fn write_headers(&self, route: &Route, fields: &mut HeaderMap) {
-        let is_proxy_header = |name: &&HeaderName| name.as_str().starts_with(FORWARDED_PREFIX);
-        // Only a trusted proxy may set ports and prefixes.
-        if matches!(self.trust, Trust::Nobody) {
-            let forged: Vec<_> = fields.keys().filter(is_proxy_header).cloned().collect();
-            for name in forged {
-                fields.remove(name);
-            }
-        }
+        reserved::remove_forged(fields, !matches!(self.trust, Trust::Nobody));
         let (first, values) = &**self
             .first
             .get_or_init(|| Box::new((route.clone(), route.headers())));

@@ -87,7 +87,7 @@ fn healthy(settings: &Settings) -> Facts<'_> {
         is_drill: false,
         seeds: Vec::new(),
         firewall_failure: None,
-        user_namespaces: None,
+        user_namespaces: Some(Ok(())),
         ineffective_capabilities: [].into(),
         disk: Ok(Disk {
             size_bytes: 100 * GIB,

@@ -27,6 +27,7 @@ mod logs;
 mod machine;
 mod network;
 mod node;
+mod oidc;
 mod outbound;
 mod packages;
 mod plugins;
@@ -67,6 +68,7 @@ pub use logs::{LogFormat, LogsSettings};
 pub use machine::MachineSettings;
 pub use network::{InvalidNetwork, Network};
 pub use node::NodeSettings;
+pub use oidc::OidcSettings;
 pub use outbound::OutboundSettings;
 pub use packages::PackagesSettings;
 pub use plugins::{OnFailure, PluginOptions, PluginSettings, PluginsSettings};
@@ -96,6 +98,8 @@ section! {
         pub tls: TlsSettings = TlsSettings::default(),
         /// Authentication, accounts, sessions and API keys.
         pub auth: AuthSettings = AuthSettings::default(),
+        /// The identity provider through which people sign in, by OpenID Connect.
+        pub oidc: OidcSettings = OidcSettings::default(),
         /// The config store: etcd if it has endpoints, otherwise the embedded store of this node.
         pub store: StoreSettings = StoreSettings::default(),
         /// Cluster membership, gossip and connections to peers.

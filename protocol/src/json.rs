@@ -187,6 +187,21 @@ pub(crate) fn read_fields<'de, T: DeserializeOwned>(
         .map_err(|error| format!("{}: {}", error.path(), error.inner()))
 }
 
+/// Escapes all characters of a JSON text that are no printable ASCII. Only its strings have such characters.
+pub fn escape_non_ascii(json: &str) -> String {
+    let mut written = String::with_capacity(json.len());
+    for char in json.chars() {
+        if matches!(char, ' '..='~') {
+            written.push(char);
+            continue;
+        }
+        for unit in char.encode_utf16(&mut [0; 2]) {
+            written.push_str(&format!("\\u{unit:04x}"));
+        }
+    }
+    written
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;

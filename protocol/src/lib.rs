@@ -21,6 +21,7 @@ pub mod id;
 pub mod image;
 pub mod invocation;
 pub mod json;
+pub mod jwt;
 pub mod label;
 pub mod lambda_error;
 mod nearest;
@@ -40,6 +41,7 @@ pub mod stored;
 pub mod subscription;
 pub mod text;
 pub mod time;
+pub mod trust_rule;
 pub mod version;
 pub mod workflow;
 
@@ -59,6 +61,7 @@ pub use id::{
     NodeId, SecretName, Space,
 };
 pub use invocation::{Deadline, Hop, Invocation, Phases, Reply};
+pub use jwt::JwtRequirement;
 pub use nearest::nearest;
 pub use origin::{redact_url, shown_origin};
 pub use path::PathTree;
@@ -68,4 +71,5 @@ pub use schedule::{ScheduleId, ScheduleRecord};
 pub use secret::{SecretRecord, SecretUse};
 pub use secret_id::secret_id;
 pub use subscription::{Subscription, SubscriptionId};
+pub use trust_rule::TrustRule;
 pub use version::{Alias, PublishedVersion, Qualifier, Version};

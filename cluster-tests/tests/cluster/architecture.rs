@@ -13,6 +13,7 @@ const GROUPS: &[&[&str]] = &[
     &["config", "http1"],
     &[
         "vault",
+        "oidc",
         "log-store",
         "container-images",
         "blob-store",
@@ -122,6 +123,8 @@ const OWNERS: &[(&str, &[&str])] = &[
         &["container-runtime", "fuzz", "cluster-tests"],
     ),
     ("webpki-root-certs", &["http-client"]),
+    ("jsonwebtoken", &["oidc"]),
+    ("oauth2", &["oidc"]),
     ("ractor", &["actors"]),
     ("async-nats", &["queue"]),
     ("etcd-client", &["config", "queue", "machines"]),

@@ -6,8 +6,9 @@ use toml::Value;
 
 use super::Settings;
 
-const KEYS: [&str; 26] = [
+const KEYS: [&str; 31] = [
     "auth.mode",
+    "auth.passwords",
     "auth.sign_up",
     "auth.token_ttl",
     "domains.reserved",
@@ -21,6 +22,10 @@ const KEYS: [&str; 26] = [
     "limits.answer_max",
     "limits.body_max",
     "limits.upload_max",
+    "oidc.admin_groups",
+    "oidc.client_id",
+    "oidc.groups_claim",
+    "oidc.issuer",
     "outbound.allow",
     "packages.bucket",
     "queue.backend",
@@ -59,6 +64,14 @@ mod tests {
         let mut values = Settings::default().agreed_values();
         values.retain(|_, value| value == "not set");
         let unset: Vec<_> = values.keys().collect();
-        assert_eq!(unset, ["packages.bucket", "workflows.bytes_max"]);
+        assert_eq!(
+            unset,
+            [
+                "oidc.client_id",
+                "oidc.issuer",
+                "packages.bucket",
+                "workflows.bytes_max"
+            ]
+        );
     }
 }

@@ -20,6 +20,8 @@ section! {
         pub origins: Vec<String> = Vec::new(),
         /// Who may create accounts: `open` (everybody) or `admin`.
         pub sign_up: SignUp = SignUp::default(),
+        /// Whether people can sign up and log in with a password. Without passwords, they sign in through `oidc.issuer`; the password that `hearth admin recover` sets works for an hour.
+        pub passwords: bool = true,
         /// Lifetime of a token. Clients refresh it afterwards.
         #[serde(with = "humantime_serde")]
         pub token_ttl: Duration = Duration::from_secs(15 * 60),

@@ -164,6 +164,7 @@ impl Settings {
         self.listen.check()?;
         self.tls.check()?;
         self.auth.check()?;
+        self.oidc.check(&self.auth)?;
         self.store.check()?;
         self.cluster.check()?;
         self.machine.check()?;
@@ -212,7 +213,9 @@ impl Settings {
 
     /// Whether anyone on another machine can create an account.
     pub fn exposes_sign_up(&self) -> bool {
-        self.auth.sign_up == super::SignUp::Open && !self.listen.functions.ip().is_loopback()
+        self.auth.passwords
+            && self.auth.sign_up == super::SignUp::Open
+            && !self.listen.functions.ip().is_loopback()
     }
 
     /// Checks that all listeners that other machines can reach require a credential.

@@ -239,6 +239,11 @@ pub const METERS: &[Meter] = &[
         "refused tokens and keys: `unavailable` (too new for the node to know while the store is unreachable, or an access key that it cannot open), `busy` (more than `auth.asks_max` lookups at once)",
     ),
     counter(
+        "hearth_issuer_key_fetches_total",
+        &[("outcome", &["succeeded", "failed"])],
+        "fetches of the keys of identity providers; after a failure, the known keys stay in use",
+    ),
+    counter(
         "hearth_logins_total",
         &[("outcome", LOGINS)],
         "logins; `slowed` ones are refused before the password is checked, `busy` ones because of `auth.hashes_waiting_max`",

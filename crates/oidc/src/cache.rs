@@ -1,0 +1,55 @@
+//! Remembers verified tokens, so that the next request with one costs no signature.
+
+use std::sync::Arc;
+
+use foldhash::HashMap;
+use parking_lot::RwLock;
+
+use crate::VerifiedToken;
+
+/// After this time a token is verified again, since its key may have been withdrawn.
+const AGE_MAX_MS: u64 = 60_000;
+/// The text of all cached tokens: about 5,000 usual ones.
+const BYTES_MAX: usize = 4 << 20;
+
+/// Verified tokens, which are forgotten together when the oldest is too old or they are too many.
+#[derive(Default)]
+pub(crate) struct TokenCache(RwLock<Generation>);
+
+#[derive(Default)]
+struct Generation {
+    tokens: HashMap<Box<[u8]>, Arc<VerifiedToken>>,
+    bytes: usize,
+    begun_ms: u64,
+}
+
+impl Generation {
+    fn is_current(&self, now_ms: u64) -> bool {
+        now_ms.abs_diff(self.begun_ms) < AGE_MAX_MS
+    }
+}
+
+impl TokenCache {
+    pub(crate) fn find(&self, token: &[u8], now_ms: u64) -> Option<Arc<VerifiedToken>> {
+        let generation = self.0.read();
+        generation
+            .tokens
+            .get(token)
+            .filter(|_| generation.is_current(now_ms))
+            .cloned()
+    }
+
+    pub(crate) fn insert(&self, token: &[u8], verified: Arc<VerifiedToken>, now_ms: u64) {
+        let mut generation = self.0.write();
+        let has_ended = generation.bytes > BYTES_MAX || !generation.is_current(now_ms);
+        let next = Generation {
+            begun_ms: now_ms,
+            ..Generation::default()
+        };
+        let ended = has_ended.then(|| std::mem::replace(&mut *generation, next));
+        generation.bytes += token.len();
+        generation.tokens.insert(token.into(), verified);
+        // No request waits for the memory to be freed.
+        drop((generation, ended));
+    }
+}

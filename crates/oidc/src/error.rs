@@ -1,0 +1,44 @@
+//! Why a token or a sign-in is refused.
+
+use protocol::{Component, Effect, ErrorCode, Failure};
+
+/// Why a token or a sign-in is refused.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    /// The token is not valid. The text has nothing of the token, so it may stand in a header.
+    #[error("the token {0}")]
+    Token(&'static str),
+    /// The provider cannot be reached, or its answer cannot be used.
+    #[error("the identity provider is unavailable: {0}")]
+    Unavailable(String),
+    /// The provider, or a check of its answer, refuses a sign-in.
+    #[error("the sign-in failed: {0}")]
+    SignIn(String),
+}
+
+impl Error {
+    pub(crate) const MALFORMED: Self = Self::Token("is not a signed JWT");
+    pub(crate) const ISSUER: Self = Self::Token("is of another issuer");
+    pub(crate) const UNKNOWN_KEY: Self = Self::Token("is not signed with a key of its issuer");
+    /// The token is meant for another service.
+    pub const AUDIENCE: Self = Self::Token("is for another audience");
+
+    /// The error's code.
+    pub fn code(&self) -> ErrorCode {
+        match self {
+            Self::Token(_) | Self::SignIn(_) => ErrorCode::Unauthorized,
+            Self::Unavailable(_) => ErrorCode::Unreachable,
+        }
+    }
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        Self::new(
+            error.code(),
+            Component::Gateway,
+            Effect::Refused,
+            error.to_string(),
+        )
+    }
+}

@@ -1,0 +1,125 @@
+//! Requests to a provider: under the outbound rules, and limited in time and size.
+
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use http::header::{ACCEPT, AUTHORIZATION};
+use http::{Request, Response};
+use http_client::ChosenBy;
+use protocol::jwt::secure_url;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+
+use crate::Error;
+
+const TIMEOUT: Duration = Duration::from_secs(5);
+const BODY_BYTES_MAX: usize = 256 * 1024;
+
+/// Sends a request, and reads its whole response.
+#[async_trait]
+pub(crate) trait Transport: Send + Sync {
+    async fn send(&self, request: Request<Vec<u8>>) -> Result<Response<Vec<u8>>, Error>;
+}
+
+/// What a provider says of itself (OpenID Connect Discovery). CI services have only the first two fields.
+#[derive(Deserialize)]
+pub(crate) struct Metadata {
+    issuer: String,
+    pub(crate) jwks_uri: String,
+    pub(crate) authorization_endpoint: Option<String>,
+    pub(crate) token_endpoint: Option<String>,
+    pub(crate) userinfo_endpoint: Option<String>,
+    pub(crate) token_endpoint_auth_methods_supported: Option<Vec<String>>,
+}
+
+impl dyn Transport {
+    pub(crate) async fn discover(&self, issuer: &str) -> Result<Metadata, Error> {
+        let url = format!(
+            "{}/.well-known/openid-configuration",
+            issuer.trim_end_matches('/')
+        );
+        let metadata: Metadata = self.read_json(&url, None).await?;
+        if metadata.issuer != issuer {
+            let named = format!("{:.200}", metadata.issuer);
+            return Err(Error::Unavailable(format!(
+                "{url} names the issuer {named:?}, expected {issuer:?}"
+            )));
+        }
+        Ok(metadata)
+    }
+
+    pub(crate) async fn read_json<T: DeserializeOwned>(
+        &self,
+        url: &str,
+        token: Option<&str>,
+    ) -> Result<T, Error> {
+        let failed = |why: &str| Error::Unavailable(format!("{url:.200} {why}"));
+        let mut request = Request::get(url).header(ACCEPT, "application/json");
+        if let Some(token) = token {
+            request = request.header(AUTHORIZATION, format!("Bearer {token}"));
+        }
+        let request = request
+            .body(Vec::new())
+            .map_err(|_| failed("cannot be requested"))?;
+        let response = self.send(request).await?;
+        if !response.status().is_success() {
+            return Err(failed(&format!("answers {}", response.status())));
+        }
+        serde_json::from_slice(response.body())
+            .map_err(|_| failed("does not answer with the JSON of OpenID Connect"))
+    }
+}
+
+/// Builds its client at the first request, since most nodes never send one.
+pub(crate) struct HttpTransport {
+    chosen_by: ChosenBy,
+    client: OnceLock<reqwest::Result<reqwest::Client>>,
+}
+
+impl HttpTransport {
+    pub(crate) fn new(chosen_by: ChosenBy) -> Self {
+        Self {
+            chosen_by,
+            client: OnceLock::new(),
+        }
+    }
+}
+
+#[async_trait]
+impl Transport for HttpTransport {
+    async fn send(&self, request: Request<Vec<u8>>) -> Result<Response<Vec<u8>>, Error> {
+        let (parts, body) = request.into_parts();
+        let text = parts.uri.to_string();
+        let refused = |why: &str| Error::Unavailable(format!("{text:.200}: {why}"));
+        let failed = |error: &reqwest::Error| refused(&support::root_cause(error));
+        let url = secure_url(&text).ok_or_else(|| refused("expected an https URL"))?;
+        if let ChosenBy::User(Some(policy)) = &self.chosen_by {
+            policy
+                .check_literal(&url)
+                .map_err(|why| refused(&why.to_string()))?;
+        }
+        // Requests are rare, and the provider may have closed an idle connection.
+        let build = || {
+            http_client::build(&self.chosen_by, |it| {
+                it.timeout(TIMEOUT).pool_max_idle_per_host(0).build()
+            })
+        };
+        let client = self.client.get_or_init(build).as_ref().map_err(failed)?;
+        let request = client
+            .request(parts.method, url)
+            .headers(parts.headers)
+            .body(body);
+        let mut answer = request.send().await.map_err(|error| failed(&error))?;
+        let mut response = Response::new(Vec::new());
+        *response.status_mut() = answer.status();
+        *response.headers_mut() = std::mem::take(answer.headers_mut());
+        while let Some(chunk) = answer.chunk().await.map_err(|error| failed(&error))? {
+            if response.body().len() + chunk.len() > BODY_BYTES_MAX {
+                return Err(refused("the answer has more than 256 KiB"));
+            }
+            response.body_mut().extend_from_slice(&chunk);
+        }
+        Ok(response)
+    }
+}

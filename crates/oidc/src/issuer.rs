@@ -1,0 +1,189 @@
+//! Decides when the keys of one issuer are fetched. One fetch runs at a time, in a task, so a caller that leaves cancels nothing.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use config::Store;
+use jsonwebtoken::Header;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout};
+use tokio_util::task::TaskTracker;
+
+use crate::fetch::Transport;
+use crate::keys::KeySet;
+use crate::{Error, stored_keys};
+
+/// How long keys are used without asking whether they were withdrawn.
+const KEYS_AGE_MAX: Duration = Duration::from_secs(5 * 60);
+/// The shortest time between two fetches for unknown keys, and the pause after a failure.
+const FETCH_INTERVAL: Duration = Duration::from_secs(60);
+/// The pause after a failure while there are no keys, so that no request can be served.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a token that the known keys accept waits for newer ones.
+const REFRESH_WAIT_MAX: Duration = Duration::from_secs(1);
+/// How long any other token waits: two requests to the provider, and one to the store.
+const FETCH_WAIT_MAX: Duration = Duration::from_secs(12);
+/// How long a deploy or `hearth doctor` waits.
+const PROBE_WAIT_MAX: Duration = Duration::from_secs(3);
+
+/// Where a token comes from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum TokenSource {
+    /// Anybody.
+    Caller,
+    /// The provider itself, so an unknown key is new, and its fetch is not throttled.
+    Provider,
+}
+
+/// An issuer, and what this node knows of its keys.
+pub(crate) struct Issuer {
+    url: String,
+    transport: Arc<dyn Transport>,
+    store: Arc<dyn Store>,
+    state: watch::Sender<State>,
+}
+
+#[derive(Default)]
+struct State {
+    keys: Option<Arc<KeySet>>,
+    /// Why the last fetch failed.
+    failure: Option<Error>,
+    is_fetching: bool,
+    /// Whether the store has missed the last fetched keys.
+    is_unsaved: bool,
+    refresh_at: Option<Instant>,
+    /// Until then, an unknown key causes no fetch.
+    throttled_until: Option<Instant>,
+}
+
+impl Issuer {
+    pub(crate) fn new(url: &str, transport: Arc<dyn Transport>, store: Arc<dyn Store>) -> Self {
+        Self {
+            url: url.to_owned(),
+            transport,
+            store,
+            state: watch::Sender::default(),
+        }
+    }
+
+    /// When its keys are too old. The earlier that is, the longer it has not been used.
+    pub(crate) fn refresh_at(&self) -> Option<Instant> {
+        self.state.borrow().refresh_at
+    }
+
+    /// Checks the signature of a token, with new keys if they are due.
+    pub(crate) async fn verify(
+        self: &Arc<Self>,
+        (header, token): (&Header, &str),
+        source: TokenSource,
+        tasks: &TaskTracker,
+    ) -> Result<(), Error> {
+        let known = self.keys();
+        let verdict = known.clone().and_then(|keys| keys.verify(header, token));
+        if self.claim_fetch(&verdict, source) {
+            tasks.spawn(Arc::clone(self).refresh());
+        }
+        let wait_max = if verdict.is_ok() {
+            REFRESH_WAIT_MAX
+        } else {
+            FETCH_WAIT_MAX
+        };
+        // A provider that is known to be down delays no valid token.
+        let is_settled =
+            |state: &State| !state.is_fetching || (verdict.is_ok() && state.failure.is_some());
+        let _ = timeout(wait_max, self.state.subscribe().wait_for(is_settled)).await;
+        let keys = self.keys()?;
+        if known.is_ok_and(|known| Arc::ptr_eq(&known, &keys)) {
+            return verdict;
+        }
+        keys.verify(header, token)
+    }
+
+    /// Fetches the keys if they are due, and reports how the last fetch ended.
+    pub(crate) async fn probe(self: &Arc<Self>, tasks: &TaskTracker) -> Result<(), Error> {
+        if self.claim_fetch(&Ok(()), TokenSource::Caller) {
+            tasks.spawn(Arc::clone(self).refresh());
+        }
+        let _ = timeout(
+            PROBE_WAIT_MAX,
+            self.state.subscribe().wait_for(|state| !state.is_fetching),
+        )
+        .await;
+        self.keys()?;
+        self.state.borrow().failure.clone().map_or(Ok(()), Err)
+    }
+
+    fn keys(&self) -> Result<Arc<KeySet>, Error> {
+        let state = self.state.borrow();
+        let pending = || Error::Unavailable(format!("{} has not answered yet", self.url));
+        state
+            .keys
+            .clone()
+            .ok_or_else(|| state.failure.clone().unwrap_or_else(pending))
+    }
+
+    /// Whether the caller is to start a fetch.
+    fn claim_fetch(&self, verdict: &Result<(), Error>, source: TokenSource) -> bool {
+        let now = Instant::now();
+        let has_passed = |time: Option<Instant>| time.is_none_or(|time| now >= time);
+        let is_unknown = *verdict == Err(Error::UNKNOWN_KEY);
+        self.state.send_if_modified(|state| {
+            let is_due = has_passed(state.refresh_at)
+                || (is_unknown && has_passed(state.throttled_until))
+                || (verdict.is_err() && source == TokenSource::Provider);
+            if state.is_fetching || !is_due {
+                return false;
+            }
+            if is_unknown {
+                state.throttled_until = Some(now + FETCH_INTERVAL);
+            }
+            state.is_fetching = true;
+            true
+        })
+    }
+
+    async fn refresh(self: Arc<Self>) {
+        let fetched = self.fetch().await.map(Arc::new);
+        let outcome = if fetched.is_ok() {
+            "succeeded"
+        } else {
+            "failed"
+        };
+        metrics::counter!("hearth_issuer_key_fetches_total", "outcome" => outcome).increment(1);
+        let keys = match &fetched {
+            Ok(keys) => Some(Arc::clone(keys)),
+            Err(error) => {
+                tracing::warn!(issuer = self.url, %error, "fetching the keys of an issuer failed");
+                // Another node may have stored newer keys, unless this one could not store its own.
+                let stored = if self.state.borrow().is_unsaved {
+                    None
+                } else {
+                    stored_keys::load(&*self.store, &self.url).await
+                };
+                stored.map(Arc::new).or_else(|| self.keys().ok())
+            }
+        };
+        let pause = match (&fetched, &keys) {
+            (Ok(_), _) => KEYS_AGE_MAX,
+            (Err(_), Some(_)) => FETCH_INTERVAL,
+            (Err(_), None) => RETRY_INTERVAL,
+        };
+        self.state.send_modify(|state| {
+            state.keys = keys;
+            state.failure = fetched.as_ref().err().cloned();
+            state.refresh_at = Some(Instant::now() + pause);
+            state.is_fetching = false;
+        });
+        if let Ok(keys) = fetched {
+            let saved = stored_keys::save(&*self.store, &self.url, &keys).await;
+            self.state
+                .send_modify(|state| state.is_unsaved = saved.is_err());
+        }
+    }
+
+    async fn fetch(&self) -> Result<KeySet, Error> {
+        let url = self.transport.discover(&self.url).await?.jwks_uri;
+        let keys = KeySet::read(&self.transport.read_json(&url, None).await?);
+        keys.ok_or_else(|| Error::Unavailable(format!("{url:.200} has no list of keys")))
+    }
+}

@@ -1,0 +1,49 @@
+//! `issuerkeys/<hash of the issuer>`: the last fetched keys, for a node that needs them while their provider is down.
+
+use config::Store;
+use config::store::retry::STORE_TIMEOUT;
+use config::store::{Error, Transaction, Write};
+use ring::digest::{SHA256, digest};
+
+use crate::keys::KeySet;
+
+const PREFIX: &str = "issuerkeys/";
+/// Beyond this, the oldest record goes. An issuer that is in use writes it again at its next fetch.
+const RECORDS_MAX: usize = 200;
+
+pub(crate) async fn load(store: &dyn Store, issuer: &str) -> Option<KeySet> {
+    let entry = store
+        .get_within(&record_key(issuer), STORE_TIMEOUT)
+        .await
+        .ok()??;
+    KeySet::read(&serde_json::from_slice(&entry.value).ok()?)
+}
+
+pub(crate) async fn save(store: &dyn Store, issuer: &str, keys: &KeySet) -> Result<(), Error> {
+    let (key, value) = (record_key(issuer), keys.to_json());
+    let mut transaction = Transaction::default();
+    match store.get_within(&key, STORE_TIMEOUT).await? {
+        Some(stored) if stored.value == value => return Ok(()),
+        None if store.count(PREFIX).await? >= RECORDS_MAX => {
+            let mut entries = store.list(PREFIX).await?.entries;
+            entries.sort_by_key(|entry| entry.revision);
+            // Two, since concurrent writers choose the same ones.
+            transaction.writes.extend(
+                entries
+                    .into_iter()
+                    .take(2)
+                    .map(|entry| Write::Delete(entry.key)),
+            );
+        }
+        _ => {}
+    }
+    transaction.writes.push(Write::Put(key, value.into()));
+    store.commit(transaction).await.map(drop)
+}
+
+fn record_key(issuer: &str) -> String {
+    format!(
+        "{PREFIX}{}",
+        hex::encode(digest(&SHA256, issuer.as_bytes()))
+    )
+}

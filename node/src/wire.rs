@@ -45,7 +45,6 @@ mod destinations;
 mod firewall;
 mod managed_machines;
 mod move_to_etcd;
-#[cfg(feature = "http")]
 mod outbound;
 mod queue;
 #[cfg(feature = "http")]
@@ -59,11 +58,10 @@ pub(crate) use destinations::destinations;
 pub(crate) use firewall::blocked_destinations;
 pub(crate) use managed_machines::ManagedMachines;
 pub(crate) use move_to_etcd::{check_move, move_to_etcd};
-#[cfg(feature = "http")]
 pub(crate) use outbound::{OutboundPolicy, outbound};
 pub(crate) use queue::{QueueParts, queue, queue_limits};
 #[cfg(not(feature = "http"))]
-pub(crate) use without_http::{OutboundPolicy, destinations, outbound};
+pub(crate) use without_http::destinations;
 
 /// The share of the machine's memory for instances, unless `executor.memory_max` is set.
 const MEMORY_SHARE: (u64, u64) = (3, 4);

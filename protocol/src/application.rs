@@ -8,6 +8,7 @@ use utoipa::ToSchema;
 
 use crate::domain::DomainName;
 use crate::id::{ApplicationName, FunctionId, Space};
+use crate::jwt::JwtRequirement;
 use crate::version::Version;
 
 mod parse;
@@ -46,6 +47,9 @@ pub struct FunctionSpec {
     /// The function that authorizes the requests to its domains.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub authorizer_id: Option<FunctionId>,
+    /// The token that the requests to its domains need.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub jwt: Option<JwtRequirement>,
     /// Its subscriptions, as their own route takes them, without `functionId`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(value_type = Vec<Object>)]

@@ -6,6 +6,7 @@ use utoipa::ToSchema;
 
 use crate::feature::Feature;
 use crate::id::{AliasName, FunctionId, Space};
+use crate::jwt::JwtRequirement;
 use crate::record::Record;
 
 pub mod hosted;
@@ -31,6 +32,9 @@ pub struct Domain {
     /// The function of the same space that authorizes each request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub authorizer_id: Option<FunctionId>,
+    /// The token that each request needs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub jwt: Option<JwtRequirement>,
     /// Whether responses name the node, the route and the timings. A new domain gets `false`, an update without the field keeps the
     /// stored value, and a stored domain without it counts as `true`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -51,7 +55,8 @@ impl Record for Domain {
     }
 
     fn features(&self) -> Vec<Feature> {
-        vec![Feature::Domains]
+        let jwt = self.jwt.as_ref().map(|_| Feature::Oidc);
+        [Feature::Domains].into_iter().chain(jwt).collect()
     }
 }
 
@@ -96,7 +101,22 @@ impl Domain {
                 known.join(", ")
             ));
         }
-        serde_path_to_error::deserialize(Value::Object(sent)).map_err(|error| error.to_string())
+        let domain: Self = serde_path_to_error::deserialize(Value::Object(sent))
+            .map_err(|error| error.to_string())?;
+        if let Some(jwt) = &domain.jwt {
+            jwt.check().map_err(|why| format!("jwt.{why}"))?;
+        }
+        Ok(domain)
+    }
+
+    /// Whether a request must pass an authorizer or have a token.
+    pub fn is_guarded(&self) -> bool {
+        self.authorizer_id.is_some() || self.jwt.is_some()
+    }
+
+    /// Whether both domains admit the same requests.
+    pub fn has_guards_of(&self, other: &Self) -> bool {
+        self.authorizer_id == other.authorizer_id && self.jwt == other.jwt
     }
 
     /// Sets an absent `debugHeaders`, given the record that this one replaces.

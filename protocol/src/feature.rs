@@ -86,13 +86,15 @@ pub enum Feature {
     Backoff,
     /// The work of a group runs in order.
     Groups,
+    /// Routes, CI jobs or people use the tokens of an identity provider.
+    Oidc,
     /// A function says whether its containers have a user namespace.
     UserNamespace,
 }
 
 impl Feature {
     /// The features of this version.
-    pub const ALL: [Self; 42] = [
+    pub const ALL: [Self; 43] = [
         Self::DiskLimit,
         Self::StoredImages,
         Self::LoopLimit,
@@ -134,6 +136,7 @@ impl Feature {
         Self::Pause,
         Self::Backoff,
         Self::Groups,
+        Self::Oidc,
         Self::UserNamespace,
     ];
 
@@ -180,6 +183,7 @@ impl Feature {
             Self::ExecutionTimers => "executions.timers",
             Self::Pause => "paused",
             Self::Backoff => "delivery.backoff",
+            Self::Oidc => "oidc",
             Self::Groups => "delivery.concurrentPerGroup",
             Self::UserNamespace => "sandbox.userNamespace",
         }

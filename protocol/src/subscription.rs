@@ -12,6 +12,7 @@ use utoipa::ToSchema;
 use crate::event::{SYSTEM_PREFIX, TYPED_SYSTEM_PREFIX};
 use crate::feature::Feature;
 use crate::id::{AliasName, FunctionId, InvalidId, Space};
+use crate::jwt::JwtRequirement;
 use crate::record::Record;
 
 mod id;
@@ -49,6 +50,8 @@ pub struct Subscription {
     /// The function of the same space that authorizes each request before `function_id` is called, where
     /// [`Subscription::is_http`].
     pub authorizer_id: Option<FunctionId>,
+    /// The token that each request needs, where [`Subscription::is_http`].
+    pub jwt: Option<Box<JwtRequirement>>,
     /// Names and values that the owner attaches.
     pub metadata: Option<BTreeMap<String, String>>,
     /// The attributes that an event must have, by name, with their allowed values.
@@ -181,7 +184,8 @@ impl Record for Subscription {
         let retry_on = delivery.and_then(|delivery| delivery.retry_on.as_ref());
         let retry_on = retry_on.map(|_| Feature::RetryOn);
         let alias = self.alias.as_ref().map(|_| Feature::AliasTargets);
-        let features = [retry_on, self.event.feature(), alias];
+        let jwt = self.jwt.as_ref().map(|_| Feature::Oidc);
+        let features = [retry_on, self.event.feature(), alias, jwt];
         features.into_iter().flatten().collect()
     }
 

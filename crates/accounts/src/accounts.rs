@@ -133,6 +133,11 @@ impl Accounts {
         accounts
     }
 
+    /// `[auth]`.
+    pub fn settings(&self) -> &AuthSettings {
+        &self.inner.settings
+    }
+
     /// The log of who changed what.
     pub fn audit(&self) -> &AuditLog {
         &self.inner.audit

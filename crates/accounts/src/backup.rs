@@ -9,7 +9,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use vault::DataKey;
 
-use crate::records::user::{self, Email, Role, UserId, UserState};
+use crate::records::user::{self, Role, UserId, UserState};
 use crate::records::{key, session, space};
 use crate::{jwt, secrets};
 
@@ -21,6 +21,9 @@ pub const SEALED_SECRET: &str = "sealedSecret";
 
 /// The field of `user::Record::viewer_spaces`.
 pub const VIEWER_SPACES: &str = "viewerSpaces";
+
+/// The field of `user::Record::identity`.
+pub const IDENTITY: &str = "identity";
 
 /// Why the users of a document cannot be imported.
 #[derive(Debug, thiserror::Error)]
@@ -68,8 +71,10 @@ pub struct Replacement {
 pub fn check_user(key: &str, value: &mut Value) -> Result<(), String> {
     parse_name::<UserId>(key, user::PREFIX)?;
     let record: user::Record = read_exported(value)?;
-    let email = Email::parse(&record.email);
-    email.map(drop).map_err(|error| error.to_string())
+    record
+        .guard_key()
+        .map(drop)
+        .map_err(|error| error.to_string())
 }
 
 /// Checks an API key or an access key.
@@ -87,7 +92,11 @@ pub fn check_key(key: &str, value: &mut Value) -> Result<(), String> {
 /// What is wrong with the record.
 pub fn check_space(key: &str, value: &mut Value) -> Result<(), String> {
     parse_name::<Space>(key, space::PREFIX)?;
-    read_exported::<space::SpaceSettings>(value).map(drop)
+    let settings: space::SpaceSettings = read_exported(value)?;
+    settings
+        .trust_rules
+        .iter()
+        .try_for_each(protocol::TrustRule::check)
 }
 
 /// Replaces the entries that find users by email with one for each user, so that an edited email logs in.
@@ -96,10 +105,10 @@ pub fn check_space(key: &str, value: &mut Value) -> Result<(), String> {
 /// [`EmailConflict::Twice`].
 pub fn index_emails(records: &mut Records) -> Result<(), EmailConflict> {
     let mut emails = BTreeMap::new();
-    for (id, email, _) in records.keys().filter_map(|key| read_user(records, key)) {
-        if let Some(first) = emails.insert(email.guard_key(), id.clone()) {
+    for (id, guard, record) in records.keys().filter_map(|key| read_user(records, key)) {
+        if let Some(first) = emails.insert(guard, id.clone()) {
             return Err(EmailConflict::Twice {
-                email: email.as_str().to_owned(),
+                email: record.email,
                 first: first.record_key(),
                 second: id.record_key(),
             });
@@ -123,10 +132,9 @@ impl Replacement {
     ) -> Result<Option<Self>, EmailConflict> {
         let user_with =
             |records: &Records, id: &str| read_user(records, &format!("{}{id}", user::PREFIX));
-        let Some((replaced, email, current)) = user_with(existing, importer) else {
+        let Some((replaced, guard, current)) = user_with(existing, importer) else {
             return Ok(None);
         };
-        let guard = email.guard_key();
         let id = records.get(&guard).and_then(Value::as_str);
         let other = id.filter(|id| *id != importer);
         let Some((id, _, restored)) = other.and_then(|id| user_with(records, id)) else {
@@ -188,10 +196,10 @@ pub fn reseal_access_key(
     true
 }
 
-fn read_user(records: &Records, key: &str) -> Option<(UserId, Email, user::Record)> {
+fn read_user(records: &Records, key: &str) -> Option<(UserId, String, user::Record)> {
     let id = user::id_of(key)?;
     let record = user::Record::deserialize(records.get(key)?).ok()?;
-    Some((id, Email::parse(&record.email).ok()?, record))
+    Some((id, record.guard_key().ok()?, record))
 }
 
 fn owner_and_id(key: &str) -> Option<(UserId, &str)> {

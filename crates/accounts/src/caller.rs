@@ -7,6 +7,7 @@ use protocol::Space;
 use serde::{Deserialize, Serialize};
 
 use crate::audit::{ActorKind, AuditActor};
+use crate::ci::CiJob;
 use crate::records::user::{Role, UserId};
 
 /// A permission in a space.
@@ -69,6 +70,7 @@ enum CallerKind {
     Operator,
     Instance(Space),
     Account(Arc<Account>),
+    Ci(Arc<CiJob>),
 }
 
 /// A caller with an account.
@@ -114,6 +116,17 @@ impl Caller {
         Self(CallerKind::Account(Arc::new(account)))
     }
 
+    pub(crate) fn ci(job: CiJob) -> Self {
+        Self(CallerKind::Ci(Arc::new(job)))
+    }
+
+    pub(crate) fn ci_job(&self) -> Option<&CiJob> {
+        match &self.0 {
+            CallerKind::Ci(job) => Some(job),
+            _ => None,
+        }
+    }
+
     /// Whether the caller has a permission in a space.
     pub fn can_access(&self, space: &Space, scope: Scope) -> bool {
         if self.is_admin() {
@@ -122,6 +135,7 @@ impl Caller {
         let is_of_space = match &self.0 {
             CallerKind::Operator => true,
             CallerKind::Instance(home) => home == space,
+            CallerKind::Ci(job) => job.space == *space,
             CallerKind::Account(account) => account.can_access_space(space),
         };
         let is_granted = match scope {
@@ -141,7 +155,7 @@ impl Caller {
     pub fn is_admin(&self) -> bool {
         match &self.0 {
             CallerKind::Operator => true,
-            CallerKind::Instance(_) => false,
+            CallerKind::Ci(_) | CallerKind::Instance(_) => false,
             CallerKind::Account(account) => {
                 account.role == Role::Admin && account.has_scope(Scope::Admin)
             }
@@ -154,6 +168,7 @@ impl Caller {
             CallerKind::Operator => true,
             // The only records that it may change are the executions of its own calls.
             CallerKind::Instance(_) => scope != Scope::Admin,
+            CallerKind::Ci(_) => scope != Scope::Admin,
             CallerKind::Account(account) => account.has_scope(scope),
         }
     }
@@ -184,6 +199,7 @@ impl Caller {
         match &self.0 {
             CallerKind::Operator => Space::default_space(),
             CallerKind::Instance(space) => space.clone(),
+            CallerKind::Ci(job) => job.space.clone(),
             CallerKind::Account(account) => match &account.credential {
                 Credential::Key {
                     spaces: Some(spaces),
@@ -200,18 +216,20 @@ impl Caller {
     /// The spaces it is a member or a viewer of, its own among them; admins are in every space without being listed.
     pub fn spaces(&self) -> impl Iterator<Item = &Space> {
         let account = self.map_account(|account| account);
-        account.into_iter().flat_map(|account| {
+        let joined = account.into_iter().flat_map(|account| {
             let all = std::iter::once(&account.own_space).chain(&account.spaces);
             let all = all.chain(&account.viewer_spaces);
             all.filter(|space| account.can_access_space(space))
-        })
+        });
+        joined.chain(self.ci_job().map(|job| &job.space))
     }
 
-    /// The caller as people recognise it: its email with the name of its API key, or the kind of its token.
+    /// The caller as people recognise it: its email with the name of its API key, its repository, or the kind of its token.
     pub fn label(&self) -> String {
         match &self.0 {
             CallerKind::Operator => "admin token".to_owned(),
             CallerKind::Instance(_) => "function".to_owned(),
+            CallerKind::Ci(job) => job.repository.clone(),
             CallerKind::Account(account) => match &account.credential {
                 Credential::Session(_) => account.email.clone(),
                 Credential::Key { name, .. } => format!("{} (key {name})", account.email),
@@ -220,10 +238,11 @@ impl Caller {
     }
 
     /// The caller as the audit log names it.
-    pub(crate) fn actor(&self) -> AuditActor {
+    pub fn actor(&self) -> AuditActor {
         let (kind, key) = match &self.0 {
             CallerKind::Operator => (ActorKind::AdminToken, None),
             CallerKind::Instance(_) => (ActorKind::Function, None),
+            CallerKind::Ci(job) => (ActorKind::Ci, Some((&job.rule, &job.repository))),
             CallerKind::Account(account) => match &account.credential {
                 Credential::Session(_) => (ActorKind::Session, None),
                 Credential::Key { id, name, .. } => (ActorKind::Key, Some((id, name))),
@@ -245,13 +264,13 @@ impl Caller {
                 Credential::Session(id) => Some(id),
                 Credential::Key { .. } => None,
             },
-            CallerKind::Operator | CallerKind::Instance(_) => None,
+            CallerKind::Operator | CallerKind::Instance(_) | CallerKind::Ci(_) => None,
         }
     }
 
     pub(crate) fn map_account<'a, T>(&'a self, part: impl FnOnce(&'a Account) -> T) -> Option<T> {
         match &self.0 {
-            CallerKind::Operator | CallerKind::Instance(_) => None,
+            CallerKind::Operator | CallerKind::Instance(_) | CallerKind::Ci(_) => None,
             CallerKind::Account(account) => Some(part(account)),
         }
     }

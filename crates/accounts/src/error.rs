@@ -120,6 +120,36 @@ pub enum Error {
         "this node's data directory has no such recovery token: run `hearth admin recover` on its machine"
     )]
     RecoveryToken,
+    /// Passwords are switched off.
+    #[error("passwords are switched off (auth.passwords): sign in through the identity provider")]
+    PasswordsOff,
+    /// The change would last only until the user's next sign-in, or would bypass it.
+    #[error(
+        "this user signs in through the identity provider, which has its password, and whose groups decide its role and spaces"
+    )]
+    ManagedByProvider,
+    /// No group of a person gives access.
+    #[error(
+        "{email} is in no group that has access; the provider names {groups}. An admin lists groups in oidc.admin_groups, or with `hearth space set --member-groups`"
+    )]
+    NoGroup {
+        /// The person.
+        email: String,
+        /// The first of its groups.
+        groups: String,
+    },
+    /// No trust rule accepts a job.
+    #[error("{0}")]
+    Untrusted(String),
+    /// The space has no such trust rule.
+    #[error("the space has no trust rule {0:?}")]
+    NoRule(String),
+    /// The space has a trust rule of this name.
+    #[error("the space already has a trust rule {0:?}: remove it first, or choose another name")]
+    RuleExists(String),
+    /// The token of an identity provider is refused.
+    #[error(transparent)]
+    Oidc(#[from] oidc::Error),
     /// No such user.
     #[error("there is no user {id:?}")]
     NoUser {
@@ -180,16 +210,22 @@ impl Error {
         match self {
             Self::Field { .. } => ErrorCode::InvalidRequest,
             Self::Taken { .. } | Self::Conflict | Self::Deleting => ErrorCode::Conflict,
+            Self::Oidc(error) => error.code(),
+            Self::ManagedByProvider | Self::RuleExists(_) => ErrorCode::Conflict,
             Self::SignUpClosed
+            | Self::PasswordsOff
+            | Self::NoGroup { .. }
             | Self::NoSession
             | Self::NotAdmin { .. }
             | Self::OneTimeToken
             | Self::RecoveryToken => ErrorCode::Forbidden,
-            Self::WrongCredentials | Self::SessionEnded => ErrorCode::Unauthorized,
+            Self::WrongCredentials | Self::Untrusted(_) | Self::SessionEnded => {
+                ErrorCode::Unauthorized
+            }
             Self::Throttled { .. } => ErrorCode::RateLimited,
             Self::TooMany { .. } | Self::Contended(_) => ErrorCode::Conflict,
             Self::Busy => ErrorCode::Overloaded,
-            Self::NoUser { .. } | Self::NoKey { .. } => ErrorCode::NotFound,
+            Self::NoUser { .. } | Self::NoRule(_) | Self::NoKey { .. } => ErrorCode::NotFound,
             Self::NoSigningKey => ErrorCode::StoreUnavailable,
             Self::Store(error) => error.code(),
             Self::Vault(error) => error.code(),

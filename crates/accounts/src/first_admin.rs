@@ -28,10 +28,14 @@ impl Accounts {
     /// Whether the cluster has no administrator.
     pub(crate) fn has_no_admin(&self) -> bool {
         let settings = &self.inner.settings;
-        settings.mode == AuthMode::Required && settings.admin_token_file.is_none() && {
-            let replica = self.replica();
-            !replica.users.values().any(|user| user.role == Role::Admin)
-        }
+        // Without passwords, admins come from the groups of the identity provider.
+        settings.mode == AuthMode::Required
+            && settings.passwords
+            && settings.admin_token_file.is_none()
+            && {
+                let replica = self.replica();
+                !replica.users.values().any(|user| user.role == Role::Admin)
+            }
     }
 
     /// Logs a one-time token that allows its reader to create an admin. A restarted node creates a new token.
@@ -82,6 +86,7 @@ impl Accounts {
         email: &str,
         password: &Secret,
     ) -> Result<User, Error> {
+        self.require_passwords()?;
         let entry = self.read(ADMIN_INIT).await?.ok_or(Error::OneTimeToken)?;
         let record: Record = parse(&entry)?;
         let sent_hash = hash(one_time_token.expose());

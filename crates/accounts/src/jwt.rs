@@ -8,6 +8,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ring::signature::{ED25519, Ed25519KeyPair, UnparsedPublicKey};
 use serde::{Deserialize, Serialize};
 
+use crate::ci::CiJob;
 use crate::records::user::UserId;
 
 /// The maximum size of a token; those created here have about 450 bytes.
@@ -37,6 +38,9 @@ pub(crate) struct Claims {
     pub(crate) iat: u64,
     pub(crate) exp: u64,
     pub(crate) jti: String,
+    /// The job, in the token of one. Its `sub` is of no user, so earlier versions refuse it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) ci: Option<CiJob>,
 }
 
 /// A token that was parsed, but not verified.
@@ -129,6 +133,7 @@ mod tests {
             sid: "s".to_owned(),
             iat: 1,
             exp: 2,
+            ci: None,
             jti: "j".to_owned(),
         }
     }

@@ -6,7 +6,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use config::retry_on_conflict;
 use config::settings::Secret;
-use config::store::{Precondition, Transaction, Write};
+use config::store::{Entry, Precondition, Transaction, Write};
 use protocol::time::duration_ms;
 use support::clock::now_ms;
 
@@ -34,12 +34,21 @@ impl Accounts {
     /// # Errors
     /// [`Error::NoSession`], [`Error::Field`], [`Error::NotAdmin`], [`Error::TooMany`], [`Error::Store`], [`Error::Vault`].
     pub async fn create_key(&self, owner: &Caller, new: NewKey) -> Result<(Key, Secret), Error> {
-        let (Some(user), Some(_)) = (owner.user_id(), owner.session()) else {
+        let (Some(user), Some(session)) = (owner.user_id(), owner.session()) else {
             return Err(Error::NoSession);
         };
         check(&new, owner)?;
         let now = now_ms();
         let expires_in = new.expires_in_seconds.map(Duration::from_secs);
+        let asked = expires_in.map(|expires_in| now + duration_ms(expires_in));
+        let latest = self.keys_end_at_ms(user, session).await?;
+        if latest.is_some() && asked > latest {
+            return Err(Error::Field {
+                field: "expiresInSeconds",
+                value: expires_in.unwrap_or_default().as_secs().to_string(),
+                expected: "an expiry within oidc.key_ttl (12 hours by default) of this sign-in, or no such field",
+            });
+        }
         let id = secrets::new_id();
         let (secret, hash) = match new.aws {
             true => {
@@ -63,7 +72,7 @@ impl Accounts {
             scopes: new.scopes,
             spaces: new.spaces,
             created_at_ms: now,
-            expires_at_ms: expires_in.map(|expires_in| now + duration_ms(expires_in)),
+            expires_at_ms: asked.or(latest),
         };
         let max = self.inner.settings.keys_per_user_max;
         retry_on_conflict!("the user's keys", {
@@ -72,14 +81,20 @@ impl Accounts {
                 return Err(Error::Deleting);
             }
             let keys = self.inner.store.list(&key::prefix_of(user)).await?;
-            if keys.entries.len() >= max {
+            let is_expired = |entry: &&Entry| {
+                parse::<Record>(entry).is_ok_and(|it| it.expires_at_ms.is_some_and(|at| at <= now))
+            };
+            // The oldest expired key makes room.
+            let is_full = keys.entries.len() >= max;
+            let replaced = keys.entries.iter().find(is_expired).filter(|_| is_full);
+            if is_full && replaced.is_none() {
                 return Err(Error::TooMany {
                     what: "keys",
                     max,
                     setting: "auth.keys_per_user_max",
                 });
             }
-            let transaction = Transaction {
+            let mut transaction = Transaction {
                 preconditions: vec![(entry.key.clone(), Precondition::At(entry.revision))],
                 writes: vec![
                     Write::Put(key::record_key(user, &id), value(&record)?),
@@ -88,6 +103,9 @@ impl Accounts {
                     Write::Put(entry.key, entry.value),
                 ],
             };
+            transaction
+                .writes
+                .extend(replaced.map(|entry| Write::Delete(entry.key.clone())));
             if self.commit(transaction).await? {
                 return Ok((record.public(user, &id), secret));
             }

@@ -12,12 +12,17 @@ use support::Backoff;
 use support::clock::now_ms;
 
 use crate::accounts::{Tokens, parse, rewritten, value};
+use crate::ci::CiJob;
 use crate::jwt::{self, Claims};
 use crate::password::{HashPermit, is_too_long};
+use crate::records::session::SessionLimits;
 use crate::records::user::{Email, UserId, UserState};
 use crate::records::{Millis, login, session, user};
 use crate::secrets::{self, RefreshToken};
 use crate::{Accounts, Caller, Error};
+
+/// How long a recovered admin can use its password while passwords are off.
+const RECOVERY_WINDOW_MS: Millis = 3_600_000;
 
 /// The account and the address for which a failed login counts.
 #[derive(Debug)]
@@ -67,6 +72,11 @@ impl Accounts {
         let subjects = LoginSubjects::new(&email, from);
         let permit = self.admit_login(&subjects).await?;
         let account = self.find_user(&email).await?;
+        let limits = self.password_limits(
+            account
+                .as_ref()
+                .and_then(|(_, _, record)| record.recovered_at_ms),
+        )?;
         let phc = account
             .as_ref()
             .map(|(_, _, record)| record.password.as_str());
@@ -82,9 +92,29 @@ impl Accounts {
         if record.state == UserState::Deleting {
             return Err(Error::WrongCredentials);
         }
-        let tokens = self.start_session(&id, &entry).await?;
+        let tokens = self.start_session(&id, &entry, limits).await?;
         self.clear_failures(subjects.account()).await;
         Ok(tokens)
+    }
+
+    /// The limits of a session that begins with a password.
+    fn password_limits(&self, recovered_at_ms: Option<Millis>) -> Result<SessionLimits, Error> {
+        if self.inner.settings.passwords {
+            return Ok(SessionLimits::default());
+        }
+        let end = recovered_at_ms
+            .map(|at| at.saturating_add(RECOVERY_WINDOW_MS))
+            .filter(|end| now_ms() < *end);
+        Ok(SessionLimits {
+            ends_at_ms: Some(end.ok_or(Error::PasswordsOff)?),
+            keys_end_at_ms: None,
+        })
+    }
+
+    /// When a session expires that begins or is refreshed now.
+    fn session_expiry(&self, limits: SessionLimits) -> Millis {
+        let idle = now_ms() + duration_ms(self.inner.settings.refresh_ttl);
+        idle.min(limits.ends_at_ms.unwrap_or(idle))
     }
 
     /// Waits for a permit to hash a password, unless the account or the address is throttled.
@@ -132,14 +162,20 @@ impl Accounts {
         Ok(Some((id, entry, record)))
     }
 
-    async fn start_session(&self, user: &UserId, entry: &Entry) -> Result<Tokens, Error> {
+    pub(crate) async fn start_session(
+        &self,
+        user: &UserId,
+        entry: &Entry,
+        limits: SessionLimits,
+    ) -> Result<Tokens, Error> {
         let id = secrets::new_id();
         let now = now_ms();
         let refresh = secrets::new_refresh_token(user, &id);
         let tokens = self.issue_tokens(user, &id, refresh.secret).await?;
         let record = session::Record {
             refresh_hash: refresh.hash,
-            expires_at_ms: now + duration_ms(self.inner.settings.refresh_ttl),
+            expires_at_ms: self.session_expiry(limits),
+            limits,
             created_at_ms: now,
         };
         let mut writes = vec![Write::Put(session::record_key(user, &id), value(&record)?)];
@@ -179,8 +215,8 @@ impl Accounts {
             self.end_session(&sent.user, &sent.session).await?;
             return Err(Error::SessionEnded);
         }
-        let now = now_ms();
-        if now >= record.expires_at_ms {
+        let is_allowed = self.inner.settings.passwords || record.limits.ends_at_ms.is_some();
+        if now_ms() >= record.expires_at_ms || !is_allowed {
             return Err(Error::SessionEnded);
         }
         let next = secrets::new_refresh_token(&sent.user, &sent.session);
@@ -189,7 +225,7 @@ impl Accounts {
             .await?;
         let record = session::Record {
             refresh_hash: next.hash,
-            expires_at_ms: now + duration_ms(self.inner.settings.refresh_ttl),
+            expires_at_ms: self.session_expiry(record.limits),
             ..record
         };
         let transaction = Transaction {
@@ -228,6 +264,20 @@ impl Accounts {
         session: &str,
         refresh_token: Secret,
     ) -> Result<Tokens, Error> {
+        Ok(Tokens {
+            token: self.sign_token(user, session, None).await?,
+            expires_in: self.inner.settings.token_ttl,
+            refresh_token,
+            user: user.clone(),
+        })
+    }
+
+    pub(crate) async fn sign_token(
+        &self,
+        user: &UserId,
+        session: &str,
+        ci: Option<CiJob>,
+    ) -> Result<Secret, Error> {
         let (number, key) = self.signing_key().await?;
         let expires_in = self.inner.settings.token_ttl;
         let iat = now_ms() / 1000;
@@ -238,16 +288,12 @@ impl Accounts {
             iat,
             exp: iat + expires_in.as_secs().max(1),
             jti: secrets::new_id(),
+            ci,
         };
         let token = jwt::sign(&claims, number, &key);
         let token = token
             .map_err(|error| Error::Internal(format!("a token cannot be written: {error}")))?;
-        Ok(Tokens {
-            token: Secret::new(token),
-            expires_in,
-            refresh_token,
-            user: user.clone(),
-        })
+        Ok(Secret::new(token))
     }
 
     fn check_throttled(&self, subjects: &LoginSubjects) -> Result<(), Error> {

@@ -9,6 +9,7 @@ use config::store::{Transaction, Write};
 use protocol::UserLimits;
 use protocol::api::RECOVERY_TOKEN_FILE;
 use subtle::ConstantTimeEq;
+use support::clock::now_ms;
 
 use crate::password::check_new_password;
 use crate::records::user::{Email, Role, User, UserState};
@@ -52,6 +53,12 @@ impl Accounts {
         let email = Email::parse(email)?;
         check_new_password(password)?;
         let (admin, recovery) = self.make_admin(&email, password).await?;
+        if !self.inner.settings.passwords {
+            self.change_user(&admin.id, &[], |record| {
+                record.recovered_at_ms = Some(now_ms());
+            })
+            .await?;
+        }
         self.end_throttling(&email).await?;
         tracing::warn!(user = %admin.id, ?recovery, "admin recovered with a token in the data directory");
         Ok((admin, recovery))

@@ -47,6 +47,18 @@ impl Accounts {
         space: &Space,
         change: impl Fn(&mut SpaceSettings),
     ) -> Result<SpaceSettings, Error> {
+        self.try_change_space(space, |settings| {
+            change(settings);
+            Ok(())
+        })
+        .await
+    }
+
+    pub(crate) async fn try_change_space(
+        &self,
+        space: &Space,
+        change: impl Fn(&mut SpaceSettings) -> Result<(), Error>,
+    ) -> Result<SpaceSettings, Error> {
         let key = space::record_key(space);
         retry_on_conflict!(format!("space {space}"), {
             let entry = self.read(&key).await?;
@@ -54,7 +66,7 @@ impl Accounts {
                 Some(entry) => parse(entry)?,
                 None => SpaceSettings::default(),
             };
-            change(&mut settings);
+            change(&mut settings)?;
             let next = rewritten(entry.as_ref(), &settings);
             let write = if next == value(&SpaceSettings::default())? {
                 Write::Delete(key.clone())
@@ -81,7 +93,7 @@ impl Accounts {
         settings.map_or_else(SpaceLimits::default, |settings| settings.limits)
     }
 
-    /// The spaces of all users who are not admins, their own included, by this node's replica.
+    /// The spaces of all users who are not admins, their own included, and those that groups or CI jobs may use, by this node's replica.
     pub fn member_spaces(&self) -> BTreeSet<Space> {
         let mut spaces = BTreeSet::new();
         for (id, user) in &self.replica().users {
@@ -90,6 +102,12 @@ impl Accounts {
                 spaces.extend(user.spaces.iter().cloned());
             }
         }
+        let replica = self.replica();
+        let granted = replica
+            .spaces
+            .iter()
+            .filter(|(_, it)| !it.trust_rules.is_empty() || !it.member_groups.is_empty());
+        spaces.extend(granted.map(|(space, _)| space.clone()));
         spaces
     }
 

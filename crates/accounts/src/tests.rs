@@ -5,6 +5,7 @@ mod logins;
 mod recovery;
 mod restore;
 mod roles;
+mod sign_in;
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;

@@ -26,6 +26,7 @@ impl Accounts {
         email: &str,
         password: &Secret,
     ) -> Result<User, Error> {
+        self.require_passwords()?;
         let is_open = self.inner.settings.sign_up == SignUp::Open;
         if !is_open && !creator.is_some_and(Caller::is_admin) {
             return Err(Error::SignUpClosed);
@@ -65,12 +66,8 @@ impl Accounts {
             email: email.as_str().to_owned(),
             password,
             role,
-            spaces: Default::default(),
-            viewer_spaces: Default::default(),
-            state: UserState::Active,
             created_at_ms: now_ms(),
-            limits: UserLimits::default(),
-            rest: Default::default(),
+            ..Record::default()
         };
         let mut transaction = with;
         transaction
@@ -132,6 +129,7 @@ impl Accounts {
             return Err(Error::NoSession);
         };
         check_new_password(new)?;
+        self.require_local(id).await?;
         let (_, record) = self.user_record(id).await?;
         let subjects = LoginSubjects::new(&Email::parse(&record.email)?, from);
         let permit = self.admit_login(&subjects).await?;
@@ -148,6 +146,8 @@ impl Accounts {
     /// # Errors
     /// [`Error::NoUser`], [`Error::Field`], [`Error::Busy`], [`Error::Store`].
     pub async fn set_password(&self, id: &UserId, new: &Secret) -> Result<(), Error> {
+        self.require_passwords()?;
+        self.require_local(id).await?;
         check_new_password(new)?;
         let hash = self
             .inner
@@ -172,6 +172,7 @@ impl Accounts {
     /// # Errors
     /// [`Error::NoUser`], [`Error::Deleting`], [`Error::Store`].
     pub async fn set_role(&self, id: &UserId, role: Role) -> Result<User, Error> {
+        self.require_local(id).await?;
         self.change_user(id, &[], |record| record.role = role).await
     }
 
@@ -196,6 +197,7 @@ impl Accounts {
     /// # Errors
     /// [`Error::NoUser`], [`Error::Deleting`], [`Error::Store`].
     pub async fn join_space(&self, id: &UserId, space: &Space) -> Result<User, Error> {
+        self.require_local(id).await?;
         self.change_user(id, &[], |record| {
             record.viewer_spaces.remove(space);
             record.spaces.insert(space.clone());
@@ -208,6 +210,7 @@ impl Accounts {
     /// # Errors
     /// [`Error::Field`] for its own space, [`Error::NoUser`], [`Error::Deleting`], [`Error::Store`].
     pub async fn join_space_as_viewer(&self, id: &UserId, space: &Space) -> Result<User, Error> {
+        self.require_local(id).await?;
         if *space == id.own_space() {
             return Err(Error::Field {
                 field: "space",
@@ -227,6 +230,7 @@ impl Accounts {
     /// # Errors
     /// [`Error::NoUser`], [`Error::Deleting`], [`Error::Store`].
     pub async fn leave_space(&self, id: &UserId, space: &Space) -> Result<User, Error> {
+        self.require_local(id).await?;
         self.change_user(id, &[], |record| {
             record.spaces.remove(space);
             record.viewer_spaces.remove(space);
@@ -266,11 +270,11 @@ impl Accounts {
             Write::Delete(space::record_key(&id.own_space())),
         ];
         // An import by an earlier version may have left two accounts with one email; the other one keeps its login.
-        if let Ok(email) = Email::parse(&record.email)
-            && let Some(guard) = self.read(&email.guard_key()).await?
+        if let Ok(key) = record.guard_key()
+            && let Some(guard) = self.read(&key).await?
             && parse::<UserId>(&guard).is_ok_and(|owner| owner == *id)
         {
-            writes.push(Write::Delete(email.guard_key()));
+            writes.push(Write::Delete(key));
         }
         let transaction = Transaction {
             preconditions: vec![(entry.key, Precondition::At(entry.revision))],

@@ -145,6 +145,9 @@ impl Accounts {
     /// # Errors
     /// When its session, key or user has ended, or only the store could show that it has not, and does not answer.
     pub async fn recheck(&self, caller: &Caller) -> Result<Caller, Denied> {
+        if let Some(job) = caller.ci_job() {
+            return self.recheck_job(job).await.map(|()| caller.clone());
+        }
         let Some(account) = caller.map_account(|account| account) else {
             return Ok(caller.clone());
         };
@@ -185,7 +188,10 @@ impl Accounts {
                     return Err(Denied::Invalid);
                 }
                 let claims = &token.claims;
-                (&claims.sub, session::record_key(&claims.sub, &claims.sid))
+                match &claims.ci {
+                    Some(job) => (&claims.sub, records::space::record_key(&job.space)),
+                    None => (&claims.sub, session::record_key(&claims.sub, &claims.sid)),
+                }
             }
             ParsedCredential::Key(key) => (&key.user, key::record_key(&key.user, key.id)),
         };
@@ -257,6 +263,21 @@ fn check_token(
     let expires_at_ms = claims.exp.saturating_mul(1000);
     if now >= expires_at_ms || !signing::is_valid(record, now) {
         return Err(CheckFailure::Denied(Denied::Expired));
+    }
+    if let Some(job) = &claims.ci {
+        if !replica
+            .spaces
+            .get(&job.space)
+            .is_some_and(|settings| job.has_rule(settings))
+        {
+            return Err(CheckFailure::Missing);
+        }
+        // Never current, so each request looks for the rule again.
+        return Ok(VerifiedCredential {
+            caller: Caller::ci(job.clone()),
+            expires_at_ms,
+            is_current: Arc::default(),
+        });
     }
     let sessions = replica
         .sessions

@@ -1,5 +1,6 @@
 //! The HTTP client of both APIs. One timeout covers a request and its whole response.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,6 +18,7 @@ use crate::options::{CONFIG_PORT, EVENTS_PORT, FUNCTIONS_PORT, Options, Warnings
 mod address;
 mod answer;
 mod authority;
+mod ci;
 mod discovery;
 mod failover;
 mod pinned;
@@ -24,6 +26,7 @@ mod token;
 
 pub(crate) use answer::{Answer, LOG_IN_HINT};
 pub(crate) use authority::{Certificates, Trust};
+pub(crate) use ci::{CiJob, default_audience};
 pub(crate) use discovery::{discover, with_default_port};
 pub(crate) use failover::{Nodes, may_replace};
 
@@ -53,6 +56,8 @@ pub(crate) struct Api {
     nodes: Nodes,
     endpoint: Endpoint,
     has_token: bool,
+    /// The job that gets a token for each request, with the options for that exchange.
+    ci_job: Option<(Arc<CiJob>, Box<Options>)>,
     timeout: Option<Duration>,
     warnings: Warnings,
 }
@@ -257,7 +262,8 @@ impl Api {
             (None, Some(login)) => Some(token::of_login(&login.token)?),
             (None, None) => None,
         };
-        let has_token = credential.is_some();
+        let ci_job = options.ci_job.clone().filter(|_| credential.is_none());
+        let has_token = credential.is_some() || ci_job.is_some();
         if let Some(credential) = credential {
             headers.insert(AUTHORIZATION, credential);
         }
@@ -309,6 +315,15 @@ impl Api {
             nodes,
             endpoint,
             has_token,
+            ci_job: ci_job.map(|job| {
+                (
+                    job,
+                    Box::new(Options {
+                        ci_job: None,
+                        ..options.clone()
+                    }),
+                )
+            }),
             timeout: options.timeout,
             warnings: options.warnings.clone(),
         })

@@ -46,6 +46,7 @@ use crate::secret::{self, SecretCommand};
 use crate::simulate::{self, SimulateArgs};
 use crate::space::{self, SpaceCommand};
 use crate::subscription::{self, SubscriptionCommand};
+use crate::trust::{self, TrustCommand};
 use crate::up::{self, UpArgs};
 use crate::user::{self, UserCommand};
 use crate::version::{self, VersionCommand};
@@ -180,6 +181,10 @@ pub enum Command {
     /// Manage your API keys
     #[command(subcommand, after_help = EXIT_CODES)]
     Key(KeyCommand),
+
+    /// Manage the rules by which CI jobs deploy without a stored key
+    #[command(subcommand)]
+    Trust(TrustCommand),
 
     /// Create the first admin, and manage users
     #[command(subcommand, after_help = EXIT_CODES)]
@@ -434,7 +439,11 @@ async fn log_in(options: &Options, command: &Command) -> Result<Options, Failure
     if uses_login(command) && login.is_none() && token_file.is_none() {
         token_file = options.local.token_file();
     }
+    let is_anonymous = uses_login(command) && login.is_none() && token_file.is_none();
     Ok(Options {
+        ci_job: is_anonymous
+            .then(crate::api::CiJob::from_environment)
+            .flatten(),
         space: space.unwrap_or_else(Space::default_space),
         token_file,
         login,
@@ -524,6 +533,7 @@ async fn perform(
         Command::Simulate(args) => simulate::run(options, args, console),
         Command::Context(command) => context::run(options, command, console).await,
         Command::User(command) => user::run(options, command, console).await,
+        Command::Trust(command) => trust::run(options, command, console).await,
         Command::Key(command) => key::run(options, command, console).await,
         Command::Admin(command) => admin::run(options, command, console).await,
         Command::Audit(args) => audit::run(options, args, console).await,

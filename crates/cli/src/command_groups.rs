@@ -42,7 +42,9 @@ const GROUPS: [(&str, &[&str]); 7] = [
     ),
     (
         "Access",
-        &["login", "logout", "user", "key", "space", "admin", "audit"],
+        &[
+            "login", "logout", "user", "key", "trust", "space", "admin", "audit",
+        ],
     ),
     (
         "Operate a cluster",

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use crate::api::{Api, Call};
 use crate::console::Console;
 use crate::failure::Failure;
+use crate::jwt::{self, JwtArgs};
 use crate::options::{Options, function_and_alias};
 use crate::records::{self, List, text};
 
@@ -38,6 +39,9 @@ pub struct AddArgs {
     /// Function that authorises each request by its method, path and headers
     #[arg(long, value_name = "FUNCTION")]
     authorizer: Option<FunctionId>,
+
+    #[command(flatten)]
+    jwt: JwtArgs,
 
     /// Name the node, the route and the timings in the headers of responses
     #[arg(long)]
@@ -75,6 +79,9 @@ pub(crate) async fn run(
 async fn add(options: &Options, args: &AddArgs, console: &mut Console<'_>) -> Result<(), Failure> {
     let (name, (function_id, alias)) = (&args.domain.name, &args.target);
     let mut record = json!({"name": name, "functionId": function_id, "alias": alias, "authorizerId": args.authorizer});
+    if let Some(jwt) = args.jwt.field() {
+        record["jwt"] = jwt;
+    }
     if args.debug_headers {
         record["debugHeaders"] = true.into();
     }
@@ -108,7 +115,7 @@ fn row(record: &Value) -> [String; 4] {
     if let Some(alias) = record["alias"].as_str() {
         function.extend([":", alias]);
     }
-    let authorizer = text(&record["authorizerId"]);
+    let authorizer = jwt::guards(record);
     [
         text(&record["name"]),
         function,

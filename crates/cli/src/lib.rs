@@ -33,6 +33,7 @@ mod help;
 mod image;
 mod init;
 mod json;
+mod jwt;
 mod key;
 mod local;
 mod login;
@@ -60,6 +61,7 @@ mod table;
 mod template;
 #[cfg(test)]
 mod testing;
+mod trust;
 mod up;
 mod user;
 mod user_file;

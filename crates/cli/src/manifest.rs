@@ -32,12 +32,13 @@ pub(crate) use self::application::Application;
 pub(crate) const FILE: &str = "hearth.toml";
 
 /// The fields that only the functions of an application have.
-const APPLICATION_FIELDS: [&str; 9] = [
+const APPLICATION_FIELDS: [&str; 10] = [
     "dir",
     "worker",
     "affinity",
     "domains",
     "authorizer",
+    "jwt",
     "routes",
     "events",
     "schedules",
@@ -109,6 +110,8 @@ struct File {
     #[serde(default)]
     domains: Vec<DomainName>,
     authorizer: Option<FunctionId>,
+    #[serde(default, deserialize_with = "crate::jwt::table_or_false")]
+    jwt: Option<protocol::JwtRequirement>,
     #[serde(default)]
     routes: Vec<Route>,
     #[serde(default)]

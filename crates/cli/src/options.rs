@@ -13,7 +13,7 @@ use protocol::id::InvalidId;
 use protocol::{AliasName, FunctionId, Space};
 use url::Url;
 
-use crate::api::{Endpoint, Nodes, Trust, is_same_host, with_default_port};
+use crate::api::{CiJob, Endpoint, Nodes, Trust, is_same_host, with_default_port};
 use crate::context::{Context, SelectedContext};
 use crate::credentials::Login;
 use crate::failure::Failure;
@@ -198,6 +198,10 @@ pub struct Options {
     #[arg(skip)]
     pub(crate) login: Option<Login>,
 
+    /// The CI job that runs the command, if it has no other credential
+    #[arg(skip)]
+    pub(crate) ci_job: Option<Arc<CiJob>>,
+
     /// Warnings from response headers
     #[arg(skip)]
     pub(crate) warnings: Warnings,
@@ -281,6 +285,7 @@ impl Options {
         Self {
             token_file: None,
             login: None,
+            ci_job: None,
             nodes: Nodes::new(self.nodes.first().into_iter().collect()),
             ..self.clone()
         }

@@ -41,7 +41,7 @@ const COMMANDS: [(SpaceUse, &[&str]); 4] = [
         "certificate list", "certificate upload", "certificate remove", "certificate retry",
         "image list", "image delete", "calls", "run", "secret import",
         "secret set", "secret list", "secret delete", "key create", "admin join", "admin leave", "space get", "space set",
-        "audit",
+        "audit", "trust add", "trust list", "trust remove",
     ]),
     (SpaceUse::Narrows, &[
         "dead-letter list", "dead-letter show", "dead-letter redrive", "dead-letter purge", "key list", "admin users", "space list",

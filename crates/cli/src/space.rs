@@ -17,10 +17,10 @@ pub enum SpaceCommand {
     /// List the spaces that have records and that you may read
     List,
 
-    /// Print the event access, the limits and the allowed domains of the space as JSON
+    /// Print the event access, the limits, the groups and the allowed domains of the space as JSON
     Get,
 
-    /// Change the event access, the limits and the allowed domains of the space
+    /// Change the event access, the limits, the groups and the allowed domains of the space
     Set(SetArgs),
 }
 
@@ -45,6 +45,14 @@ pub struct SetArgs {
     /// Host names that members may take as domains, such as `shop.org,*.example.com`; replaces the list, and '' empties it
     #[arg(long, value_name = "HOSTS", value_delimiter = ',')]
     domains: Option<Vec<String>>,
+
+    /// Groups of the identity provider whose people become members at their next sign-in, such as `dev,ops`; repeat the option for LDAP names; replaces the list, and '' empties it
+    #[arg(long, value_name = "GROUPS")]
+    member_groups: Option<Vec<String>>,
+
+    /// Groups whose people become viewers, like --member-groups
+    #[arg(long, value_name = "GROUPS")]
+    viewer_groups: Option<Vec<String>>,
 }
 
 /// Limits of a space (invocations) or a user (requests). Together they replace all previous limits.
@@ -127,10 +135,25 @@ async fn set(options: &Options, args: &SetArgs, console: &mut Console<'_>) -> Re
     body.extend(events.map(|events| ("events".to_owned(), events)));
     let limits = args.limits.change(&more);
     body.extend(limits.map(|limits| ("limits".to_owned(), limits)));
-    if let Some(hosts) = &args.domains {
-        let hosts = hosts.iter().map(|host| host.trim());
-        let hosts: Value = hosts.filter(|host| !host.is_empty()).collect();
-        body.insert("domains".to_owned(), hosts);
+    let lists = [
+        ("domains", &args.domains),
+        ("memberGroups", &args.member_groups),
+        ("viewerGroups", &args.viewer_groups),
+    ];
+    for (field, names) in lists {
+        let Some(names) = names else { continue };
+        // The commas of an LDAP name, such as `CN=Dev,DC=corp`, are part of it.
+        let names = names
+            .iter()
+            .flat_map(|list| {
+                let is_ldap = list.contains('=');
+                list.split(move |letter| letter == ',' && !is_ldap)
+            })
+            .map(str::trim);
+        body.insert(
+            field.to_owned(),
+            names.filter(|name| !name.is_empty()).collect(),
+        );
     }
     if body.is_empty() {
         return Err(Failure::usage(
@@ -147,10 +170,12 @@ async fn set(options: &Options, args: &SetArgs, console: &mut Console<'_>) -> Re
     let set: Value = answer.json()?;
     let events = set["events"].as_str().unwrap_or_default();
     let limits = shown(&set["limits"]);
-    let domains = set.get("domains");
-    let domains = domains.map_or_else(String::new, |hosts| format!(", domains {hosts}"));
+    let lists: String = lists
+        .iter()
+        .filter_map(|(field, _)| Some(format!(", {field} {}", set.get(field)?)))
+        .collect();
     Ok(console.text(&format!(
-        "space {}: events {events}, limits {limits}{domains}",
+        "space {}: events {events}, limits {limits}{lists}",
         options.space
     ))?)
 }

@@ -107,9 +107,7 @@ fn row(record: &Value) -> [String; 6] {
             Some(alias) => format!("{}:{alias}", subscription.function_id),
             None => subscription.function_id.to_string(),
         },
-        (subscription.authorizer_id.as_ref())
-            .map(ToString::to_string)
-            .unwrap_or_default(),
+        crate::jwt::guards(record),
     ]
 }
 

@@ -44,6 +44,7 @@ mod function_check;
 mod functions;
 mod health;
 mod images;
+mod issuers;
 mod key_rotation;
 mod logs;
 mod machines;
@@ -62,6 +63,7 @@ mod spaces;
 mod stored_images;
 mod subscriptions;
 mod tags;
+mod trust_rules;
 mod users;
 mod versions;
 mod view;
@@ -148,6 +150,8 @@ fn accounts() -> OpenApiRouter<Arc<Shared>> {
         .routes(routes!(spaces::read, spaces::change))
         .routes(routes!(users::join, users::leave))
         .routes(routes!(users::join_as_viewer))
+        .routes(routes!(trust_rules::list, trust_rules::create))
+        .routes(routes!(trust_rules::delete))
 }
 
 /// The routes of this node's dead letters.

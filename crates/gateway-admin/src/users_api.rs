@@ -11,12 +11,14 @@ use utoipa_axum::routes;
 
 use crate::config_api;
 
+mod exchange;
 mod first_admin;
 mod keys;
 mod owned;
 mod ran;
 mod run;
 mod sent;
+mod sign_in;
 mod users;
 
 /// The routes, and their description.
@@ -25,6 +27,8 @@ pub fn routes() -> OpenApiRouter<Arc<Shared>> {
         .routes(routes!(about))
         .routes(routes!(first_admin::init))
         .routes(routes!(first_admin::recover))
+        .routes(routes!(exchange::exchange))
+        .merge(sign_in::routes())
         .merge(users::routes())
         .merge(keys::routes())
         .merge(owned::routes())

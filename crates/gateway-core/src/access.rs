@@ -33,3 +33,11 @@ pub fn named_space(fields: &HeaderMap) -> Result<Option<Space>, Error> {
         .map(Some)
         .map_err(|error| Error::invalid(format!("Space header: {error}")))
 }
+
+/// The token in a value of `Authorization`.
+pub fn bearer(value: &[u8]) -> Option<&[u8]> {
+    let (scheme, token) = value.split_at_checked(7)?;
+    scheme
+        .eq_ignore_ascii_case(b"bearer ")
+        .then(|| token.trim_ascii())
+}

@@ -15,6 +15,7 @@ mod access;
 mod answer;
 mod aws;
 mod batch;
+mod jwt;
 mod lambda_proxy;
 mod other_service;
 mod records;

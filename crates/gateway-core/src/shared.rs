@@ -53,6 +53,10 @@ pub struct Shared {
     pub requires_token: bool,
     /// Users and their keys.
     pub accounts: Option<Accounts>,
+    /// Verifies the tokens of identity providers.
+    pub verifier: oidc::Verifier,
+    /// Signs people in, if the settings name an identity provider.
+    pub sign_in: Option<oidc::SignIn>,
     pub limits: EdgeLimits,
     /// Bounds the requests of each user and space.
     pub shares: Shares,

@@ -19,9 +19,9 @@ use tokio::time::Instant;
 
 use crate::arrival::Arrival;
 use crate::proxy::{self, ProxyTarget};
-use crate::response;
 use crate::target::Target;
 use crate::typed::authorizer::{Admitted, Question};
+use crate::{jwt, response};
 
 mod buffered;
 
@@ -154,6 +154,10 @@ pub async fn answer_domain(
     if is_grpc(&parts) {
         return Ok(refuse_grpc());
     }
+    if domain.jwt.is_some() && headers::is_preflight(&parts.method, &parts.headers) {
+        Box::pin(body::discard(&parts.headers, &mut body)).await;
+        return Ok(jwt::preflight(&parts.headers));
+    }
     let callee = match Callee::choose(shared, id, domain, &parts).await {
         Ok(callee) => callee,
         Err(error) => {
@@ -162,7 +166,7 @@ pub async fn answer_domain(
         }
     };
     let answered = if callee.function.event_format() == EventFormat::Raw {
-        let authorization = callee.admitted.header();
+        let authorization = callee.admitted.json();
         let target = ProxyTarget {
             space: &domain.space,
             function_id: &domain.function_id,
@@ -171,8 +175,7 @@ pub async fn answer_domain(
             version: callee.version,
             has_debug_headers: domain.has_debug_headers(),
             begun: callee.admitted.begun,
-            authorization: authorization
-                .map(|(_, json)| headers::text(&String::from_utf8_lossy(&json))),
+            authorization: authorization.as_deref(),
         };
         proxy::forward(shared, id, parts, body, target).await
     } else {
@@ -208,14 +211,16 @@ fn refuse_grpc() -> Response<AnswerBody> {
 }
 
 impl<'a> Callee<'a> {
-    /// Chooses the version, and asks the authorizer.
+    /// Verifies the token, chooses the version, and asks the authorizer.
     async fn choose(
         shared: &Shared,
         id: &InvocationId,
         domain: &'a Domain,
         parts: &Parts,
     ) -> Result<Self, Error> {
+        let token = jwt::verify(shared, domain.jwt.as_ref(), &parts.headers).await?;
         let mut callee = Self::resolve(shared, domain, parts).ok_or_else(Error::not_loaded)?;
+        callee.admitted.token = token;
         if let Some(authorizer) = &domain.authorizer_id {
             let admitted = Box::pin(callee.authorize(shared, id, authorizer, parts)).await?;
             callee.admitted = admitted;
@@ -260,11 +265,15 @@ impl<'a> Callee<'a> {
             received_at_ms: now_ms(),
             is_trusted: true,
         };
-        let event = Event {
+        let mut event = Event {
             event_type: HTTP_REQUEST.to_owned(),
             data_type: "application/json".to_owned(),
             ..arrival.http_event(id, Payload::Bytes(Bytes::new()), None)
         };
+        let token = self.admitted.token.as_ref();
+        if let Some(token) = token {
+            event.set_request_authorization(token.authorization_json());
+        }
         let registry = shared.node.registry();
         let question = Question {
             shared,
@@ -279,9 +288,7 @@ impl<'a> Callee<'a> {
             ),
         };
         let said = question.put(&self.domain.space, authorizer).await;
-        Ok(Admitted {
-            said: Some(said.ok_or_else(|| Error::not_authorized(HTTP_REQUEST))?),
-            begun: Some(begun),
-        })
+        let said = said.ok_or_else(|| Error::not_authorized(HTTP_REQUEST))?;
+        Ok(Admitted::by_authorizer(Some(said), begun, token))
     }
 }

@@ -15,7 +15,7 @@ use crate::arrival::{Arrival, Params};
 use crate::cors::{self, Rules};
 use crate::target::Target;
 use crate::typed::TypedRequest;
-use crate::{plugins, response};
+use crate::{jwt, plugins, response};
 
 /// Answers an `http` event.
 pub(crate) async fn answer(
@@ -63,6 +63,10 @@ pub(crate) async fn answer(
     );
     let scope = space.as_ref().or(default_space.as_ref());
     let mut typed_request = TypedRequest::new(shared, id, arrival, &registry, scope);
+    if requested_method.is_none() {
+        let route = matched.as_ref().map(|(route, _)| route);
+        typed_request.token = jwt::token_for_route(shared, route, parts).await?;
+    }
     let queued = match requested_method {
         None => typed_request.request_subscribers(),
         Some(_) => Vec::new(),
@@ -116,6 +120,27 @@ pub(crate) fn has_raw_route(
     target: &Target,
     space: Option<&Space>,
 ) -> bool {
+    let registered = route_of(shared, registry, parts, target, space).and_then(|route| {
+        let (space, id) = (&route.space, &route.function_id);
+        let qualifier = route
+            .alias
+            .clone()
+            .map_or(Qualifier::Latest, Qualifier::Alias);
+        let header = |name: &str| parts.headers.get(name).map(HeaderValue::as_bytes);
+        let version = registry.resolve(space, id, &qualifier, header, f64::INFINITY);
+        registry.at(space, id, version.ok()?)
+    });
+    registered.is_some_and(|registered| registered.function.event_format().is_request_as_sent())
+}
+
+/// The subscription that would answer a request as an `http` event.
+pub(crate) fn route_of(
+    shared: &Shared,
+    registry: &Registry,
+    parts: &Parts,
+    target: &Target,
+    space: Option<&Space>,
+) -> Option<Arc<Subscription>> {
     let method = routed_method(parts, cors::preflight_method(&parts.method, &parts.headers));
     let route_path = target.route_path();
     let paths = Paths {
@@ -131,17 +156,7 @@ pub(crate) fn has_raw_route(
         default_space.as_ref(),
         &paths,
     );
-    let registered = matched.and_then(|(route, _)| {
-        let (space, id) = (&route.space, &route.function_id);
-        let qualifier = route
-            .alias
-            .clone()
-            .map_or(Qualifier::Latest, Qualifier::Alias);
-        let header = |name: &str| parts.headers.get(name).map(HeaderValue::as_bytes);
-        let version = registry.resolve(space, id, &qualifier, header, f64::INFINITY);
-        registry.at(space, id, version.ok()?)
-    });
-    registered.is_some_and(|registered| registered.function.event_format().is_request_as_sent())
+    matched.map(|(route, _)| route)
 }
 
 /// The method that a request is routed by: for a preflight, the one that it asks for.
@@ -173,7 +188,9 @@ fn answer_preflight(
         // Without rules no page is allowed anything. A typed subscription is for another method than that of a preflight, and an
         // authorizer could not decide, since a preflight has no credentials.
         Some((subscription, _))
-            if subscription.is_typed() || subscription.authorizer_id.is_some() =>
+            if subscription.is_typed()
+                || subscription.authorizer_id.is_some()
+                || subscription.jwt.is_some() =>
         {
             Ok(Some(response::empty(StatusCode::ACCEPTED)))
         }

@@ -13,6 +13,8 @@ mod domain;
 mod function_url;
 mod http_event;
 mod invoke;
+mod jwt;
+mod jwt_route;
 mod lambda_request;
 mod names;
 mod plugins;
@@ -28,5 +30,6 @@ mod typed;
 
 pub use domain::{DomainLookup, answer_domain};
 pub use function_url::{UrlCall, UrlLookup};
+pub use jwt_route::JwtRoute;
 pub use request::{answer, is_named, route_path};
 pub use target::Target;

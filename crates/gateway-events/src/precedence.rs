@@ -14,6 +14,7 @@ use protocol::event::cloudevents::{self, Invalid, Mode};
 
 use crate::arrival::Arrival;
 use crate::dispatch::{self, Kind};
+use crate::jwt::AdmittedRoute;
 use crate::target::Target;
 use crate::{http_event, typed};
 
@@ -22,6 +23,9 @@ use crate::{http_event, typed};
 /// # Errors
 /// When the headers declare CloudEvents in an unsupported format, and no route takes the request.
 pub(crate) fn decide(shared: &Shared, parts: &Parts) -> Result<Kind, Invalid> {
+    if parts.extensions.get::<AdmittedRoute>().is_some() {
+        return Ok(Kind::Http);
+    }
     let declared = dispatch::decide(&parts.method, &parts.headers);
     if matches!(declared, Ok(Kind::Http | Kind::HttpOrTyped(_))) || parts.uri.path() == "/" {
         return declared;

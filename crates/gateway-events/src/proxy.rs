@@ -8,7 +8,7 @@ use actors::invoker::{self, Completed};
 use bytes::Bytes;
 use gateway_core::{AnswerBody, Error, Shared, body, headers, spans};
 use http::request::Parts;
-use http::{HeaderMap, HeaderValue, Method, Response, header};
+use http::{HeaderMap, Method, Response, header};
 use http1::server::{FieldLines, Incoming};
 use protocol::function::Contract;
 use protocol::id::AliasName;
@@ -42,8 +42,8 @@ pub(crate) struct ProxyTarget<'a> {
     pub(crate) has_debug_headers: bool,
     /// When the client's request began, if an authorizer was called.
     pub(crate) begun: Option<Instant>,
-    /// The value of `x-hearth-authorization`, if an authorizer allowed the request.
-    pub(crate) authorization: Option<HeaderValue>,
+    /// The value of `x-hearth-authorization`, if an authorizer or a token allowed the request.
+    pub(crate) authorization: Option<&'a str>,
 }
 
 /// A request without its body.
@@ -181,7 +181,7 @@ impl ProxyRequest<'_> {
             None => (fields.get(header::HOST).map(headers::lossy)).unwrap_or_default(),
         };
         let mut passed = passed_headers(fields, &host);
-        if let Some(authorization) = &self.target.authorization {
+        if let Some(authorization) = self.target.authorization {
             passed.push("x-hearth-authorization", authorization);
         }
         let target = uri.path_and_query().map_or("/", |target| target.as_str());

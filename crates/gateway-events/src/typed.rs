@@ -35,6 +35,8 @@ pub(crate) struct TypedRequest<'a> {
     pub(crate) registry: &'a Registry,
     /// The space whose subscriptions count; `None` for all spaces.
     pub(crate) space: Option<&'a Space>,
+    /// The verified token, if the route requires one.
+    pub(crate) token: Option<Arc<oidc::VerifiedToken>>,
     authorizers: Authorizers,
     /// When the request was read, and the deadline of its authorizers. The function has the time that they leave.
     begun: Instant,
@@ -68,6 +70,7 @@ impl<'a> TypedRequest<'a> {
             authorizers: Authorizers::default(),
             begun: Instant::now(),
             until: None,
+            token: None,
             callee: None,
         }
     }
@@ -184,15 +187,23 @@ impl<'a> TypedRequest<'a> {
         fields: HeaderMap,
     ) -> Result<Response<AnswerBody>, Error> {
         if subscription.is_typed() {
-            let event = self.request_event(&body, params);
+            let event = self.with_claims(self.request_event(&body, params));
             return self.answer(subscription, &event, None, fields).await;
         }
         // Authorizers get the same event for both dialects, so that one authorizer works for both.
         let has_authorizer = subscription.authorizer_id.is_some();
-        let authorizer_event = has_authorizer.then(|| self.request_event(&body, params.clone()));
-        let event = self.arrival.http_event(self.id, body, params);
+        let authorizer_event =
+            has_authorizer.then(|| self.with_claims(self.request_event(&body, params.clone())));
+        let event = self.with_claims(self.arrival.http_event(self.id, body, params));
         self.answer(subscription, &event, authorizer_event.as_ref(), fields)
             .await
+    }
+
+    fn with_claims(&self, mut event: Event) -> Event {
+        if let Some(token) = &self.token {
+            event.set_request_authorization(token.authorization_json());
+        }
+        event
     }
 
     /// The subscriptions that plain requests to this method and path are queued for.
@@ -309,10 +320,11 @@ impl<'a> TypedRequest<'a> {
             let answer = question.put(&subscription.space, authorizer).await;
             authorization = Some(answer.ok_or_else(refused)?);
         }
-        Ok(Admitted {
-            said: authorization,
-            begun: Some(self.begun),
-        })
+        Ok(Admitted::by_authorizer(
+            authorization,
+            self.begun,
+            self.token.as_ref(),
+        ))
     }
 
     /// The response of a subscription's function, if the authorizers allow the call. They get `authorizer_event`, or `event`
@@ -345,13 +357,16 @@ impl<'a> TypedRequest<'a> {
         event: &Event,
         authorizer_event: Option<&Event>,
     ) -> Result<(Completed, AnswerFormat), Error> {
+        if subscription.jwt.is_some() && self.token.is_none() {
+            return Err(Error::jwt_needed());
+        }
         let admitted = match self.has_authorizer(subscription) {
             // Boxed, to keep the future of requests without an authorizer small.
             true => {
                 let event = authorizer_event.unwrap_or(event);
                 Box::pin(self.admitted(subscription, event)).await?
             }
-            false => Admitted::default(),
+            false => Admitted::by_token(self.token.as_ref()),
         };
         let event = authorized(event, admitted.said.as_deref());
         let callee = self.select(subscription)?;

@@ -8,9 +8,11 @@
 //! | endpoint of a durable instance | the key in its path, and its address | key, address, operation, in flight, share, body |
 //! | Lambda's API | signature or bearer token | Origin, in flight, Host, key, body, signature, access, share, quota |
 //! | function URL | none, signature or bearer token | URL, share, path, in flight, Host, key, body, signature, access, quota |
+//! | route with `jwt` | token of its issuer | drain, share, token |
 //! | domain | none | challenge, redirect, path, share |
 //!
-//! The Host is checked only without auth. Handlers check a space that the body names, and the token of a download.
+//! The Host is checked only without auth. Handlers check a space that the body names, the token of a download, and the JWT of
+//! a domain.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -22,7 +24,7 @@ use config::settings::Secret;
 use gateway_core::invoke::{self, CallerIdentity, batch};
 use gateway_core::shares::{Holder, SharePermit};
 use gateway_core::{AnswerBody, Error, InFlight, Shared, body, headers};
-use gateway_events::{DomainLookup, Target, UrlCall, UrlLookup};
+use gateway_events::{DomainLookup, JwtRoute, Target, UrlCall, UrlLookup};
 use gateway_lambda::{self, DurableOperation, LambdaCaller};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Response, header};
@@ -48,12 +50,16 @@ pub use instances::{Callers, CallingInstance, UnknownCaller};
 use required_access::RequiredAccess;
 
 /// Who may call a node.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Access {
     /// The administrator's token, if there is one.
     pub admin_token: Option<Secret>,
     /// Users and their keys.
     pub accounts: Option<Accounts>,
+    /// Verifies the tokens of identity providers.
+    pub verifier: oidc::Verifier,
+    /// Signs people in, if the settings name an identity provider.
+    pub sign_in: Option<oidc::SignIn>,
 }
 
 /// Where a request has arrived, which decides how it is authenticated.
@@ -201,6 +207,16 @@ impl Guard {
         admission: &mut Admission,
     ) -> Result<Destination<'_>, Error> {
         let is_event = listener == Listener::Events;
+        if is_event && let Some(route) = JwtRoute::of(&self.shared, parts) {
+            if self.shared.closing.is_cancelled() {
+                return Err(Error::draining());
+            }
+            admission.share = self
+                .shared
+                .enter_call(|| Some(Holder::Space(route.space().to_string())))?;
+            route.admit(&self.shared, parts).await?;
+            return Ok(Destination::Events { is_trusted: true });
+        }
         admission.origin = self.origin(listener, &parts.headers)?.cloned();
         let is_preflight = (admission.origin.is_some() || is_event)
             && headers::is_preflight(&parts.method, &parts.headers)

@@ -265,6 +265,8 @@ impl Edge {
             node: Arc::new(node),
             requires_token: settings.auth.mode != AuthMode::Off,
             accounts: access.accounts,
+            verifier: access.verifier,
+            sign_in: access.sign_in,
             in_flight: Semaphore::new(settings.limits.in_flight_max.min(Semaphore::MAX_PERMITS)),
             limits: EdgeLimits::new(settings.limits.clone()),
             shares: Shares::new(&settings.limits),

@@ -75,6 +75,7 @@ impl Node {
     pub async fn start(self, metrics: &Metrics) -> Result<NodeHandle, StartError> {
         let settings = &self.settings;
         let admin_token = settings.auth.read_admin_token()?;
+        let client_secret = settings.oidc.read_client_secret()?;
         let identity = wire::identity(settings)?;
         let keyring = Keyring::read(&settings.cluster, &settings.node.data_dir)?;
         let aws = wire::aws_client(settings)?;
@@ -108,7 +109,9 @@ impl Node {
             stop,
             tracker,
         };
-        startup.run(admin_token, keyring, plugins, ports).await
+        startup
+            .run(admin_token, client_secret, keyring, plugins, ports)
+            .await
     }
 }
 
@@ -132,6 +135,7 @@ impl Startup<'_> {
     async fn run(
         &self,
         admin_token: Option<Secret>,
+        client_secret: Option<Secret>,
         keyring: Keyring,
         plugins: wire::Plugins,
         ports: Ports,
@@ -180,8 +184,24 @@ impl Startup<'_> {
         let monitor =
             self.start_monitor(control, &membership, &events, certificates.clone(), vault);
         self.spawn(self.metrics.clone().run_upkeep());
+        let (store, tracker) = (&self.store, &self.tracker);
+        let access = Access {
+            admin_token,
+            accounts: Some(accounts),
+            verifier: oidc::Verifier::new(
+                wire::outbound(self.settings, &membership),
+                Arc::clone(store),
+                tracker.clone(),
+            ),
+            sign_in: oidc::SignIn::new(
+                &self.settings.oidc,
+                client_secret.as_ref(),
+                Arc::clone(store),
+                tracker.clone(),
+            ),
+        };
         let edge = self
-            .edge(ports.clients, control, &events, admin_token, accounts)
+            .edge(ports.clients, control, &events, access)
             .with_monitor(monitor)
             .with_machines(
                 self.agent
@@ -513,18 +533,14 @@ impl Startup<'_> {
         listeners: Listeners,
         control: &Control,
         events: &Events,
-        admin_token: Option<Secret>,
-        accounts: Accounts,
+        access: Access,
     ) -> Edge {
         Edge::new(
             listeners,
             self.settings,
             control.clone(),
             Arc::clone(&events.emitter),
-            Access {
-                admin_token,
-                accounts: Some(accounts),
-            },
+            access,
             self.metrics.render(),
             self.metrics.request_context(),
         )

@@ -1,21 +1,14 @@
-//! Replaces `outbound.rs` and `destinations.rs` without the feature `http`: the node calls no URL of a user.
+//! Replaces `destinations.rs` without the feature `http`: the node notifies no URL of a user.
 
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use cluster::Membership;
 use config::Settings;
 use events::{Destinations, SendMessage, WebhookRequest};
 use protocol::{Component, Effect, ErrorCode, Failure};
 
+use super::OutboundPolicy;
 use crate::node::StartError;
-
-#[derive(Debug)]
-pub(crate) enum OutboundPolicy {}
-
-pub(crate) fn outbound(_: &Settings, _: &Membership) -> Option<Arc<OutboundPolicy>> {
-    None
-}
 
 pub(crate) fn destinations(
     settings: &Settings,

@@ -114,6 +114,9 @@ impl FunctionSpec {
             let why = "a command is set, expected none: only containers without a zip archive and processes run one";
             return Err(("release", why.to_owned()));
         }
+        if let Some(jwt) = &self.jwt {
+            jwt.check().map_err(|why| ("jwt", why))?;
+        }
         for name in &self.domains {
             function.domains.push(Domain {
                 space: space.clone(),
@@ -121,6 +124,7 @@ impl FunctionSpec {
                 function_id: id.clone(),
                 alias: Some(live_alias()),
                 authorizer_id: self.authorizer_id.clone(),
+                jwt: self.jwt.clone(),
                 debug_headers: None,
             });
         }

@@ -12,6 +12,7 @@ use super::{
 use crate::function::{check_delivery, check_retry_on};
 use crate::id::{AliasName, FunctionId, InvalidId, Space};
 use crate::json;
+use crate::jwt::JwtRequirement;
 
 mod typed;
 
@@ -46,6 +47,7 @@ struct Sent {
     path: Option<String>,
     cors: Option<SentCors>,
     authorizer_id: Option<String>,
+    jwt: Option<Box<JwtRequirement>>,
     metadata: Option<BTreeMap<String, String>>,
     filter: Option<BTreeMap<String, OneOrMany>>,
     delivery: Option<SentDelivery>,
@@ -76,7 +78,7 @@ impl Subscription {
     /// # Errors
     /// [`Invalid`], with one line for each invalid field.
     pub fn parse(space: &str, body: &[u8]) -> Result<Self, Invalid> {
-        let sections = ["cors", "metadata", "filter", "delivery"];
+        let sections = ["cors", "metadata", "filter", "delivery", "jwt"];
         let record = json::read_object(body, &sections).map_err(Invalid::Validation)?;
         let sent: Sent = json::read_fields(json::Sent(&record)).map_err(Invalid::Validation)?;
         let subscription = match (&sent.event_type, &sent.mode, &sent.event) {
@@ -84,6 +86,7 @@ impl Subscription {
             _ => Self::of_named(space, sent),
         }?;
         subscription.check_authorizer()?;
+        subscription.check_jwt()?;
         subscription.check_delivery()?;
         Ok(subscription)
     }
@@ -102,6 +105,17 @@ impl Subscription {
             ),
         };
         Err(Invalid::Validation(why))
+    }
+
+    fn check_jwt(&self) -> Result<(), Invalid> {
+        let checked = match &self.jwt {
+            None => Ok(()),
+            Some(jwt) if self.is_http() => jwt.check().map_err(|why| format!("jwt.{why}")),
+            Some(_) => Err(format!(
+                "jwt is set, expected none: only subscriptions to http, and those of the type sync to {HTTP_REQUEST}, may have one"
+            )),
+        };
+        checked.map_err(Invalid::Validation)
     }
 
     fn check_delivery(&self) -> Result<(), Invalid> {
@@ -181,6 +195,7 @@ impl Subscription {
             path,
             cors,
             authorizer_id,
+            jwt: sent.jwt,
             metadata: sent.metadata.filter(|metadata| !metadata.is_empty()),
             filter: sent.filter.filter(|filter| !filter.is_empty()),
             delivery: sent.delivery.and_then(SentDelivery::spec),

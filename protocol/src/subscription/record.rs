@@ -9,11 +9,12 @@ use utoipa::{PartialSchema, ToSchema};
 
 use super::{Cors, DeliverySpec, EventType, Method, Mode, OneOrMany, Subscription, SubscriptionId};
 use crate::id::{AliasName, FunctionId, Space};
+use crate::jwt::JwtRequirement;
 
 /// A field that was not set is absent. The order is Event Gateway's, where a typed record has its path before its method.
 impl Serialize for Subscription {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut record = serializer.serialize_struct("Subscription", 13)?;
+        let mut record = serializer.serialize_struct("Subscription", 14)?;
         record.serialize_field("space", &self.space)?;
         record.serialize_field("subscriptionId", &self.subscription_id)?;
         if let Some(mode) = self.mode {
@@ -31,6 +32,7 @@ impl Serialize for Subscription {
         set(&mut record, "alias", self.alias.as_ref())?;
         set(&mut record, "cors", self.cors.as_ref())?;
         set(&mut record, "authorizerId", self.authorizer_id.as_ref())?;
+        set(&mut record, "jwt", self.jwt.as_ref())?;
         set(&mut record, "metadata", self.metadata.as_ref())?;
         set(&mut record, "filter", self.filter.as_ref())?;
         set(&mut record, "delivery", self.delivery.as_ref())?;
@@ -72,6 +74,8 @@ struct Record {
     cors: Option<Cors>,
     /// The function of the space that authorizes each request before `functionId` is called; for `http`, and for `sync` with `http.request`.
     authorizer_id: Option<FunctionId>,
+    /// The token that each request needs; for the same subscriptions as `authorizerId`.
+    jwt: Option<Box<JwtRequirement>>,
     metadata: Option<BTreeMap<String, String>>,
     filter: Option<BTreeMap<String, OneOrMany>>,
     delivery: Option<DeliverySpec>,
@@ -110,6 +114,7 @@ impl<'de> Deserialize<'de> for Subscription {
             path: record.path,
             cors: record.cors,
             authorizer_id: record.authorizer_id,
+            jwt: record.jwt,
             metadata: record.metadata,
             filter: record.filter,
             delivery: record.delivery,

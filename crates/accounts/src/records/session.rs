@@ -16,6 +16,19 @@ pub(crate) struct Record {
     pub(crate) refresh_hash: String,
     pub(crate) expires_at_ms: Millis,
     pub(crate) created_at_ms: Millis,
+    #[serde(flatten)]
+    pub(crate) limits: SessionLimits,
+}
+
+/// The times that no refresh extends. An ordinary login with a password has none.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct SessionLimits {
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) ends_at_ms: Option<Millis>,
+    /// When the API keys that it creates expire.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) keys_end_at_ms: Option<Millis>,
 }
 
 /// The key of a session's record.

@@ -1,6 +1,6 @@
 //! `spaces/<space>`: the settings of a space; most spaces have no record.
 
-use protocol::{Space, SpaceLimits};
+use protocol::{Space, SpaceLimits, TrustRule};
 use serde::{Deserialize, Serialize};
 
 /// The prefix of spaces' settings.
@@ -30,6 +30,15 @@ pub struct SpaceSettings {
     /// The host names that its members may take as domains; `*.example.com` means all names below that one.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub domains: Vec<String>,
+    /// The groups of the identity provider whose people become members at their next sign-in.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub member_groups: Vec<String>,
+    /// The groups whose people become viewers.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub viewer_groups: Vec<String>,
+    /// The CI jobs that may act as members.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub trust_rules: Vec<TrustRule>,
     /// Fields that later versions add.
     #[serde(flatten)]
     pub rest: serde_json::Map<String, serde_json::Value>,

@@ -1,4 +1,5 @@
-//! `users/<id>`, and `emails/<hash of the email>`, which prevents two users with the same email.
+//! `users/<id>`, and `emails/<hash of the email>`, which prevents two users with the same email. A user of an identity
+//! provider has the hash of issuer and subject there, so its email is only a label.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -146,6 +147,29 @@ pub struct User {
     /// The limits of the user, if any are set.
     #[serde(default, skip_serializing_if = "is_default")]
     pub limits: UserLimits,
+    /// Who it is at the identity provider, if it signs in there.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub identity: Option<Identity>,
+}
+
+/// A person at an identity provider.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
+#[schema(as = UserIdentity)]
+pub struct Identity {
+    /// The claim `iss`.
+    pub issuer: String,
+    /// The claim `sub`.
+    pub subject: String,
+}
+
+impl Identity {
+    /// The key of the record that prevents a second user of this person. No email and no issuer has a space.
+    pub(crate) fn guard_key(&self) -> String {
+        format!(
+            "{EMAILS_PREFIX}{}",
+            hash(format!("{} {}", self.issuer, self.subject))
+        )
+    }
 }
 
 fn is_default(limits: &UserLimits) -> bool {
@@ -153,11 +177,11 @@ fn is_default(limits: &UserLimits) -> bool {
 }
 
 /// A user as the store has it.
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Record {
     pub(crate) email: String,
-    /// The PHC string of its argon2id hash.
+    /// The PHC string of its argon2id hash; empty with an identity.
     pub(crate) password: String,
     #[serde(default)]
     pub(crate) role: Role,
@@ -171,12 +195,25 @@ pub(crate) struct Record {
     pub(crate) created_at_ms: Millis,
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) limits: UserLimits,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) identity: Option<Identity>,
+    /// When `hearth admin recover` set the password, if passwords were off.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) recovered_at_ms: Option<Millis>,
     /// Fields that later versions add.
     #[serde(flatten)]
     pub(crate) rest: serde_json::Map<String, serde_json::Value>,
 }
 
 impl Record {
+    /// The key of the record by which a login finds this user.
+    pub(crate) fn guard_key(&self) -> Result<String, Error> {
+        match &self.identity {
+            Some(identity) => Ok(identity.guard_key()),
+            None => Ok(Email::parse(&self.email)?.guard_key()),
+        }
+    }
+
     /// The user as the API returns it.
     pub(crate) fn public(&self, id: &UserId) -> User {
         User {
@@ -188,6 +225,7 @@ impl Record {
             state: self.state,
             created_at_ms: self.created_at_ms,
             limits: self.limits,
+            identity: self.identity.clone(),
         }
     }
 }

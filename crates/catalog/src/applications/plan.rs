@@ -426,6 +426,10 @@ fn changed_fields<R: Serialize>(before: &R, after: &R) -> BTreeSet<String> {
     let mut fields = BTreeSet::new();
     for outer in changed_keys(&before, &after) {
         let inner = changed_keys(&before[outer.as_str()], &after[outer.as_str()]);
+        // Otherwise opening a route to everybody would read like guarding it.
+        if ["jwt", "authorizerId"].contains(&outer.as_str()) && after.get(&outer).is_none() {
+            fields.insert(format!("{outer} removed"));
+        }
         if inner.is_empty() {
             fields.insert(outer);
         } else {

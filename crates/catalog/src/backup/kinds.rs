@@ -72,7 +72,11 @@ impl Kind {
                 let secret = value.get(accounts::backup::SEALED_SECRET);
                 let viewed = value.get(accounts::backup::VIEWER_SPACES);
                 let features = secret.map(|_| Feature::ImportedAccessKey).into_iter();
-                features.chain(viewed.map(|_| Feature::Viewers)).collect()
+                let identity = value.get(accounts::backup::IDENTITY).map(|_| Feature::Oidc);
+                features
+                    .chain(viewed.map(|_| Feature::Viewers))
+                    .chain(identity)
+                    .collect()
             },
         }
     }

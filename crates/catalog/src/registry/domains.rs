@@ -76,7 +76,7 @@ impl HostDomains {
         (domain.space == *self.space()).then_some(domain)
     }
 
-    /// Whether a longer prefix than that of `found` covers a path if case is ignored, and has another authorizer.
+    /// Whether a longer prefix than that of `found` covers a path if case is ignored, and has another authorizer or token.
     pub fn is_guarded_ignoring_case(&self, path: &str, found: &Domain) -> bool {
         self.0.iter().any(|other| {
             let prefix = other.name.prefix();
@@ -84,16 +84,17 @@ impl HostDomains {
                 start.eq_ignore_ascii_case(prefix) && (rest.is_empty() || rest.starts_with('/'))
             };
             prefix.len() > found.name.prefix().len()
-                && other.authorizer_id.is_some()
-                && other.authorizer_id != found.authorizer_id
+                && other.is_guarded()
+                && !other.has_guards_of(found)
                 && path.split_at_checked(prefix.len()).is_some_and(is_covered)
         })
     }
 
-    /// Whether the path of a request decides which authorizer it must pass.
+    /// Whether the path of a request decides which authorizer it must pass, or which token it needs.
     pub fn authorizes_by_path(&self) -> bool {
-        let first = &self.0[0].authorizer_id;
-        self.0.iter().any(|domain| domain.authorizer_id != *first)
+        self.0[1..]
+            .iter()
+            .any(|domain| !domain.has_guards_of(&self.0[0]))
     }
 }
 
@@ -106,6 +107,24 @@ impl Registry {
             .collect();
         hosts.sort_unstable();
         hosts
+    }
+
+    /// The issuers whose tokens domains and routes require.
+    pub fn jwt_issuers(&self) -> BTreeSet<String> {
+        let domains = self
+            .domains
+            .0
+            .values()
+            .flat_map(|host| &host.0)
+            .filter_map(|it| it.jwt.as_ref());
+        let routes = self
+            .subscriptions
+            .iter()
+            .filter_map(|it| it.subscription.jwt.as_deref());
+        domains
+            .chain(routes)
+            .map(|jwt| jwt.issuer.clone())
+            .collect()
     }
 
     /// The space that has a host.

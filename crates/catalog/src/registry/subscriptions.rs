@@ -33,6 +33,8 @@ pub struct Subscriptions {
     groups: SpaceMap<Arc<Group>>,
     /// The number of subscriptions of each space that has some.
     counts: PersistentMap<Space, usize>,
+    /// The number of subscriptions that require a JWT.
+    jwt_routes: usize,
     http: PersistentMap<Method, Spaces>,
     events: PersistentMap<Arc<str>, Spaces>,
     /// By the text before the `*`.
@@ -155,6 +157,11 @@ impl Subscriptions {
     ) -> Option<Matched<'a>> {
         let spaces = self.events.get(event)?;
         oldest(spaces, space, Method::from_name(method)?, escaped_path)
+    }
+
+    /// Whether any route requires a JWT.
+    pub fn has_jwt_routes(&self) -> bool {
+        self.jwt_routes > 0
     }
 
     /// Whether any space has a subscription to an event by its name; plain requests do not count.
@@ -329,9 +336,11 @@ impl Subscriptions {
         let (space, mut count) = (&key.space, self.len_of(&key.space));
         if let Some(before) = self.groups.remove(space, &key.prefix) {
             count -= before.subscriptions.len();
+            self.jwt_routes -= before.jwt_routes();
         }
         if let Some(group) = group {
             count += group.subscriptions.len();
+            self.jwt_routes += group.jwt_routes();
             self.groups.insert(space, &key.prefix, group);
         }
         self.counts.remove(space.as_str());
@@ -400,6 +409,13 @@ fn put<K: Clone + std::hash::Hash + Eq>(
 }
 
 impl Group {
+    fn jwt_routes(&self) -> usize {
+        self.subscriptions
+            .iter()
+            .filter(|it| it.subscription.jwt.is_some())
+            .count()
+    }
+
     fn new(key: &GroupKey, mut subscriptions: Vec<Arc<Subscribed>>) -> Self {
         subscriptions.sort_by(|left, right| left.id().cmp(right.id()));
         let mut by_age = subscriptions.clone();

@@ -18,7 +18,7 @@ use crate::failure::{Exit, Failure};
 const FOREIGN_CHARS_MAX: usize = 200;
 
 /// The hint for a request that was refused because it had no token.
-pub(crate) const LOG_IN_HINT: &str = "log in with `hearth login EMAIL`, or specify a file with an API key or the node's admin token with --token-file FILE or HEARTH_TOKEN_FILE";
+pub(crate) const LOG_IN_HINT: &str = "log in with `hearth login EMAIL` (without EMAIL for an identity provider), or specify a file with an API key or the node's admin token with --token-file FILE or HEARTH_TOKEN_FILE";
 
 /// The complete response to a [`Call`](super::Call).
 #[derive(Debug)]
@@ -139,6 +139,7 @@ impl Answer {
         failure.is_unauthenticated = self.status == StatusCode::UNAUTHORIZED;
         if failure.is_unauthenticated && !self.has_token {
             failure = failure.hint(LOG_IN_HINT);
+            failure.hints.extend(super::ci::set_up_hint());
         }
         // After a failed start, the header only says when the node starts the same program again.
         if let Some(seconds) = self.header("retry-after")

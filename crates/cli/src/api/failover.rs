@@ -67,7 +67,17 @@ impl Api {
             // A stream can be sent only once, so a read finds the node.
             Box::pin(self.send_in_turn(Call::get(&["v1", "status"]))).await?;
         }
-        Box::pin(self.send_in_turn(call)).await
+        let Some((job, options)) = &self.ci_job else {
+            return Box::pin(self.send_in_turn(call)).await;
+        };
+        match job.authorization(options).await {
+            Ok(value) => Box::pin(self.send_in_turn(call.header("authorization", &value))).await,
+            // The node, or this request, may need no credential.
+            Err(failure) => match Box::pin(self.send_in_turn(call)).await? {
+                response if response.status() == reqwest::StatusCode::UNAUTHORIZED => Err(failure),
+                response => Ok(response),
+            },
+        }
     }
 
     async fn send_in_turn(&self, mut call: Call<'_>) -> Result<Response, Failure> {

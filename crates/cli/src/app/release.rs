@@ -64,6 +64,19 @@ pub(crate) async fn finish(
     for change in plan.changes.iter().filter(|_| !options.json) {
         console.text(&describe(change))?;
     }
+    for change in &plan.changes {
+        for guard in change
+            .fields
+            .iter()
+            .filter_map(|field| field.strip_suffix(" removed"))
+        {
+            writeln!(
+                console.err,
+                "warning: {} {} loses its {guard}, so it admits requests that it refused before",
+                change.kind, change.name
+            )?;
+        }
+    }
     if let Some(begun) = plan.release.take() {
         plan.release = Some(follow(options, name, begun, console).await?);
     }

@@ -297,6 +297,7 @@ impl Manifest {
             function: self.record_fields(space, runs)?,
             domains: file.domains.clone(),
             authorizer_id: file.authorizer.clone().filter(|_| !file.domains.is_empty()),
+            jwt: file.jwt.clone(),
             subscriptions: self.subscriptions()?,
             schedules: file.schedules.clone(),
             check: self.version_check(),
@@ -334,6 +335,13 @@ impl Manifest {
         if file.authorizer.is_some() && file.domains.is_empty() && file.routes.is_empty() {
             return Err(self.wrong("authorizer is set, expected domains or routes that it guards"));
         }
+        if let Some(jwt) = &file.jwt {
+            jwt.check()
+                .map_err(|why| self.wrong(&format!("jwt.{why}")))?;
+            if file.domains.is_empty() && file.routes.is_empty() {
+                return Err(self.wrong("jwt is set, expected domains or routes that it guards"));
+            }
+        }
         let mut subscriptions = Vec::new();
         for (index, Route { method, path }) in file.routes.iter().enumerate() {
             let mut route = Map::new();
@@ -343,6 +351,7 @@ impl Manifest {
             if let Some(authorizer) = &file.authorizer {
                 route.insert("authorizerId".to_owned(), json!(authorizer));
             }
+            route.extend(file.jwt.as_ref().map(|jwt| ("jwt".to_owned(), json!(jwt))));
             self.parse_subscription(&route).map_err(|why| {
                 self.wrong(&if why.contains("'Path'") {
                     format!("routes[{index}].path is too long")

@@ -38,6 +38,7 @@ fn line(command: &str) -> String {
         "secret import" => "-",
         "run" => "f -- true",
         "key create" => "k --scope read",
+        "trust add" => "ci --issuer github --subject s",
         "space set" => "--rate 1",
         "admin set-role" => "u admin",
         "cluster rotate-secret" => "--secret-file f",

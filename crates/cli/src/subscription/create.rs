@@ -10,6 +10,7 @@ use serde_json::{Map, Value, json};
 use crate::api::{Api, Call};
 use crate::console::{Console, shown};
 use crate::failure::Failure;
+use crate::jwt::JwtArgs;
 use crate::options::{Options, function_and_alias, pair};
 
 const EXAMPLES: &str = "\
@@ -51,7 +52,7 @@ pub struct CreateArgs {
     /// Read the whole record from a JSON file, `-` for standard input
     #[arg(long, value_name = "FILE", conflicts_with_all = [
         "event", "function", "mode", "method", "path", "cors", "cors_origin", "cors_method", "cors_header", "cors_credentials", "authorizer",
-        "metadata", "filter", "attempts", "max_age_seconds", "retry_on", "when_full",
+        "metadata", "filter", "attempts", "max_age_seconds", "retry_on", "when_full", "jwt_issuer",
     ])]
     file: Option<PathBuf>,
 
@@ -90,6 +91,9 @@ pub struct CreateArgs {
     /// Function of the space that authorises each request before FUNCTION is invoked; for `http`, and for `http.request` with `--type sync`
     #[arg(long, value_name = "FUNCTION")]
     authorizer: Option<FunctionId>,
+
+    #[command(flatten)]
+    jwt: JwtArgs,
 
     /// Metadata of the record; repeatable
     #[arg(long, value_name = "KEY=VALUE", value_parser = pair)]
@@ -185,6 +189,7 @@ fn record(args: &CreateArgs) -> Value {
     );
     set("path", args.path.as_deref().map(Value::from));
     set("cors", cors(args));
+    set("jwt", args.jwt.field());
     set(
         "authorizerId",
         args.authorizer.as_ref().map(|id| id.as_str().into()),

@@ -190,8 +190,15 @@ async fn deploy(
     Extension(caller): Extension<Caller>,
     request: Request,
 ) -> Result<Response, Error> {
-    let spec = read_json(&shared, request, "an application with its functions").await?;
-    release(&shared, &caller, place, &query, ReleaseSource::Spec(spec)).await
+    let spec: ApplicationSpec =
+        read_json(&shared, request, "an application with its functions").await?;
+    let issuers: Vec<_> = spec
+        .functions
+        .values()
+        .filter_map(|it| Some(it.jwt.as_ref()?.issuer.clone()))
+        .collect();
+    let response = release(&shared, &caller, place, &query, ReleaseSource::Spec(spec)).await?;
+    Ok(super::issuers::with_warnings(&shared, issuers, response).await)
 }
 
 /// Put an earlier release into service again, as a new release.

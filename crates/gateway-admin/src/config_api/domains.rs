@@ -30,6 +30,10 @@ impl ApiRecord for Domain {
         })
     }
 
+    fn issuer(&self) -> Option<String> {
+        Some(self.jwt.as_ref()?.issuer.clone())
+    }
+
     fn metadata(&self) -> Option<&BTreeMap<String, String>> {
         None
     }

@@ -6,7 +6,7 @@ use axum::extract::State;
 use gateway_core::{Error, Shared};
 use protocol::api::Findings;
 
-use super::JsonLine;
+use super::{JsonLine, issuers};
 
 /// Check all nodes and the cluster, and list the problems with their remedies.
 #[utoipa::path(
@@ -17,5 +17,7 @@ use super::JsonLine;
     responses((status = 200, description = "The checks that ran, and what they found", body = Findings)),
 )]
 pub(super) async fn list(State(shared): State<Arc<Shared>>) -> Result<JsonLine<Findings>, Error> {
-    Ok(JsonLine(shared.monitor()?.findings().await))
+    let mut report = shared.monitor()?.findings().await;
+    issuers::add_findings(&shared, &mut report).await;
+    Ok(JsonLine(report))
 }

@@ -44,6 +44,11 @@ pub(super) trait ApiRecord: Rules<Id: ToSchema> + ToSchema {
     /// The metadata that its owner sets.
     fn metadata(&self) -> Option<&BTreeMap<String, String>>;
 
+    /// The identity provider whose tokens it requires.
+    fn issuer(&self) -> Option<String> {
+        None
+    }
+
     /// Converts records of one space for a response.
     fn show(
         catalog: &Catalog,
@@ -116,8 +121,10 @@ async fn create<R: ApiRecord>(
     let (_, body) = read_body(&shared, request).await?;
     let record = R::read(&space, None, &body)?;
     let catalog = shared.catalog().on_behalf_of(&caller);
+    let issuer = record.issuer();
     let stored = catalog.create(record).await?;
-    Ok((StatusCode::CREATED, answer(&shared, stored).await?).into_response())
+    let response = (StatusCode::CREATED, answer(&shared, stored).await?).into_response();
+    Ok(super::issuers::with_warnings(&shared, issuer, response).await)
 }
 
 async fn read<R: ApiRecord>(
@@ -138,8 +145,10 @@ async fn replace<R: ApiRecord>(
     let record = R::read(&space, Some(&id), &body)?;
     let catalog = shared.catalog().on_behalf_of(&caller);
     let expected = tags::expected_revision::<R>(&shared, &space, &id, &fields).await?;
+    let issuer = record.issuer();
     let stored = catalog.update(record, expected).await?;
-    answer(&shared, stored).await
+    let response = answer(&shared, stored).await?;
+    Ok(super::issuers::with_warnings(&shared, issuer, response).await)
 }
 
 async fn delete<R: ApiRecord>(

@@ -1,4 +1,4 @@
-//! The settings of a space: who may emit its events, its limits, and the domains that it may take.
+//! The settings of a space: who may emit its events, its limits, the domains that it may take, and the groups that have access.
 
 use std::sync::Arc;
 
@@ -12,9 +12,11 @@ use utoipa::ToSchema;
 
 use super::{JsonLine, read_json};
 
+const GROUPS_MAX: usize = 100;
+
 /// The changes to the settings of a space.
 #[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[schema(as = SpaceChange)]
 struct Change {
     /// Who may emit its events.
@@ -23,6 +25,10 @@ struct Change {
     limits: Option<SpaceLimits>,
     /// The host names that its members may take as domains, which replace all earlier ones. `*.example.com` means all names below that one.
     domains: Option<Vec<String>>,
+    /// The groups of the identity provider whose people become members at their next sign-in, which replace all earlier ones.
+    member_groups: Option<Vec<String>>,
+    /// The same for viewers.
+    viewer_groups: Option<Vec<String>>,
 }
 
 /// The settings of a space.
@@ -68,9 +74,14 @@ pub(super) async fn change(
     Segments(space): Segments<Space>,
     request: Request,
 ) -> Result<JsonLine<Shown>, Error> {
-    let expected = r#"{"events"?: "open" or "authenticated", "limits"?: {"rate"?: {"perSecond", "burst"?}, "concurrent"?, "functions"?, "queued"?}, "domains"?: [HOST]}"#;
+    let expected = r#"{"events"?: "open" or "authenticated", "limits"?: {"rate"?: {"perSecond", "burst"?}, "concurrent"?, "functions"?, "queued"?}, "domains"?: [HOST], "memberGroups"?: [GROUP], "viewerGroups"?: [GROUP]}"#;
     let change: Change = read_json(&shared, request, expected).await?;
-    if change.events.is_none() && change.limits.is_none() && change.domains.is_none() {
+    if change.events.is_none()
+        && change.limits.is_none()
+        && change.domains.is_none()
+        && change.member_groups.is_none()
+        && change.viewer_groups.is_none()
+    {
         return Err(Error::invalid(format!(
             "nothing changes, expected {expected}"
         )));
@@ -84,12 +95,35 @@ pub(super) async fn change(
     note.detail("events", change.events);
     note.detail("limits", change.limits);
     note.detail("domains", &change.domains);
+    for (field, groups) in [
+        ("memberGroups", &change.member_groups),
+        ("viewerGroups", &change.viewer_groups),
+    ] {
+        let Some(groups) = groups else { continue };
+        note.detail(field, groups);
+        if groups.len() > GROUPS_MAX {
+            return Err(Error::invalid(format!(
+                "{field} has {} entries, expected at most {GROUPS_MAX}",
+                groups.len()
+            )));
+        }
+        groups
+            .iter()
+            .try_for_each(|group| protocol::jwt::check_text(field, group))
+            .map_err(Error::invalid)?;
+    }
     let accounts = shared.accounts()?;
     let changed = accounts.change_space(&space, |settings| {
         settings.events = change.events.unwrap_or(settings.events);
         settings.limits = change.limits.unwrap_or(settings.limits);
-        if let Some(domains) = &change.domains {
-            settings.domains.clone_from(domains);
+        for (list, new) in [
+            (&mut settings.domains, &change.domains),
+            (&mut settings.member_groups, &change.member_groups),
+            (&mut settings.viewer_groups, &change.viewer_groups),
+        ] {
+            if let Some(new) = new {
+                list.clone_from(new);
+            }
         }
     });
     let settings = changed.await?;

@@ -33,6 +33,10 @@ impl ApiRecord for Subscription {
         Ok(subscription)
     }
 
+    fn issuer(&self) -> Option<String> {
+        Some(self.jwt.as_ref()?.issuer.clone())
+    }
+
     fn metadata(&self) -> Option<&BTreeMap<String, String>> {
         self.metadata.as_ref()
     }

@@ -86,7 +86,7 @@ impl Message {
 #[derive(Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 #[schema(as = Tokens)]
-struct Given<'a> {
+pub(super) struct Given<'a> {
     /// `User logged successfully.`
     message: &'a str,
     /// The token to call with: `Authorization: Bearer TOKEN`.
@@ -266,7 +266,7 @@ async fn change_password(
 }
 
 /// A response with tokens, which no cache may store.
-fn tokens_response(status: StatusCode, message: &str, tokens: &Tokens) -> Response {
+pub(super) fn tokens_response(status: StatusCode, message: &str, tokens: &Tokens) -> Response {
     let body = Given {
         message,
         token: tokens.token.expose(),

@@ -117,6 +117,9 @@ impl Error {
 
 impl From<accounts::Error> for Error {
     fn from(error: accounts::Error) -> Self {
-        Failure::from(&error).into()
+        match error {
+            accounts::Error::Oidc(error) => error.into(),
+            error => Failure::from(&error).into(),
+        }
     }
 }

@@ -36,7 +36,9 @@ impl Error {
             headers::text(&format!("{code};{}", self.failure.component)),
         );
         if self.status == StatusCode::UNAUTHORIZED {
-            fields.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+            fields
+                .entry(header::WWW_AUTHENTICATE)
+                .or_insert_with(|| HeaderValue::from_static("Bearer"));
         }
         if let Some(seconds) = self.retry_after_seconds() {
             fields.insert(header::RETRY_AFTER, HeaderValue::from(seconds));

@@ -65,8 +65,8 @@ async fn run(
     if shared.emitter.has_received_subscribers() {
         arrival.notify_received(shared, &event);
     }
-    if let Some(authorization) = &callee.admitted.said {
-        event.set_authorization(authorization);
+    if let Some(authorization) = callee.admitted.json() {
+        event.set_request_authorization(&authorization);
     }
     let (space, function_id) = (&callee.domain.space, &callee.domain.function_id);
     let invoking =
@@ -114,7 +114,7 @@ fn encode(
     let mut encoded = match (format.lambda_proxy(), arrival.unreadable()) {
         (Some(proxy), _) => {
             let mut request = arrival.as_lambda_request(shared, &event.id);
-            request.authorization = callee.admitted.said.as_deref();
+            request.authorization = callee.admitted.authorization();
             Encoded {
                 payload: proxy.encode(&request),
                 content_type: "application/json".to_owned(),

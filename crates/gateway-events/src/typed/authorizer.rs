@@ -1,17 +1,19 @@
 //! Calls authorizers: that of an event type decides whether an event may be delivered, that of a subscription whether a request
 //! may reach its function.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::fmt::Write;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use catalog::Registry;
 use gateway_core::Shared;
+use oidc::VerifiedToken;
 use protocol::event::Encoded;
 use protocol::event::Payload;
 use protocol::event::cloudevents::STRUCTURED_TYPE;
 use protocol::invocation::{AnswerRule, Call};
+use protocol::json::escape_non_ascii;
 use protocol::subscription::EventType;
 use protocol::{Event, FunctionId, InvocationId, Space};
 use serde::{Deserialize, Serialize};
@@ -57,6 +59,8 @@ pub(crate) struct Admitted {
     pub(crate) said: Option<Arc<Value>>,
     /// When the request began, if there is an authorizer.
     pub(crate) begun: Option<Instant>,
+    /// The verified token of the request.
+    pub(crate) token: Option<Arc<VerifiedToken>>,
 }
 
 /// The results of the authorizers for a request's event, by space. Each is called once.
@@ -102,27 +106,52 @@ impl Authorizers {
 }
 
 impl Admitted {
+    /// The permission of a request for which no authorizer is called.
+    pub(crate) fn by_token(token: Option<&Arc<VerifiedToken>>) -> Self {
+        Self {
+            token: token.cloned(),
+            ..Self::default()
+        }
+    }
+
+    /// Adds the claims and scopes of the token to the result of an authorizer.
+    pub(crate) fn by_authorizer(
+        mut said: Option<Arc<Value>>,
+        begun: Instant,
+        token: Option<&Arc<VerifiedToken>>,
+    ) -> Self {
+        if let Some((said, token)) = said.as_mut().zip(token) {
+            for name in ["claims", "scopes"] {
+                Arc::make_mut(said)[name] = token.authorization()[name].clone();
+            }
+        }
+        Self {
+            said,
+            begun: Some(begun),
+            token: token.cloned(),
+        }
+    }
+
+    /// What the function learns of the caller.
+    pub(crate) fn authorization(&self) -> Option<&Value> {
+        self.said
+            .as_deref()
+            .or_else(|| Some(self.token.as_ref()?.authorization()))
+    }
+
+    /// The same as the value of a header.
+    pub(crate) fn json(&self) -> Option<Cow<'_, str>> {
+        match &self.said {
+            Some(said) => Some(escape_non_ascii(&said.to_string()).into()),
+            None => Some(self.token.as_ref()?.authorization_json().into()),
+        }
+    }
+
     /// The header with the result of the authorizer. Clients cannot send it, since the node drops their headers with this prefix.
     pub(crate) fn header(&self) -> Option<(String, Bytes)> {
-        let authorization = self.said.as_ref()?;
-        let value = escape_non_ascii(&authorization.to_string());
+        let value = self.json()?.into_owned();
         Some((AUTHORIZATION.to_owned(), value.into()))
     }
-}
-
-/// Escapes all characters of a JSON text that are no printable ASCII. Only its strings have such characters.
-fn escape_non_ascii(json: &str) -> String {
-    let mut written = String::with_capacity(json.len());
-    for char in json.chars() {
-        if matches!(char, ' '..='~') {
-            written.push(char);
-            continue;
-        }
-        for unit in char.encode_utf16(&mut [0; 2]) {
-            let _ = write!(written, "\\u{unit:04x}");
-        }
-    }
-    written
 }
 
 impl Question<'_> {
@@ -222,6 +251,7 @@ mod tests {
     fn authorization_header_is_ascii_json() {
         let said = serde_json::json!({"principalId": "J\u{fc}rgen \u{7f}\n\u{1f600}", "context": {"a": "\"b\\"}});
         let admitted = Admitted {
+            token: None,
             said: Some(Arc::new(said.clone())),
             begun: None,
         };

@@ -52,7 +52,7 @@ pub(super) async fn run(
     let mut encoded = match (format, format.lambda_proxy()) {
         (EventFormat::Raw, _) if is_request => arrival.as_sent(shared, function)?,
         (_, Some(proxy)) => {
-            let authorization = admitted.said.as_deref();
+            let authorization = admitted.authorization();
             lambda_request::encode(proxy, arrival, shared, (subscription, event), authorization)
         }
         _ => arrival.encode(shared, event, function, subscription.is_typed())?,

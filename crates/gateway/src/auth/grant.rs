@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use accounts::Caller;
+use gateway_core::access::bearer;
 use gateway_core::{AnswerBody, Error, revocation};
 use http::{HeaderMap, HeaderValue, Response, header};
 
-use super::guard::{Guard, bearer, check};
+use super::guard::{Guard, check};
 use super::required_access::RequiredAccess;
 
 /// Making one allocates nothing, since most responses do not stream.

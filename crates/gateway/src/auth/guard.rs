@@ -12,7 +12,7 @@ use accounts::{Caller, Scope, Verdict, has_form_of_credential};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use config::settings::{AuthSettings, Secret};
-use gateway_core::access::{may, named_space};
+use gateway_core::access::{bearer, may, named_space};
 use gateway_core::{Error, Shared, headers};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, header};
@@ -237,13 +237,6 @@ pub(super) fn check(required: &RequiredAccess, caller: &Caller) -> Result<(), Er
 pub(super) fn token(headers: &HeaderMap) -> Option<&[u8]> {
     let value = headers.get(header::AUTHORIZATION)?;
     bearer(value.as_bytes())
-}
-
-pub(super) fn bearer(value: &[u8]) -> Option<&[u8]> {
-    let (scheme, token) = value.split_at_checked(7)?;
-    scheme
-        .eq_ignore_ascii_case(b"bearer ")
-        .then(|| token.trim_ascii())
 }
 
 /// Whether a value of `Authorization` has a token under any scheme or none, in quotes, or as the name or password of `Basic`.

@@ -98,6 +98,10 @@ fn user_api_access(method: &Method, path: &str) -> RequiredAccess {
         {
             RequiredAccess::Nothing
         }
+        "/oidc" | "/oidc/callback" if is_read(method) => RequiredAccess::Nothing,
+        "/oidc/start" | "/oidc/token" | "/oidc/exchange" if *method == Method::POST => {
+            RequiredAccess::Nothing
+        }
         "/users/me" if is_read(method) => RequiredAccess::Account(Scope::Read),
         _ if is_under(path, "/users") || is_under(path, "/keys") => RequiredAccess::Session,
         _ if is_run => RequiredAccess::Account(Scope::Invoke),
@@ -151,7 +155,8 @@ fn space_access(method: &Method, path: &str) -> Option<RequiredAccess> {
     if is_read(method) && (is_below("archives") || is_below("blobs")) {
         return Some(RequiredAccess::Code(space));
     }
-    let members_may_write = below.is_some() && !is_below("members") && !is_below("viewers");
+    let members_may_write =
+        below.is_some() && !is_below("members") && !is_below("viewers") && !is_below("trust-rules");
     Some(match is_read(method) || members_may_write {
         true => RequiredAccess::Space(space, scope(method)),
         false => RequiredAccess::Admin,

@@ -101,6 +101,12 @@ impl Sandbox {
         let access = Access {
             admin_token: Some(Secret::new("0123456789abcdef")),
             accounts,
+            verifier: oidc::Verifier::new(
+                None,
+                Arc::new(config::store::MemoryStore::new()),
+                Default::default(),
+            ),
+            sign_in: None,
         };
         let edge = Edge::new(
             Listeners::bind(&settings)

@@ -305,6 +305,14 @@ impl Event {
         json.push(b'}');
     }
 
+    /// [`Event::set_authorization`] for the new event of a plain request, with the object as JSON.
+    pub fn set_request_authorization(&mut self, json: &str) {
+        let extension = [r#"{"authorization":"#, json, ",", &TRANSFORMED[1..]].concat();
+        self.attributes
+            .json_extensions
+            .insert(OWN_EXTENSION.to_owned(), extension);
+    }
+
     /// Adds the answer of an authorizer, a JSON object, to the extensions of the event, as `eventgateway.authorization`.
     pub fn set_authorization(&mut self, authorization: &serde_json::Value) {
         let attributes = &mut self.attributes;

@@ -114,7 +114,9 @@ fn context(request: &Request<'_>, resource: &str) -> Value {
         "stage": request.stage.name,
     });
     if let Some(authorization) = request.authorization {
-        context["authorizer"] = fields::authorizer(authorization).into();
+        let mut authorizer = fields::authorizer(authorization);
+        authorizer.extend(fields::jwt(authorization).unwrap_or_default());
+        context["authorizer"] = authorizer.into();
         // Not measured, but Powertools' parser for TypeScript requires it.
         context["authorizer"]["integrationLatency"] = 0.into();
     }

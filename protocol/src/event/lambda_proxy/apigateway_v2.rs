@@ -201,10 +201,16 @@ fn headers<'a>(request: &'a Request<'_>) -> BTreeMap<&'a str, String> {
     headers
 }
 
-/// The caller of a function URL, or the answer of an authorizer.
+/// The caller of a function URL, or the verified token and the answer of an authorizer.
 fn authorizer(request: &Request<'_>) -> Option<Value> {
     let Some(caller) = request.caller else {
-        return Some(json!({"lambda": fields::authorizer(request.authorization?)}));
+        let authorization = request.authorization?;
+        let lambda = fields::authorizer(authorization);
+        return Some(match fields::jwt(authorization) {
+            None => json!({"lambda": lambda}),
+            Some(jwt) if authorization.get("context").is_none() => json!({"jwt": jwt}),
+            Some(jwt) => json!({"jwt": jwt, "lambda": lambda}),
+        });
     };
     let (account, user) = (&request.account.id, &caller.user_id);
     Some(json!({"iam": {

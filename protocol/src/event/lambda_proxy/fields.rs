@@ -95,6 +95,29 @@ pub(super) fn common_log_time(since_1970_ms: u64) -> String {
     moment.strftime("%d/%b/%Y:%H:%M:%S +0000").to_string()
 }
 
+/// The claims and scopes of a verified token. API Gateway has each claim as a text, and a list as `[a b]`.
+pub(super) fn jwt(authorization: &Value) -> Option<Map<String, Value>> {
+    let claims = authorization.get("claims")?.as_object()?.iter();
+    let claims = claims
+        .map(|(name, value)| (name.clone(), claim_text(value)))
+        .collect();
+    Some(Map::from_iter([
+        ("claims".to_owned(), claims),
+        ("scopes".to_owned(), authorization["scopes"].clone()),
+    ]))
+}
+
+fn claim_text(claim: &Value) -> String {
+    match claim {
+        Value::String(text) => text.clone(),
+        Value::Array(items) => format!(
+            "[{}]",
+            items.iter().map(claim_text).collect::<Vec<_>>().join(" ")
+        ),
+        other => other.to_string(),
+    }
+}
+
 /// The context and the `principalId` that an authorizer returned.
 pub(super) fn authorizer(authorization: &Value) -> Map<String, Value> {
     let context = authorization.get("context").and_then(Value::as_object);

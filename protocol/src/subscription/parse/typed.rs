@@ -55,6 +55,7 @@ impl Subscription {
             path,
             cors: None,
             authorizer_id,
+            jwt: sent.jwt,
             metadata: sent.metadata.filter(|metadata| !metadata.is_empty()),
             filter,
             delivery: sent.delivery.and_then(SentDelivery::spec),

@@ -1,0 +1,210 @@
+//! Trust rules, and the tokens that CI jobs get by them. A token is not stored: it is valid while its space has its rule.
+
+use std::time::Duration;
+
+use config::settings::Secret;
+use oidc::Verifier;
+use protocol::trust_rule::JobClaims;
+use protocol::{Space, TrustRule};
+use serde::{Deserialize, Serialize};
+use support::clock::now_ms;
+
+use crate::records::Millis;
+use crate::{Accounts, Caller, Denied, Error, SpaceSettings, UserId, secrets};
+
+const RULES_MAX: usize = 20;
+const REPOSITORY_BYTES_MAX: usize = 256;
+/// How long a stream may outlast the exchange, such as a migration by `hearth run`. GitHub ends a job after as long.
+const STREAM_AGE_MAX_MS: Millis = 6 * 3_600_000;
+
+/// A job that acts as a member of one space.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct CiJob {
+    pub(crate) space: Space,
+    pub(crate) rule: String,
+    pub(crate) repository: String,
+    rule_id: String,
+    ends_at_ms: Millis,
+}
+
+/// The result of an exchange.
+#[derive(Debug)]
+pub struct CiToken {
+    /// The token for requests.
+    pub token: Secret,
+    /// How long it is valid.
+    pub expires_in: Duration,
+    /// The job.
+    pub caller: Caller,
+}
+
+impl CiJob {
+    fn new(space: Space, rule: &TrustRule, claims: JobClaims<'_>) -> Self {
+        let mut repository = claims.repository().replace(char::is_control, "");
+        repository.truncate(repository.floor_char_boundary(REPOSITORY_BYTES_MAX));
+        Self {
+            space,
+            rule: rule.name.clone(),
+            repository,
+            rule_id: rule.id.clone(),
+            ends_at_ms: now_ms() + STREAM_AGE_MAX_MS,
+        }
+    }
+
+    pub(crate) fn has_rule(&self, settings: &SpaceSettings) -> bool {
+        settings
+            .trust_rules
+            .iter()
+            .any(|rule| rule.id == self.rule_id && rule.name == self.rule)
+    }
+}
+
+impl Accounts {
+    /// Adds a rule that has passed [`TrustRule::check`].
+    ///
+    /// # Errors
+    /// [`Error::RuleExists`], [`Error::Field`] if the space has too many, [`Error::Store`].
+    pub async fn add_trust_rule(
+        &self,
+        space: &Space,
+        mut rule: TrustRule,
+    ) -> Result<TrustRule, Error> {
+        rule.id = secrets::new_id();
+        let added = self.try_change_space(space, |settings| {
+            let rules = &mut settings.trust_rules;
+            if rules.iter().any(|other| other.name == rule.name) {
+                return Err(Error::RuleExists(rule.name.clone()));
+            }
+            rules.push(rule.clone());
+            if rules.len() > RULES_MAX {
+                return Err(Error::Field {
+                    field: "the number of trust rules",
+                    value: rules.len().to_string(),
+                    expected: "at most 20 in a space",
+                });
+            }
+            Ok(())
+        });
+        added.await?;
+        Ok(rule)
+    }
+
+    /// Removes a rule, which ends its tokens.
+    ///
+    /// # Errors
+    /// [`Error::NoRule`], [`Error::Store`].
+    pub async fn remove_trust_rule(&self, space: &Space, name: &str) -> Result<(), Error> {
+        let removed = self.try_change_space(space, |settings| {
+            let position = settings
+                .trust_rules
+                .iter()
+                .position(|rule| rule.name == name);
+            settings
+                .trust_rules
+                .remove(position.ok_or_else(|| Error::NoRule(name.to_owned()))?);
+            Ok(())
+        });
+        removed.await.map(drop)
+    }
+
+    /// Exchanges the OIDC token of a job by the first rule that accepts it. `on_verified` gets the job once its token is known to
+    /// be genuine, also if a rule then refuses it.
+    ///
+    /// # Errors
+    /// [`Error::Oidc`], [`Error::Untrusted`], [`Error::NoSigningKey`].
+    pub async fn exchange(
+        &self,
+        verifier: &Verifier,
+        token: &Secret,
+        space: Option<&Space>,
+        on_verified: impl Fn(&Caller),
+    ) -> Result<CiToken, Error> {
+        let claims = oidc::unverified_claims(token.expose())?;
+        let (claims, mut invalid, mut refused) = (JobClaims(&claims), None, None);
+        for (space, rule) in self.rules_concerning(claims, space) {
+            match verifier
+                .verify(token.expose().as_bytes(), &rule.issuer, &rule.audience)
+                .await
+            {
+                Err(error) if error == oidc::Error::AUDIENCE => {
+                    invalid = Some(error.into());
+                    continue;
+                }
+                verified => verified?,
+            };
+            let job = CiJob::new(space, &rule, claims);
+            let caller = Caller::ci(job.clone());
+            on_verified(&caller);
+            if let Some(why) = rule.refusal(claims) {
+                refused = Some(Error::Untrusted(format!(
+                    "the trust rule {} refuses: {why}",
+                    rule.name
+                )));
+                continue;
+            }
+            let token = self.sign_token(&UserId::random(), "", Some(job)).await?;
+            return Ok(CiToken {
+                token,
+                expires_in: self.inner.settings.token_ttl,
+                caller,
+            });
+        }
+        Err(refused
+            .or(invalid)
+            .unwrap_or_else(|| no_rule(claims, space)))
+    }
+
+    /// Those of the default space first, since commands that name no space act there.
+    fn rules_concerning(
+        &self,
+        claims: JobClaims<'_>,
+        only: Option<&Space>,
+    ) -> Vec<(Space, TrustRule)> {
+        let mut found = Vec::new();
+        for (space, settings) in &self.replica().spaces {
+            let rules = settings
+                .trust_rules
+                .iter()
+                .filter(|rule| only.is_none_or(|only| only == space) && rule.concerns(claims));
+            found.extend(rules.map(|rule| (space.clone(), rule.clone())));
+        }
+        found.sort_by_key(|(space, _)| (*space != Space::default_space(), space.clone()));
+        found
+    }
+
+    pub(crate) async fn recheck_job(&self, job: &CiJob) -> Result<(), Denied> {
+        if now_ms() >= job.ends_at_ms {
+            return Err(Denied::Expired);
+        }
+        if self
+            .replica()
+            .spaces
+            .get(&job.space)
+            .is_some_and(|settings| job.has_rule(settings))
+        {
+            return Ok(());
+        }
+        // The rule may be too new for the replica.
+        let settings = self
+            .space(&job.space)
+            .await
+            .map_err(|_| Denied::Unavailable)?;
+        job.has_rule(&settings).then_some(()).ok_or(Denied::Ended)
+    }
+}
+
+fn no_rule(claims: JobClaims<'_>, space: Option<&Space>) -> Error {
+    let [issuer, subject, id] = [
+        claims.text("iss"),
+        claims.text("sub"),
+        claims.repository_id(),
+    ]
+    .map(|it| it.unwrap_or("none"));
+    let place = space
+        .map(|space| format!(" of space {space}"))
+        .unwrap_or_default();
+    Error::Untrusted(format!(
+        "no trust rule{place} is for the issuer {issuer:.200} with the subject {subject:.200} or the repository ID {id:.20}"
+    ))
+}

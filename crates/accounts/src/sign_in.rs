@@ -1,0 +1,212 @@
+//! The accounts of people whom an identity provider has authenticated. Each sign-in sets their role and spaces from their groups.
+
+use std::collections::BTreeSet;
+
+use config::retry_on_conflict;
+use config::settings::OidcSettings;
+use config::store::{Precondition, Transaction, Write};
+use oidc::Person;
+use protocol::Space;
+use protocol::time::duration_ms;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use support::clock::now_ms;
+
+use crate::accounts::{parse, value};
+use crate::records::session::SessionLimits;
+use crate::records::user::{Email, Record};
+use crate::records::{Millis, key, session, space};
+use crate::{Accounts, Error, Identity, Role, SpaceSettings, Tokens, User, UserId, UserState, jwt};
+
+const STATE_CONTEXT: &str = "sign-in state";
+/// How long a person may stay at the provider.
+const STATE_AGE_MAX_MS: Millis = 10 * 60_000;
+
+/// What the groups of a person grant.
+#[derive(Default, PartialEq)]
+struct Grants {
+    role: Role,
+    spaces: BTreeSet<Space>,
+    viewer_spaces: BTreeSet<Space>,
+}
+
+impl Accounts {
+    /// Seals the state of a sign-in, so that any node can continue it and a stranger's attempt stores nothing.
+    ///
+    /// # Errors
+    /// [`Error::Vault`].
+    pub async fn seal_state(&self, state: &impl Serialize) -> Result<String, Error> {
+        let plain = value(&(now_ms() + STATE_AGE_MAX_MS, state))?;
+        Ok(jwt::encode(
+            &self
+                .inner
+                .vault
+                .cached_key()
+                .await?
+                .seal(STATE_CONTEXT, &plain),
+        ))
+    }
+
+    /// Opens what [`Self::seal_state`] returned.
+    ///
+    /// # Errors
+    /// [`Error::Oidc`] if it is too old or not of this cluster, [`Error::Vault`].
+    pub async fn open_state<T: DeserializeOwned>(&self, sealed: &str) -> Result<T, Error> {
+        let key = self.inner.vault.cached_key().await?;
+        let plain = jwt::decode(sealed).and_then(|sealed| key.open_current(STATE_CONTEXT, &sealed));
+        match plain.and_then(|plain| serde_json::from_slice::<(Millis, T)>(&plain).ok()) {
+            Some((expires_at_ms, state)) if now_ms() < expires_at_ms => Ok(state),
+            _ => Err(oidc::Error::SignIn(
+                "it took more than 10 minutes, or did not start here; sign in again".to_owned(),
+            )
+            .into()),
+        }
+    }
+
+    /// Starts the session of a person, and creates its account at the first one. A person without access loses all sessions and keys.
+    ///
+    /// # Errors
+    /// [`Error::NoGroup`], [`Error::Deleting`], [`Error::NoSigningKey`], [`Error::Store`].
+    pub async fn sign_in(
+        &self,
+        person: &Person,
+        settings: &OidcSettings,
+    ) -> Result<(User, Tokens), Error> {
+        let identity = Identity {
+            issuer: person.issuer.clone(),
+            subject: person.subject.clone(),
+        };
+        let email = person
+            .email
+            .clone()
+            .filter(|email| Email::parse(email).is_ok());
+        let email = email.unwrap_or_else(|| format!("{:.255}", person.subject));
+        let grants = self.grants_of(&person.groups, settings).await?;
+        let apply = |record: &mut Record| {
+            record.email.clone_from(&email);
+            record.role = grants.role;
+            record.spaces.clone_from(&grants.spaces);
+            record.viewer_spaces.clone_from(&grants.viewer_spaces);
+        };
+        if grants == Grants::default() {
+            if let Some(id) = self.user_of(&identity).await? {
+                self.change_user(&id, &[session::prefix_of(&id), key::prefix_of(&id)], apply)
+                    .await?;
+            }
+            return Err(Error::NoGroup {
+                email,
+                groups: format!("{:.300}", format!("{:?}", Vec::from_iter(&person.groups))),
+            });
+        }
+        let id = self.find_or_create(identity, &email).await?;
+        let user = self.change_user(&id, &[], apply).await?;
+        let limits = SessionLimits {
+            ends_at_ms: Some(now_ms() + duration_ms(settings.session_ttl)),
+            keys_end_at_ms: Some(now_ms() + duration_ms(settings.key_ttl)),
+        };
+        // The person's code is used up, so a conflict with another sign-in is not theirs to retry.
+        retry_on_conflict!("the user", {
+            let (entry, record) = self.user_record(&id).await?;
+            if record.state == UserState::Deleting {
+                return Err(Error::Deleting);
+            }
+            match self.start_session(&id, &entry, limits).await {
+                Err(Error::Conflict) => {}
+                tokens => return Ok((user, tokens?)),
+            }
+        })
+    }
+
+    /// Read from the store: a replica that lags could grant a space that the group has lost.
+    async fn grants_of(
+        &self,
+        groups: &BTreeSet<String>,
+        settings: &OidcSettings,
+    ) -> Result<Grants, Error> {
+        let is_in = |listed: &[String]| listed.iter().any(|group| groups.contains(group));
+        let mut grants = Grants::default();
+        if is_in(&settings.admin_groups) {
+            grants.role = Role::Admin;
+        }
+        for entry in self.inner.store.list(space::PREFIX).await?.entries {
+            let (Ok(space), Ok(of_space)) = (
+                entry.key[space::PREFIX.len()..].parse(),
+                parse::<SpaceSettings>(&entry),
+            ) else {
+                continue;
+            };
+            if is_in(&of_space.member_groups) {
+                grants.spaces.insert(space);
+            } else if is_in(&of_space.viewer_groups) {
+                grants.viewer_spaces.insert(space);
+            }
+        }
+        Ok(grants)
+    }
+
+    async fn user_of(&self, identity: &Identity) -> Result<Option<UserId>, Error> {
+        self.read(&identity.guard_key())
+            .await?
+            .as_ref()
+            .map(parse)
+            .transpose()
+    }
+
+    async fn find_or_create(&self, identity: Identity, email: &str) -> Result<UserId, Error> {
+        if let Some(id) = self.user_of(&identity).await? {
+            return Ok(id);
+        }
+        let (id, guard) = (UserId::random(), identity.guard_key());
+        let record = Record {
+            email: email.to_owned(),
+            identity: Some(identity.clone()),
+            created_at_ms: now_ms(),
+            ..Record::default()
+        };
+        let transaction = Transaction {
+            preconditions: vec![(guard.clone(), Precondition::Absent)],
+            writes: vec![
+                Write::Put(guard, value(&id)?),
+                Write::Put(id.record_key(), value(&record)?),
+            ],
+        };
+        // A concurrent sign-in may come first.
+        self.commit(transaction).await?;
+        self.user_of(&identity).await?.ok_or(Error::Conflict)
+    }
+
+    /// When the keys that a session creates expire at the latest.
+    pub(crate) async fn keys_end_at_ms(
+        &self,
+        user: &UserId,
+        session: &str,
+    ) -> Result<Option<Millis>, Error> {
+        let entry = self.read(&session::record_key(user, session)).await?;
+        match parse::<session::Record>(&entry.ok_or(Error::SessionEnded)?)?
+            .limits
+            .keys_end_at_ms
+        {
+            Some(end) if end <= now_ms() => Err(Error::Field {
+                field: "the sign-in",
+                value: "older than oidc.key_ttl".to_owned(),
+                expected: "a newer one to create a key",
+            }),
+            end => Ok(end),
+        }
+    }
+
+    pub(crate) fn require_passwords(&self) -> Result<(), Error> {
+        self.inner
+            .settings
+            .passwords
+            .then_some(())
+            .ok_or(Error::PasswordsOff)
+    }
+
+    pub(crate) async fn require_local(&self, id: &UserId) -> Result<(), Error> {
+        let (_, record) = self.user_record(id).await?;
+        record
+            .identity
+            .map_or(Ok(()), |_| Err(Error::ManagedByProvider))
+    }
+}

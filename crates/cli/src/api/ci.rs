@@ -1,0 +1,197 @@
+//! The credential of a CI job: its OIDC token, exchanged for a token of the space whenever a request needs a fresh one.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use http_client::ChosenBy;
+use protocol::Space;
+use reqwest::Method;
+use reqwest::header::HeaderValue;
+use serde::Deserialize;
+use serde_json::json;
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+
+use super::{Api, Call, Endpoint, discover, token};
+use crate::failure::{Exit, Failure};
+use crate::options::Options;
+
+const GITHUB_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a failed exchange is not repeated.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+const RULES_HINT: &str =
+    "`hearth trust list` shows the rules of a space, and an admin adds one with `hearth trust add`";
+
+/// A job that can show an OIDC token.
+pub(crate) struct CiJob {
+    source: Source,
+    last: Mutex<Option<Exchange>>,
+}
+
+enum Source {
+    /// `HEARTH_ID_TOKEN`, as GitLab's `id_tokens` sets it.
+    Variable(String),
+    GitHub {
+        url: String,
+        credential: String,
+    },
+}
+
+struct Exchange {
+    space: Space,
+    authorization: Result<HeaderValue, Failure>,
+    renew_at: Instant,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Exchanged {
+    token: String,
+    expires_in_seconds: u32,
+}
+
+#[derive(Deserialize)]
+struct GitHubToken {
+    value: String,
+}
+
+/// The audience that names a cluster. It is not the node's to choose, or it could ask for a token of another service.
+pub(crate) fn default_audience(options: &Options) -> String {
+    variable("HEARTH_OIDC_AUDIENCE").unwrap_or_else(|| options.api.origin().ascii_serialization())
+}
+
+/// The hint for a job that has no OIDC token.
+pub(super) fn set_up_hint() -> Option<String> {
+    let services = [
+        ("GITHUB_ACTIONS", "the permission `id-token: write`"),
+        ("GITLAB_CI", "HEARTH_ID_TOKEN in `id_tokens`"),
+    ];
+    let (_, needed) = services
+        .into_iter()
+        .find(|(name, _)| variable(name).is_some())?;
+    Some(format!("to use a trust rule, this job needs {needed}"))
+}
+
+impl CiJob {
+    pub(crate) fn from_environment() -> Option<Arc<Self>> {
+        let source = match variable("HEARTH_ID_TOKEN") {
+            Some(token) => Source::Variable(token),
+            None => Source::GitHub {
+                url: variable("ACTIONS_ID_TOKEN_REQUEST_URL")?,
+                credential: variable("ACTIONS_ID_TOKEN_REQUEST_TOKEN")?,
+            },
+        };
+        Some(Arc::new(Self {
+            source,
+            last: Mutex::default(),
+        }))
+    }
+
+    /// The value of `Authorization`. Boxed, since the exchange is a request too.
+    pub(super) fn authorization<'a>(
+        &'a self,
+        options: &'a Options,
+    ) -> BoxFuture<'a, Result<HeaderValue, Failure>> {
+        Box::pin(async move {
+            let mut last = self.last.lock().await;
+            if let Some(last) = last
+                .as_ref()
+                .filter(|it| it.space == options.space && Instant::now() < it.renew_at)
+            {
+                return last.authorization.clone();
+            }
+            let exchanged = self.exchange(options).await;
+            let pause = exchanged.as_ref().map_or(RETRY_INTERVAL, |it| {
+                Duration::from_secs(it.expires_in_seconds.into()) / 2
+            });
+            let authorization = exchanged.and_then(|it| token::of_login(&it.token));
+            *last = Some(Exchange {
+                space: options.space.clone(),
+                authorization: authorization.clone(),
+                renew_at: Instant::now() + pause,
+            });
+            authorization
+        })
+    }
+
+    async fn exchange(&self, options: &Options) -> Result<Exchanged, Failure> {
+        let audience = default_audience(options);
+        let (token, hint) = match &self.source {
+            Source::Variable(token) => (
+                token.clone(),
+                "the token is that of HEARTH_ID_TOKEN".to_owned(),
+            ),
+            Source::GitHub { url, credential } => {
+                let token = request_from_github(url, credential, &audience)
+                    .await
+                    .map_err(|error| {
+                        Failure::new(
+                            Exit::Unauthorised,
+                            format!(
+                                "GitHub gives this job no OIDC token: {}",
+                                support::root_cause(&error.without_url())
+                            ),
+                        )
+                    })?;
+                (
+                    token,
+                    format!(
+                        "the token has the audience {audience}; HEARTH_OIDC_AUDIENCE sets another"
+                    ),
+                )
+            }
+        };
+        // A command may send requests before it has read its space from `hearth.toml`.
+        let space = Some(&options.space).filter(|space| **space != Space::default_space());
+        let body = json!({"token": token, "space": space})
+            .to_string()
+            .into_bytes();
+        let call = Call::new(Method::POST, &["api", "v1", "oidc", "exchange"], Some(body));
+        let mut options = options.clone();
+        if options.assumed.contains(&Endpoint::Functions) {
+            discover(&mut options).await?;
+        }
+        let answer = Api::functions(&options)?
+            .call(call)
+            .await?
+            .accept()
+            .map_err(|failure| {
+                let mut refusal = Failure::new(
+                    failure.exit,
+                    format!("the job's OIDC token is refused: {}", failure.message),
+                );
+                refusal
+                    .hints
+                    .extend(failure.message.contains("audience").then_some(hint));
+                refusal.hint(RULES_HINT)
+            })?;
+        answer.json()
+    }
+}
+
+async fn request_from_github(
+    url: &str,
+    credential: &str,
+    audience: &str,
+) -> reqwest::Result<String> {
+    let client = http_client::build(&ChosenBy::Operator, |it| it.timeout(GITHUB_TIMEOUT).build())?;
+    let request = client
+        .get(url)
+        .query(&[("audience", audience)])
+        .bearer_auth(credential);
+    let token: GitHubToken = request.send().await?.error_for_status()?.json().await?;
+    Ok(token.value)
+}
+
+fn variable(name: &str) -> Option<String> {
+    let value = std::env::var(name).ok()?;
+    Some(value.trim().to_owned()).filter(|value| !value.is_empty())
+}
+
+impl fmt::Debug for CiJob {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("CiJob").finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,144 @@
+//! `hearth trust …`: manages the rules by which CI jobs get a token of a space.
+
+use clap::{Args, Subcommand};
+use protocol::TrustRule;
+use reqwest::Method;
+use serde_json::{Value, json};
+
+use crate::api::{Api, Call, default_audience};
+use crate::console::Console;
+use crate::failure::Failure;
+use crate::options::Options;
+use crate::records::{self, List, text};
+
+/// Subcommands of `hearth trust`.
+#[derive(Debug, Clone, Subcommand)]
+pub enum TrustCommand {
+    /// Let the jobs of a repository act as members of the space; for admins
+    Add(AddArgs),
+
+    /// List the trust rules of the space
+    List,
+
+    /// Remove a trust rule, and end its tokens; for admins
+    Remove {
+        /// Name of the rule
+        #[arg(value_name = "NAME")]
+        name: String,
+    },
+}
+
+/// Arguments of `hearth trust add`.
+#[derive(Debug, Clone, Args)]
+pub struct AddArgs {
+    /// Name of the rule
+    #[arg(value_name = "NAME")]
+    name: String,
+
+    /// Issuer of the jobs' tokens: `github`, `gitlab`, or a URL
+    #[arg(long, value_name = "ISSUER")]
+    issuer: String,
+
+    /// Audience of the jobs' tokens [default: the URL of the config API, as this command reaches it]
+    #[arg(long, value_name = "AUDIENCE")]
+    audience: Option<String>,
+
+    /// Number of the repository or project; needs --branch, --tag or --environment
+    #[arg(long, value_name = "ID", required_unless_present = "subject")]
+    repository_id: Option<String>,
+
+    /// Branch of the job
+    #[arg(long, value_name = "NAME", conflicts_with = "tag")]
+    branch: Option<String>,
+
+    /// Tag of the job; a final `*` matches any rest
+    #[arg(long, value_name = "NAME")]
+    tag: Option<String>,
+
+    /// Deployment environment of the job
+    #[arg(long, value_name = "NAME")]
+    environment: Option<String>,
+
+    /// Exact subject of the jobs' tokens, for any CI service
+    #[arg(long, value_name = "SUBJECT")]
+    subject: Option<String>,
+}
+
+/// Runs one of the subcommands.
+///
+/// # Errors
+/// The subcommand's.
+pub(crate) async fn run(
+    options: &Options,
+    command: &TrustCommand,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    let space = options.space.as_str();
+    let path = ["v1", "spaces", space, "trust-rules"];
+    match command {
+        TrustCommand::Add(args) => {
+            let rule = args.clone().into_rule(options);
+            rule.check().map_err(Failure::usage)?;
+            let call = Call::new(
+                Method::POST,
+                &path,
+                Some(json!(rule).to_string().into_bytes()),
+            );
+            let answer = Api::config(options)?.call(call).await?.accept()?;
+            if options.json {
+                return Ok(console.json(&answer.text())?);
+            }
+            Ok(console.text(&format!(
+                "added {} to space {space}, for tokens with the audience {}",
+                rule.name, rule.audience
+            ))?)
+        }
+        TrustCommand::List => {
+            let list = List {
+                path: &path,
+                member: "trustRules",
+                none: format!("space {space} has no trust rules; `hearth trust add` adds one"),
+                heading: ["NAME", "ISSUER", "AUDIENCE", "JOBS"],
+                row,
+            };
+            list.print(options, console).await
+        }
+        TrustCommand::Remove { name } => {
+            let path = [&path[..], &[name]].concat();
+            records::delete(options, Call::delete(&path), name, console).await
+        }
+    }
+}
+
+impl AddArgs {
+    fn into_rule(self, options: &Options) -> TrustRule {
+        TrustRule {
+            name: self.name,
+            id: String::new(),
+            issuer: match self.issuer.to_ascii_lowercase().as_str() {
+                "github" => "https://token.actions.githubusercontent.com".to_owned(),
+                "gitlab" => "https://gitlab.com".to_owned(),
+                _ => self.issuer,
+            },
+            audience: self.audience.unwrap_or_else(|| default_audience(options)),
+            subject: self.subject,
+            repository_id: self.repository_id,
+            branch: self.branch,
+            tag: self.tag,
+            environment: self.environment,
+        }
+    }
+}
+
+fn row(rule: &Value) -> [String; 4] {
+    let fields = ["subject", "repositoryId", "branch", "tag", "environment"].iter();
+    let pinned: Vec<_> = fields
+        .filter_map(|field| Some(format!("{field}={}", rule[field].as_str()?)))
+        .collect();
+    [
+        text(&rule["name"]),
+        text(&rule["issuer"]),
+        text(&rule["audience"]),
+        pinned.join(" "),
+    ]
+}

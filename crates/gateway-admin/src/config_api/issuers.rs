@@ -1,0 +1,60 @@
+//! Reports identity providers whose keys cannot be fetched. No change is refused for that, since a provider may be down for a moment.
+
+use std::collections::BTreeSet;
+
+use axum::response::Response;
+use futures_util::future::join_all;
+use gateway_core::{Shared, headers};
+use protocol::api::{Finding, Findings, Severity};
+
+use super::WARNING;
+
+const CHECK: &str = "identity_providers";
+const PROBES_MAX: usize = 64;
+
+/// Adds a warning for each of these issuers that fails.
+pub(super) async fn with_warnings(
+    shared: &Shared,
+    issuers: impl IntoIterator<Item = String>,
+    mut response: Response,
+) -> Response {
+    for problem in probe(shared, &issuers.into_iter().collect()).await {
+        response
+            .headers_mut()
+            .append(WARNING, headers::text(&problem));
+    }
+    response
+}
+
+/// Checks the issuers of domains, routes and sign-ins, as this node reaches them.
+pub(super) async fn add_findings(shared: &Shared, report: &mut Findings) {
+    let issuers = shared.node.registry().jwt_issuers();
+    if issuers.is_empty() && shared.sign_in.is_none() {
+        return;
+    }
+    let mut problems = probe(shared, &issuers).await;
+    if let Some(sign_in) = &shared.sign_in
+        && let Err(error) = sign_in.probe().await
+    {
+        problems.push(format!("nobody can sign in through oidc.issuer: {error}"));
+    }
+    report.checks.push(CHECK.to_owned());
+    report.findings.extend(problems.into_iter().map(|problem| Finding {
+        severity: Severity::Warning,
+        check: CHECK.to_owned(),
+        node: Some(shared.node.name().to_string()),
+        problem,
+        remedy: "check the provider and the spelling of its issuer; list its host, without a port, in outbound.allow if it is on a machine of the cluster".to_owned(),
+    }));
+}
+
+async fn probe(shared: &Shared, issuers: &BTreeSet<String>) -> Vec<String> {
+    let mut probes = Vec::new();
+    for issuer in issuers.iter().take(PROBES_MAX) {
+        probes.push(async move {
+            let error = shared.verifier.probe(issuer).await.err()?;
+            Some(format!("the keys of {issuer} cannot be fetched: {error}"))
+        });
+    }
+    join_all(probes).await.into_iter().flatten().collect()
+}

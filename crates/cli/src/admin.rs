@@ -284,7 +284,7 @@ async fn user_id(options: &Options, user: &str) -> Result<String, Failure> {
     let message = match ids.as_slice() {
         [id] => return Ok(id.clone()),
         [] => format!("no user has the email address {user}"),
-        // An import by an earlier version may have left them.
+        // The email of an account of an identity provider is not unique.
         _ => format!("several users have the email address {user}, expected one of their IDs"),
     };
     Err(Failure::new(Exit::Failed, message).hint("`hearth admin users` lists the users"))
@@ -334,7 +334,10 @@ async fn list(options: &Options, console: &mut Console<'_>) -> Result<(), Failur
         spaces.extend(viewed.iter().map(|space| format!("{space}(viewer)")));
         [
             text(&user["id"]),
-            text(&user["email"]),
+            match user["identity"]["subject"].as_str() {
+                Some(subject) => format!("{} (OIDC {subject})", text(&user["email"])),
+                None => text(&user["email"]),
+            },
             text(&user["role"]),
             text(&user["state"]),
             spaces.join(","),

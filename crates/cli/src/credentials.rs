@@ -34,6 +34,9 @@ pub(crate) struct Login {
     /// The default space of this login, if it is not `default`. Earlier versions neither store nor read it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) space: Option<Space>,
+    /// Whether the user signed in through the identity provider.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_federated: bool,
 }
 
 /// The response to a login or a refresh.
@@ -88,6 +91,16 @@ impl Login {
             refresh_token: given.refresh_token,
             expires_at_ms: now_ms().saturating_add(expires_in),
             space: None,
+            is_federated: false,
+        }
+    }
+
+    /// The command that logs this user in again.
+    pub(crate) fn command(&self) -> String {
+        if self.is_federated {
+            "hearth login".to_owned()
+        } else {
+            format!("hearth login {}", self.email)
         }
     }
 
@@ -127,12 +140,13 @@ pub(crate) async fn find(options: &Options) -> Result<Option<Login>, Failure> {
         held.put(options, None)?;
         let message = format!("the session of {} has ended", login.email);
         let failure = Failure::new(Exit::Unauthorised, message);
-        return Err(failure.hint(format!("log in again with `hearth login {}`", login.email)));
+        return Err(failure.hint(format!("log in again with `{}`", login.command())));
     }
     let login = Login {
         // `--api` may name another cluster.
         api: login.api,
         space: login.space,
+        is_federated: login.is_federated,
         ..Login::new(options, &login.email, answer.accept()?.json()?)
     };
     held.put(options, Some(login.clone()))?;

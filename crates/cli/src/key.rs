@@ -45,7 +45,7 @@ pub struct CreateArgs {
     #[arg(long = "only-space", value_name = "SPACE")]
     spaces: Vec<Space>,
 
-    /// Time until the key expires, such as `30days` [default: never]
+    /// Time until the key expires, such as `30days` [default: never; with an identity provider, `oidc.key_ttl` after the sign-in]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     expires_in: Option<Duration>,
 
@@ -120,6 +120,18 @@ async fn create(
     console.out.make_private();
     let call = Call::new(Method::POST, &PATH, Some(body));
     let answer = Api::functions(options)?.call(call).await?.accept()?;
+    if let (None, Some(at_ms)) = (
+        args.expires_in,
+        answer.json::<Value>()?["expiresAtMs"].as_u64(),
+    ) {
+        let at = humantime::format_rfc3339_seconds(
+            std::time::UNIX_EPOCH + std::time::Duration::from_millis(at_ms),
+        );
+        writeln!(
+            console.err,
+            "warning: the key expires at {at}, since you signed in through an identity provider (oidc.key_ttl)"
+        )?;
+    }
     if options.json {
         return Ok(console.json(&answer.text())?);
     }

@@ -13,12 +13,19 @@ use crate::options::Options;
 use crate::password::PasswordArgs;
 use crate::user::Me;
 
+mod browser;
+
 /// Arguments of `hearth login`.
 #[derive(Debug, Clone, Args)]
+#[command(mut_arg("password_file", |file| file.requires("email")))]
 pub struct LoginArgs {
-    /// Email address of the user
+    /// Email address of a user with a password; without it, you sign in through the identity provider in a browser
     #[arg(value_name = "EMAIL")]
-    email: String,
+    email: Option<String>,
+
+    /// Only print the address of the sign-in, as when the output is no terminal
+    #[arg(long, conflicts_with = "email")]
+    no_browser: bool,
 
     #[command(flatten)]
     password: PasswordArgs,
@@ -33,16 +40,14 @@ pub(crate) async fn login(
     args: &LoginArgs,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let password = args.password.read(console)?;
-    let body = json!({ "email": args.email, "password": password }).to_string();
-    let path = ["api", "v1", "users", "login"];
-    let call = Call::new(Method::POST, &path, Some(body.into_bytes()));
-    let answer = Api::functions(options)?.call(call).await?.accept()?;
-    let mut login = Login::new(options, &args.email, answer.json()?);
+    let mut login = match &args.email {
+        Some(email) => with_password(options, email, &args.password.read(console)?).await?,
+        None => browser::sign_in(options, args.no_browser, console).await?,
+    };
     login.space = own_space_without_default(options, &login).await;
-    let space = login.space.clone();
+    let (email, space) = (login.email.clone(), login.space.clone());
     credentials::store(options, login)?;
-    console.text(&format!("logged in as {}", args.email))?;
+    console.text(&format!("logged in as {email}"))?;
     if let Some(space) = space.filter(|_| options.selected_space.is_none()) {
         writeln!(
             console.err,
@@ -50,6 +55,23 @@ pub(crate) async fn login(
         )?;
     }
     Ok(())
+}
+
+async fn with_password(options: &Options, email: &str, password: &str) -> Result<Login, Failure> {
+    let body = json!({ "email": email, "password": password }).to_string();
+    let path = ["api", "v1", "users", "login"];
+    let call = Call::new(Method::POST, &path, Some(body.into_bytes()));
+    let answer = Api::functions(options)?
+        .call(call)
+        .await?
+        .accept()
+        .map_err(|failure| {
+            if !failure.message.contains("auth.passwords") {
+                return failure;
+            }
+            Failure::new(failure.exit, failure.message).hint("run `hearth login` without an email")
+        })?;
+    Ok(Login::new(options, email, answer.json()?))
 }
 
 /// The user's own space, if the user has no access to the space `default`. If the API does not say so, the login still succeeds.

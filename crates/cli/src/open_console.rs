@@ -47,9 +47,14 @@ pub(crate) async fn run(
     if args.no_browser || !console.is_terminal {
         return Ok(());
     }
+    open_browser(&url, console)
+}
+
+/// Opens a URL in the user's browser, or warns that it cannot.
+pub(crate) fn open_browser(url: &str, console: &mut Console<'_>) -> Result<(), Failure> {
     // Not waited for: it may run as long as the browser does.
     let opened = Command::new(OPENER)
-        .arg(&url)
+        .arg(url)
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .stderr(Stdio::null())

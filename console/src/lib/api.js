@@ -54,7 +54,7 @@ export function setCredential(next) {
 
 export const hasCredential = () => Boolean(credential);
 
-/** Whether a user has signed in with a password, which managing API keys requires. */
+/** Whether a user has signed in as a person, which managing API keys requires. */
 export const hasUserSession = () => Boolean(credential?.refreshToken);
 
 /**

@@ -2,6 +2,7 @@
 // A cookie would also go to functions on the other ports of the host.
 
 const KEY = 'hearth.session';
+const ATTEMPT_KEY = 'hearth.sign-in';
 
 /** @typedef {{ token: string, refreshToken?: string }} SavedSession */
 
@@ -24,4 +25,14 @@ export function saveSession(session) {
   } catch {
     // The browser forbids storage, so the session ends with the page.
   }
+}
+
+/** @param {Fields} attempt a sign-in for which this tab leaves for the identity provider */
+export const saveAttempt = (attempt) => sessionStorage.setItem(ATTEMPT_KEY, JSON.stringify(attempt));
+
+/** @returns {Partial<Fields>} */
+export function takeAttempt() {
+  const saved = sessionStorage.getItem(ATTEMPT_KEY);
+  sessionStorage.removeItem(ATTEMPT_KEY);
+  return JSON.parse(saved ?? '{}');
 }

@@ -1,6 +1,7 @@
 import { Pending } from '../components/Pending.js';
 import { access } from '../lib/api.js';
 import { html } from '../lib/html.js';
+import { finishSignIn } from '../lib/provider-sign-in.js';
 import { loadAccess } from '../lib/session.js';
 import { useStore } from '../lib/store.js';
 import { SignInPage } from '../pages/sign-in/SignInPage.js';
@@ -12,13 +13,14 @@ import { Shell } from './Shell.js';
 export function App() {
   const caller = useStore(access);
   const [error, setError] = useState();
+  const [refusal, setRefusal] = useState();
   const connect = () => loadAccess().catch((error) => (error.status === 401 ? access.set(null) : setError(error)));
-  useEffect(() => void connect(), []);
+  useEffect(() => void finishSignIn().catch(setRefusal).then(connect), []);
   if (caller) return html`<${Shell} caller=${caller} />`;
   return html`
     <main class="sign-in stack">
       <${Brand} />
-      ${caller === null ? html`<${SignInPage} />` : html`<${Pending} resource=${{ error, reload: connect }} />`}
+      ${caller === null ? html`<${SignInPage} refusal=${refusal} />` : html`<${Pending} resource=${{ error, reload: connect }} />`}
     </main>
   `;
 }

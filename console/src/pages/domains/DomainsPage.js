@@ -29,6 +29,11 @@ const COLUMNS = [
   },
   { title: 'Function', cell: (row) => html`<${FunctionLink} ...${row} />` },
   {
+    title: 'Requires',
+    cell: ({ jwt, authorizerId }) =>
+      [jwt && `JWT of ${jwt.issuer}`, authorizerId && `authorizer ${authorizerId}`].filter(Boolean).join(', ') || '–',
+  },
+  {
     title: 'Certificate',
     kind: 'wide',
     cell: ({ certificate }) => (certificate ? html`<${Certificate} certificate=${certificate} />` : '–'),

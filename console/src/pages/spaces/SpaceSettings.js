@@ -46,6 +46,10 @@ export function SpaceSettings({ space }) {
     <//>
   `;
   const facts = Object.fromEntries(LABELS.map(([name, label]) => [label, limits[name] ?? 'no limit of its own']));
+  const { memberGroups, viewerGroups, trustRules } = settings.data;
+  if (memberGroups) facts['Groups of members'] = memberGroups.join(', ');
+  if (viewerGroups) facts['Groups of viewers'] = viewerGroups.join(', ');
+  if (trustRules) facts['Trust rules for CI'] = trustRules.map((rule) => rule.name).join(', ');
   return html`
     <${Card} title="Settings of ${space}" actions=${isAdmin() && editButton}><${Facts} facts=${{ Events: events, ...facts }} /><//>
   `;

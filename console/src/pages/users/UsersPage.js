@@ -36,6 +36,7 @@ export function UsersPage({ space, query }) {
   /** @type {Column<Api['User']>[]} */
   const columns = [
     { title: 'User', cell: (user) => user.email },
+    { title: 'Signs in with', cell: (user) => (user.identity ? new URL(user.identity.issuer).host : 'password') },
     { title: 'Role', cell: (user) => html`<${Badge} state=${user.state === 'active' ? user.role : user.state} />` },
     { title: 'Member of', cell: (user) => listSpaces(user).join(', ') || '–' },
     { title: 'Created', cell: (user) => html`<${Time} at=${user.createdAtMs} />` },
@@ -43,10 +44,13 @@ export function UsersPage({ space, query }) {
       title: 'Actions',
       kind: 'actions',
       cell: (user) => html`
-        <${DialogButton} label="Edit" title="Edit ${user.email}" submit="Save" onSubmit=${saver(user)}>
+        ${
+          !user.identity &&
+          html`<${DialogButton} label="Edit" title="Edit ${user.email}" submit="Save" onSubmit=${saver(user)}>
           <${Field} label="Role" name="role" options=${ROLES} defaultValue=${user.role} />
           <${Field} label="New password" name="password" type="password" autocomplete="new-password" hint="Leave it empty to keep the password." />
-        <//>
+        <//>`
+        }
         <${DeleteButton} name=${user.email} target="/v1/users/${user.id}" onDone=${list.reload}>
           The user's keys, and everything in the user's own space, are deleted as well.
         <//>

@@ -10,6 +10,11 @@ use tokio::process::Command;
 async fn run(name: &str, queue: &str) -> String {
     let builder = Sandbox::builder().nodes(3).auth_required();
     let sandbox = builder.env("HEARTH_QUEUE__BACKEND", queue).start().await;
+    browser::printed_by(name, command(name, &sandbox)).await
+}
+
+/// The command that runs a program on a cluster.
+pub(crate) fn command(name: &str, sandbox: &Sandbox) -> Command {
     let describe = |node: &Node| {
         json!({
             "name": node.name(), "pid": node.process_id(),
@@ -21,7 +26,7 @@ async fn run(name: &str, queue: &str) -> String {
     let mut command = Command::new("node");
     command.arg(programs.join(name));
     command.arg(json!({"nodes": nodes, "dir": sandbox.dir()}).to_string());
-    browser::printed_by(name, command).await
+    command
 }
 
 /// With `embedded`, each node has dead letters of its own.

@@ -26,6 +26,7 @@ mod life;
 mod machines;
 mod misbehaving;
 mod new;
+mod oidc;
 mod openapi;
 mod package;
 mod partition;

@@ -8,9 +8,13 @@ import { WAIT_MS_MAX } from './wait.js';
 
 const HOST = 'hearth.test';
 
-const browser = await chromium.launch({
+export const browser = await chromium.launch({
   executablePath: execFileSync('sh', ['-c', 'command -v chromium'], { encoding: 'utf8' }).trim(),
-  args: [`--host-resolver-rules=MAP ${HOST} 127.0.0.1, MAP * ~NOTFOUND`, '--no-proxy-server', '--disable-gpu'],
+  args: [
+    `--host-resolver-rules=MAP ${HOST} 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1`,
+    '--no-proxy-server',
+    '--disable-gpu',
+  ],
 });
 const problems = [];
 

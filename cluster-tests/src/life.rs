@@ -10,6 +10,7 @@ mod clients;
 mod containers;
 mod plan;
 mod repairs;
+mod tokens;
 
 use std::fmt::{self, Write};
 use std::path::{Path, PathBuf};
@@ -25,6 +26,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::clock::Clock;
+use crate::issuer::Issuer;
 use crate::machines::{Machine, Site, WAIT_MAX, wait_healthy};
 use crate::node::Node;
 use crate::process::with_environment;
@@ -56,6 +58,7 @@ struct Life {
     machines: [Machine; 3],
     clocks: [Clock; 3],
     application: Application,
+    issuer: Issuer,
     history: Mutex<History>,
     locks: actions::Locks,
     /// Only with containers. Dropped before the site, whose namespace an engine uses.
@@ -159,8 +162,14 @@ pub async fn run(plan: Plan, instances: Instances, programs: &Path) -> Outcome {
 impl Life {
     async fn start(instances: Instances, programs: &Path) -> Self {
         let mut site = Site::namespaces(3).set("node.labels.runtime=native");
+        let issuer = Issuer::start(site.test_address())
+            .await
+            .expect("start the identity provider");
         let [n1, n2] = site.machines();
-        let (mut engines, mut env) = (None, Vec::new());
+        let (mut engines, mut env) = (
+            None,
+            vec![("SSL_CERT_FILE".to_owned(), issuer.certificate_file())],
+        );
         if instances == Instances::Containers {
             let Engines { builder, of_n3, .. } =
                 engines.insert(Engines::start(&site, programs).await);
@@ -183,18 +192,26 @@ impl Life {
         let features = read_features(first).await;
         tokio::join!(second.join(&token), third.join(&token));
         wait_healthy(&machines.each_ref()).await;
-        let application =
-            Application::create(site.dir(), programs, site.test_address(), features).await;
+        let application = Application::create(
+            site.dir(),
+            programs,
+            site.test_address(),
+            features,
+            &issuer.url,
+        )
+        .await;
         let life = Self {
             machines,
             clocks,
             application,
+            issuer,
             history: Mutex::default(),
             locks: actions::Locks::default(),
             engines,
             site,
         };
         life.set_up_application().await;
+        life.set_up_tokens().await;
         life
     }
 
@@ -205,8 +222,10 @@ impl Life {
         self.wait_for_notifications().await;
         self.expect(Check::DoctorIsClean, SETTLED, || async {
             let mut findings = self.machines[0].doctor().await.findings;
-            // It depends on the machine of the test.
-            findings.retain(|finding| finding.check != "disk");
+            // The disk depends on the machine of the test, and the provider is down on purpose.
+            findings.retain(|finding| {
+                !["disk", "identity_providers"].contains(&finding.check.as_str())
+            });
             findings.first().map(|finding| format!("{finding:?}"))
         })
         .await;

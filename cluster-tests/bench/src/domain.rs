@@ -114,7 +114,7 @@ async fn create_domain(sandbox: &Sandbox) -> anyhow::Result<Subject> {
 }
 
 /// Checks that the function answers a request.
-async fn check(subject: &Subject) -> anyhow::Result<()> {
+pub(super) async fn check(subject: &Subject) -> anyhow::Result<()> {
     let (head, body) = load::once(subject).await?;
     ensure!(head.status == 200 && body == ANSWER, "{head:?} {body:?}");
     Ok(())

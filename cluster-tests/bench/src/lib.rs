@@ -21,6 +21,7 @@ mod function;
 mod growth;
 mod http;
 mod jobs;
+mod jwt;
 mod lambda;
 mod load;
 mod loss;
@@ -149,6 +150,10 @@ pub async fn run(selection: &Selection) -> anyhow::Result<Report> {
     .await?;
     run.part(&registry::NAMES, async |report| {
         registry::measure(selection, report).await
+    })
+    .await?;
+    run.part(&jwt::NAMES, async |report| {
+        jwt::measure(selection, cores, report).await
     })
     .await?;
     run.part(&alias::NAMES, async |report| {

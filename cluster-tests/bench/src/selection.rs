@@ -7,7 +7,8 @@ use anyhow::ensure;
 use super::cell::Comparison;
 use super::{
     alias, aws, backlogs, capacity, checks, cold, costs, domain, emit, footprint, frozen, growth,
-    jobs, lambda, loss, native, queues, registry, scale, tls, traces, variants, workflows, zip,
+    jobs, jwt, lambda, loss, native, queues, registry, scale, tls, traces, variants, workflows,
+    zip,
 };
 
 /// The selected rows, and the length of the measurements.
@@ -119,6 +120,7 @@ pub fn names() -> Vec<String> {
         .chain(&workflows::waiting::NAMES)
         .chain(&backlogs::NAMES)
         .chain(&registry::NAMES)
+        .chain(&jwt::NAMES)
         .chain(&alias::NAMES)
         .chain(&growth::NAMES)
         .chain(&capacity::NAMES)

@@ -15,6 +15,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::containers::{IMAGE, RUNTIMES};
+use crate::issuer::AUDIENCE;
 use crate::process::with_environment;
 
 pub(super) const DOMAIN: &str = "shop.example.com";
@@ -34,6 +35,7 @@ pub(super) struct Application {
     listener: TcpListener,
     /// The names of the features that the nodes have.
     features: Vec<String>,
+    issuer: String,
     /// The step of a workflow, as `ID/STEP`, whose line gets an error in response.
     failing_step: Mutex<Option<String>>,
 }
@@ -45,6 +47,7 @@ impl Application {
         programs: &Path,
         address: Ipv4Addr,
         features: Vec<String>,
+        issuer: &str,
     ) -> Self {
         let dir = site.join("shop");
         fs::create_dir(&dir).expect("make the directory of the application");
@@ -57,6 +60,7 @@ impl Application {
                 .await
                 .expect("listen for the record"),
             features,
+            issuer: issuer.to_owned(),
             failing_step: Mutex::default(),
         }
     }
@@ -103,7 +107,12 @@ impl Application {
     pub(super) fn write_manifest(&self, release: &str, has_report: bool) {
         let (dir, programs) = (self.dir.display(), self.programs.display());
         let record = self.record_address();
-        let [in_order, on_failure] = [
+        let jwt = format!(
+            r#"jwt = {{ issuer = "{}", audience = "{AUDIENCE}" }}"#,
+            self.issuer
+        );
+        let [jwt, in_order, on_failure] = [
+            (Feature::Oidc, jwt.as_str()),
             (Feature::Groups, "delivery.concurrentPerGroup = 1"),
             (
                 Feature::WorkflowDestinations,
@@ -137,6 +146,7 @@ impl Application {
 
 {web}
 domains = ["{DOMAIN}"]
+{jwt}
 health = "/healthz"
 scaling.min = 1
 secrets = [{{ name = "password", env = "PASSWORD" }}]

@@ -37,9 +37,14 @@ pub(super) enum Check {
     DoctorIsClean,
     NothingIsLeft,
     InstancesRun,
+    TokenIsRequired,
 }
 
-pub(super) const PROMISES: [(Check, &str); 19] = [
+pub(super) const PROMISES: [(Check, &str); 20] = [
+    (
+        Check::TokenIsRequired,
+        "the site serves nobody without a token, and a CI job stays in its space",
+    ),
     (
         Check::VisitSucceeds,
         "visits fail only during a fault, and not in a pause of up to 4 s",
@@ -177,6 +182,7 @@ impl Check {
     pub(super) fn feature(self) -> Option<Feature> {
         match self {
             Self::GroupKeepsOrder => Some(Feature::Groups),
+            Self::TokenIsRequired => Some(Feature::Oidc),
             Self::PauseHolds => Some(Feature::Pause),
             Self::WorkflowResumes | Self::FailureIsNotified => Some(Feature::WorkflowResume),
             _ => None,

@@ -31,7 +31,7 @@ const BURST_INTERVAL: Duration = Duration::from_secs(5);
 const GROUPED_JOBS_PER_FAILURE: usize = 2 * BURST_LEN;
 const FAILING_MS: u64 = 1000;
 /// Longer than any pause.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// Longer than any run, and shorter than the error of a wrong clock.
 pub(super) const LONG_WAIT_SECONDS: u32 = 3600;
 
@@ -81,7 +81,7 @@ impl Life {
         });
         let groups = (0..GROUPS).filter(|_| life.application.supports(Some(Feature::Groups)));
         let senders = groups.map(|group| life.send_group(group, stop));
-        tokio::join!(join_all(clients), join_all(senders));
+        tokio::join!(join_all(clients), join_all(senders), life.use_tokens(stop));
     }
 
     /// Sends the jobs of a group one after another, each through the next machine.
@@ -106,7 +106,10 @@ impl Life {
     pub(super) async fn visit(&self, machine: &Machine) -> Result<String, String> {
         let (node, deadline) = (machine.node(), Instant::now() + REQUEST_TIMEOUT);
         let answer = loop {
-            let request = node.client().get(node.events_url("/"));
+            let request = node
+                .client()
+                .get(node.events_url("/"))
+                .bearer_auth(self.issuer.token(json!({"sub": "visitor"})));
             let request = request.header("host", DOMAIN).timeout(REQUEST_TIMEOUT);
             match request.send().await {
                 // This client waits for a handshake for less than a short pause, unlike a browser.

@@ -61,6 +61,8 @@ nav:
       - guides/versions.md
       - guides/scaling.md
       - guides/users.md
+      - guides/jwt.md
+      - guides/ci.md
       - guides/cloud-providers.md
       - guides/plugins.md
   - AWS Lambda:
@@ -87,6 +89,7 @@ nav:
       - operate/network.md
       - operate/tls.md
       - operate/security.md
+      - operate/sign-in.md
       - operate/images.md
       - operate/queues.md
       - operate/limits.md

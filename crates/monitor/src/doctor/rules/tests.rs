@@ -205,7 +205,7 @@ fn checks_without_facts_do_not_count_as_passed() {
         executions: None,
         ..healthy(&settings)
     };
-    let expected = "client_tls cluster_secret disk drains firewall nodes paused_functions queue settings sign_up versions workflow_archives workflow_quota";
+    let expected = "client_tls cluster_secret disk drains firewall nodes paused_functions queue settings sign_up user_namespaces versions workflow_archives workflow_quota";
     assert_eq!(apply(&facts).checks.join(" "), expected);
 }
 

@@ -131,6 +131,10 @@ impl Try {
             .unwrap();
         let is_killed = output.status.signal() == Some(SIGKILL);
         self.kills += usize::from(is_killed);
+        // A kill can cut a write at the end of a page, and the next process would continue that line.
+        let history = self.history();
+        let whole_lines = history.trim_end_matches(|letter| letter != '\n');
+        std::fs::write(&order.history, whole_lines).unwrap();
         let log = || String::from_utf8_lossy(&output.stderr).into_owned() + &self.history();
         assert!(
             is_killed || ExitStatus::success(&output.status),

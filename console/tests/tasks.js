@@ -198,13 +198,13 @@ await step('a member sees the space and no nodes; the session is only in the tab
   await reload('Traffic');
   assert.notEqual((await saved()).refreshToken, first.refreshToken);
   await button(member, 'Sign out').click();
-  await see(member, 'You stay signed in');
+  await see(member, 'Closing this tab signs you out');
   assert.equal(await saved(), null);
   await signIn(member, 'bob@example.com');
   const { members } = await api('GET', `${SPACE}/members`);
   await api('DELETE', `${survivors[0].config}/v1/users/${members[0].id}`);
   await visit(member, 'functions');
-  await see(member, 'You stay signed in');
+  await see(member, 'Closing this tab signs you out');
   assert.equal(await saved(), null);
   await member.close();
 });

@@ -144,6 +144,7 @@ const OWNERS: &[(&str, &[&str])] = &[
         &[
             "http1",
             "sigv4",
+            "oidc",
             "cluster",
             "certificates",
             "providers",

@@ -314,6 +314,7 @@ async fn every_operation_refuses_invalid_credentials() {
                     status != 401 && status != 403
                         || name == "login"
                         || name == "refresh"
+                        || name == "continue_sign_in"
                         || name == "init_admin"
                         || name == "recover_admin"
                 }

@@ -2,6 +2,7 @@
 
 mod connection;
 mod duplex;
+mod large_payloads;
 mod pool;
 
 pub use self::connection::{Connection, Error, peek};

@@ -1,9 +1,11 @@
 //! HTTP/1 on the warm path: the server for clients, peers and Lambda runtimes, and the client for instances and webhooks.
 //!
 //! A connection is driven by the one future that uses it. There is no task or channel between them, and no timer is created for a
-//! request (docs/adr/0053). Only [`Duplex`] has a task, which sends a streamed request (docs/adr/0070).
+//! request (docs/adr/0053). Tasks only send a streamed request ([`Duplex`], docs/adr/0070), and probe a server (docs/adr/0089).
 
 pub mod answer;
+mod batch;
+mod boxed;
 mod client;
 mod output;
 pub mod server;
@@ -11,6 +13,8 @@ mod timer;
 mod when_woken;
 
 pub use self::answer::{Answer, AnswerOptions, Rest, RetryHints};
+pub use self::batch::join_batch;
+pub use self::boxed::boxed;
 pub use self::client::{
     Bounds, Connection, Content, Duplex, DuplexError, Error, Exchanged, Pool, SendProgress,
     SendState, peek,

@@ -61,8 +61,8 @@ where
         activity.begin_request();
         let Some(request) = request else { break };
         let mut sending = {
-            // Boxed, so that idle connections stay small. Allocating first lets the compiler build the future in place.
-            let mut answering = Box::into_pin(Box::write(Box::new_uninit(), handler(request)));
+            // Boxed, so that idle connections stay small.
+            let mut answering = crate::boxed(|| handler(request));
             poll_fn(|context| {
                 let response = connection.poll_handler(context, answering.as_mut());
                 response.map_ok(|response| {

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use config::settings::ClusterSettings;
 use futures_util::future::{Either, join, select};
 use futures_util::stream::BoxStream;
-use http1::Timer;
+use http1::{Timer, join_batch};
 use protocol::api::NodeScaling;
 use protocol::invocation::Body;
 use protocol::peer::{InvokeHead, ReplyHead};
@@ -161,6 +161,7 @@ impl PeerClient for HttpPeerClient {
             let call = duplex::invoke(connections, head, stream, deadline, bytes_max);
             return Box::pin(call).await;
         }
+        join_batch().await;
         let is_visit = head.call.as_ref().is_some_and(|call| call.is_visit);
         let request = || {
             let remaining = deadline.saturating_duration_since(Instant::now());

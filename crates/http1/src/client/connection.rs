@@ -31,6 +31,8 @@ pub struct Connection {
     used_at: Option<Instant>,
     /// Whether a byte has arrived since then.
     has_received: bool,
+    /// The length of its last payload.
+    pub(super) payload_len: usize,
     pub(super) timer: Timer,
 }
 
@@ -54,6 +56,8 @@ const READ_BYTES_MIN: usize = 1024;
 const READ_BYTES: usize = 4096;
 /// Free space before each read of a streamed body. With the piece copied from it, this is all that a streamed answer holds.
 const STREAM_READ_BYTES: usize = 32 * 1024;
+/// The same for a body of known length, which is rarely idle. Most pages fit.
+const SIZED_READ_BYTES_MAX: usize = 128 * 1024;
 
 /// A payload up to this size is copied behind its head: one short write costs less than one of two pieces.
 const COPY_BYTES_MAX: usize = 8 * 1024;
@@ -61,9 +65,6 @@ const COPY_BYTES_MAX: usize = 8 * 1024;
 /// How long before the end of its `keep-alive` a connection is no longer used: a request that crosses the close cannot be
 /// distinguished from one that ran.
 const KEEP_ALIVE_MARGIN: Duration = Duration::from_millis(500);
-
-/// gunicorn skips the unread rest of a payload up to this size, and otherwise closes. No answer shows whether it was read.
-const SKIPPED_BYTES_MAX: usize = 64 * 1024;
 
 impl Connection {
     pub fn new(stream: TcpStream) -> Self {
@@ -78,6 +79,7 @@ impl Connection {
             idle_until: None,
             used_at: None,
             has_received: false,
+            payload_len: 0,
             timer: Timer::default(),
         }
     }
@@ -135,6 +137,7 @@ impl Connection {
         payload: &Bytes,
         options: AnswerOptions,
     ) -> Result<(Answer, bool), Error> {
+        self.payload_len = payload.len();
         self.request.clear();
         head(&mut self.request);
         let whole_payload = payload;
@@ -187,7 +190,11 @@ impl Connection {
             if rest.is_ended() {
                 break;
             }
-            self.read.reserve(STREAM_READ_BYTES);
+            let left = rest.length().and_then(|left| usize::try_from(left).ok());
+            // A read that leaves room tells the runtime that the socket is empty, which saves a system call.
+            self.read.reserve(left.map_or(STREAM_READ_BYTES, |left| {
+                left.min(SIZED_READ_BYTES_MAX - 1) + 1
+            }));
             let count = match self.unsent.is_empty() {
                 true => Some(self.stream.read_buf(&mut self.read).await.map_err(broken)?),
                 false => self.read_or_send().await?,
@@ -195,6 +202,10 @@ impl Connection {
             if count == Some(0) {
                 rest.end()?;
             }
+        }
+        if self.read.is_empty() {
+            // An idle connection must not keep the memory of a large body.
+            self.read = BytesMut::new();
         }
         Ok(None)
     }
@@ -348,7 +359,7 @@ pub fn peek(stream: &TcpStream) -> nix::Result<usize> {
 /// their own (uvicorn), and after a payload that they have not read (gunicorn), which any status but 2xx suggests.
 fn allows_reuse(answer: &Answer, payload: &Bytes) -> bool {
     let status_max = if payload.is_empty() { 499 } else { 299 };
-    answer.is_kept && answer.status <= status_max && payload.len() < SKIPPED_BYTES_MAX
+    answer.is_kept && answer.status <= status_max
 }
 
 fn broken(error: io::Error) -> Error {

@@ -9,8 +9,9 @@ use parking_lot::Mutex;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
 
+use super::large_payloads::{LARGE_BYTES_MIN, LargePayloads};
 use super::{Connection, Error};
-use crate::{Answer, AnswerOptions};
+use crate::{Answer, AnswerOptions, join_batch};
 
 /// Boxed, since a connection is moved several times for each request.
 type Connections = Vec<Box<Connection>>;
@@ -33,6 +34,7 @@ pub struct Pool {
     idle_timeout: Option<Duration>,
     /// When the current second began, and how many connections were opened in it.
     opened: Mutex<(Instant, u32)>,
+    large_payloads: LargePayloads,
 }
 
 /// What a request sends after its head.
@@ -100,6 +102,7 @@ impl Pool {
             len_max,
             idle_timeout,
             opened: Mutex::new((Instant::now(), 0)),
+            large_payloads: LargePayloads::default(),
         }
     }
 
@@ -116,6 +119,7 @@ impl Pool {
         options: AnswerOptions,
         bounds: Bounds,
     ) -> Result<Exchanged, Error> {
+        join_batch().await;
         // The error of the first try, once the request is repeated.
         let mut broken = None;
         loop {
@@ -131,6 +135,7 @@ impl Pool {
                     Err(_) => return Err(Error::TimedOut),
                 },
             };
+            let follows_large = connection.payload_len >= LARGE_BYTES_MIN;
             connection.note_request(bounds.began);
             let mut timer = std::mem::take(&mut connection.timer);
             let outcome = {
@@ -138,6 +143,9 @@ impl Pool {
                 timer.limit(bounds.until, exchange).await
             };
             connection.timer = timer;
+            if follows_large && matches!(outcome, Some(Err(Error::NotSent(_) | Error::Broken(_)))) {
+                self.large_payloads.note_close();
+            }
             match outcome {
                 None => return Err(Error::TimedOut),
                 // Closed between the check and the write: nothing ran.
@@ -150,6 +158,10 @@ impl Pool {
                 }
                 Some(Err(error)) => return Err(error),
                 Some(Ok((answer, is_reusable))) => {
+                    // Behind a webhook's host or a web server's paths are many handlers, of which only some may read their payload.
+                    let has_one_handler = self.idle_timeout.is_none() && !options.has_headers;
+                    let is_reusable =
+                        is_reusable && (has_one_handler || content.payload.len() < LARGE_BYTES_MIN);
                     return Ok(Exchanged {
                         answer,
                         connection,
@@ -181,6 +193,12 @@ impl Pool {
 
     /// Returns a connection to the pool after its answer was read to the end.
     pub fn put(&self, mut connection: Box<Connection>) {
+        if connection.payload_len >= LARGE_BYTES_MIN {
+            let Some(kept) = self.large_payloads.keep(connection) else {
+                return;
+            };
+            connection = kept;
+        }
         if let Some(timeout) = self.idle_timeout {
             connection.set_idle_timeout(timeout);
         }
@@ -201,6 +219,7 @@ impl Pool {
     /// Closes all idle connections.
     pub fn clear(&self) {
         self.idle.lock().clear();
+        self.large_payloads.cancel_probe();
     }
 
     /// How many connections are idle.
@@ -216,7 +235,14 @@ impl Pool {
         let may_cross_close = !is_idempotent
             && self.idle_timeout.is_none()
             && connection.is_unused_for(UNUSED_MAX, bounds.began);
-        !may_cross_close && connection.is_open(bounds.began)
+        if may_cross_close {
+            return false;
+        }
+        let is_open = connection.is_open(bounds.began);
+        if !is_open && !is_idempotent && connection.payload_len >= LARGE_BYTES_MIN {
+            self.large_payloads.note_close();
+        }
+        is_open
     }
 
     fn open(&self, stream: TcpStream) -> Box<Connection> {

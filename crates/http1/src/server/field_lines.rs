@@ -48,6 +48,9 @@ impl FieldLines {
 
     /// Inserts the headers into a map.
     pub fn insert_into(&self, fields: &mut HeaderMap) {
+        if self.0.is_empty() {
+            return;
+        }
         fields.reserve(8);
         for line in self.0.split(|byte| *byte == b'\n') {
             let mut parts = line.splitn(2, |byte| *byte == b':').map(<[u8]>::trim_ascii);

@@ -6,6 +6,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
 use super::*;
+use crate::client::large_payloads::PROBE_INTERVAL;
 
 const OK: &str = "HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n";
 
@@ -94,6 +95,78 @@ async fn connection_is_not_kept_after_a_large_payload() {
     let sent = send(&scene.pool, scene.address(), (payload, false), NOW);
     let (sent, ()) = tokio::join!(sent, answer(&mut scene.kept, OK));
     assert_eq!((sent.unwrap(), scene.pool.idle_count()), (200, 0));
+}
+
+/// Sends a payload on a new connection, and returns the server's end of it.
+async fn send_large(scene: &Scene, len: usize) -> TcpStream {
+    let sent = send(
+        &scene.pool,
+        scene.address(),
+        ("x".repeat(len).leak(), false),
+        NOW,
+    );
+    let server = async {
+        let (mut stream, _) = scene.listener.accept().await.unwrap();
+        stream.read_exact(&mut vec![0; len]).await.unwrap();
+        answer(&mut stream, OK).await;
+        stream
+    };
+    let (sent, stream) = tokio::join!(sent, server);
+    sent.unwrap();
+    stream
+}
+
+/// A pool whose probe after a payload of 70,000 bytes has ended.
+async fn probed(does_server_close: bool) -> Scene {
+    let scene = Scene::new().await;
+    scene.pool.clear();
+    for _ in 1..PROBE_INTERVAL {
+        send_large(&scene, 70_000).await;
+    }
+    let mut watched = send_large(&scene, 70_000).await;
+    if does_server_close {
+        watched.shutdown().await.unwrap();
+    }
+    assert_eq!(watched.read(&mut [0]).await.unwrap(), 0);
+    scene
+}
+
+#[tokio::test]
+async fn connection_is_kept_after_a_large_payload_once_a_probe_of_that_size_stayed_open() {
+    for (does_server_close, len, kept) in
+        [(false, 70_000, 1), (false, 70_001, 0), (true, 70_000, 0)]
+    {
+        let scene = probed(does_server_close).await;
+        send_large(&scene, len).await;
+        assert_eq!(scene.pool.idle_count(), kept, "{does_server_close} {len}");
+    }
+}
+
+#[tokio::test]
+async fn one_broken_connection_ends_the_reuse_after_large_payloads() {
+    let scene = probed(false).await;
+    let began = Instant::now();
+    let mut kept = send_large(&scene, 70_000).await;
+    let content = Content {
+        payload: &Bytes::new(),
+        is_idempotent: false,
+    };
+    let bounds = Bounds {
+        began,
+        until: began + Duration::from_secs(30),
+    };
+    let connect = || TcpStream::connect(scene.address());
+    let sent = scene.pool.request(
+        connect,
+        |head| head.push(0),
+        content,
+        AnswerOptions::default(),
+        bounds,
+    );
+    let (sent, ()) = tokio::join!(sent, async move { answer(&mut kept, "").await });
+    assert!(matches!(sent, Err(Error::Broken(_))), "{sent:?}");
+    send_large(&scene, 70_000).await;
+    assert_eq!(scene.pool.idle_count(), 0);
 }
 
 #[tokio::test]

@@ -2,14 +2,18 @@
 //! bounds a connection there bounds a stream or the connection here.
 
 use std::convert::Infallible;
+use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
+use bytes::Bytes;
 use gateway_core::AnswerBody;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body::Body;
 use http1::server::{FieldLines, Incoming};
+use http1::{WhenWoken, boxed};
 use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
@@ -51,24 +55,30 @@ pub(super) async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
         welcome,
         _permits,
     } = client;
-    let sender = Arc::new(sender);
+    let origin = (surface.listener, sender.address());
     let limits = &surface.shared.limits;
     let streams = Arc::new(Streams::new(limits.head_timeout, limits.idle_timeout));
     // Cancelled with the listener, or alone: when the process runs short of files, and when the node drains.
     let close = surface.closing.child_token();
+    let state = Arc::new((Arc::clone(&surface), sender, close.clone()));
     let service = service_fn(|request: Request<hyper::body::Incoming>| {
-        let mut request = request.map(|body| Incoming::new(RequestBody(body)));
-        let (surface, sender, close) = (Arc::clone(&surface), Arc::clone(&sender), close.clone());
-        async move {
+        let mut request = request.map(|body| {
+            if body.is_end_stream() {
+                Bytes::new().into()
+            } else {
+                Incoming::new(RequestBody(body))
+            }
+        });
+        let state = Arc::clone(&state);
+        // Boxed, since hyper and the runtime move it several times.
+        boxed(|| async move {
+            let (surface, sender, close) = &*state;
             let is_head = request.method() == Method::HEAD;
             normalize_head(&mut request);
-            let answering = async {
-                match welcome {
-                    Welcome::Served => surface.answer(request, &sender).await,
-                    Welcome::Refused(error) => surface.refuse(request, error()).await,
-                }
+            let mut response = match welcome {
+                Welcome::Served => surface.answer(request, sender).await,
+                Welcome::Refused(error) => Box::pin(surface.refuse(request, error())).await,
             };
-            let mut response = Box::pin(answering).await;
             if let Some(lines) = response.extensions_mut().remove::<FieldLines>() {
                 lines.insert_into(response.headers_mut());
             }
@@ -77,7 +87,7 @@ pub(super) async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
                 close.cancel();
             }
             Ok::<_, Infallible>(without_forbidden_body(response, is_head).map(Paced::new))
-        }
+        })
     });
     let mut builder = http2::Builder::new(Executor::new(&streams, tasks, limits.write_timeout));
     builder
@@ -87,7 +97,7 @@ pub(super) async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
     // Declared before the connection, so that it is dropped after it.
-    let origin = (surface.listener, sender.address());
+
     let _entry = surface
         .open_files
         .enter(origin, streams.clone(), close.clone());
@@ -102,20 +112,31 @@ pub(super) async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
             time::sleep(CLOSE_DELAY).await;
         }
     };
-    let mut closing = pin!(closing);
+    let (closing, flooded) = (pin!(closing), pin!(streams.flooded()));
+    let (mut closing, mut flooded) = (WhenWoken::new(closing), WhenWoken::new(flooded));
+    let mut has_yielded = false;
     let mut emptied = pin!(streams.empty_for(GOAWAY_TIMEOUT, limits.write_timeout));
     let mut is_closing = false;
     let outcome = loop {
+        let serving = poll_fn(|context| {
+            // The other streams that are ready run first, so that their responses leave in one write.
+            has_yielded = !has_yielded && streams.are_concurrent();
+            if has_yielded {
+                context.waker().wake_by_ref();
+                return Poll::Pending;
+            }
+            connection.as_mut().poll(context)
+        });
         tokio::select! {
             biased;
-            outcome = connection.as_mut() => break Some(outcome),
-            () = closing.as_mut(), if !is_closing => {
+            outcome = serving => break Some(outcome),
+            () = &mut closing, if !is_closing => {
                 connection.as_mut().graceful_shutdown();
                 is_closing = true;
             }
             () = emptied.as_mut(), if is_closing => break None,
-            () = streams.flooded() => {
-                let (listener, from) = (surface.listener.key(), sender.address());
+            () = &mut flooded => {
+                let (listener, from) = (surface.listener.key(), origin.1);
                 tracing::info!(listener, %from, "client resets most of its requests, connection closed");
                 break None;
             }

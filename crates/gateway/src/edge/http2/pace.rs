@@ -1,5 +1,6 @@
 //! Notices clients that stop reading an answer. In HTTP/2 one stream can stall while its connection goes on.
 
+use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -38,8 +39,18 @@ impl Pace {
         self.0.lock().is_answered
     }
 
-    /// Waits until the client has taken nothing for `timeout`, or is still reading at the deadline of the invocation.
+    /// Waits until the client has taken nothing for `timeout`, or is still reading at the deadline of the invocation. Must be
+    /// polled after each poll of the stream.
     pub(super) async fn stalled(&self, timeout: Duration) {
+        // Most streams end with their answer, and so need no timer.
+        poll_fn(|_| {
+            if self.is_answered() {
+                Poll::Ready(())
+            } else {
+                Poll::Pending
+            }
+        })
+        .await;
         loop {
             let State {
                 handed_at,

@@ -69,6 +69,11 @@ impl Streams {
         }
     }
 
+    /// Whether several are open.
+    pub(super) fn are_concurrent(&self) -> bool {
+        self.state.lock().open > 1
+    }
+
     /// Waits until the connection has had no request for longer than it may.
     pub(super) async fn idle_too_long(&self) {
         loop {

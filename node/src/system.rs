@@ -23,6 +23,10 @@ const DOMAIN: Cost = Cost {
     allocations: 24,
     system_calls: 5,
 };
+const RAW_ROUTE: Cost = Cost {
+    allocations: 37,
+    system_calls: 5,
+};
 
 #[tokio::test]
 async fn warm_call_keeps_its_budget() {
@@ -50,6 +54,15 @@ async fn call_through_domain_keeps_its_budget() {
     let counted = counters::count(address, request).await;
     nodes.stop().await;
     counted.assert_cost(DOMAIN);
+}
+
+#[tokio::test]
+async fn call_of_raw_route_keeps_its_budget() {
+    let nodes = Nodes::start().await;
+    let address = nodes.home.addresses().events;
+    let counted = counters::count(address, invocation()).await;
+    nodes.stop().await;
+    counted.assert_cost(RAW_ROUTE);
 }
 
 fn invocation() -> String {

@@ -199,13 +199,13 @@ fn status_in_body(reply: &Reply) -> Option<u16> {
     #[derive(Deserialize)]
     #[serde(rename_all = "camelCase")]
     struct Answer {
-        status_code: u16,
+        status_code: Option<u16>,
     }
     let Body::Whole(body) = &reply.body else {
         return None;
     };
     let answer = serde_json::from_slice::<Answer>(body).ok()?;
-    Some(answer.status_code)
+    answer.status_code
 }
 
 /// Checks that a function's reserved concurrency is not 0.

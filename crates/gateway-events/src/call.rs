@@ -7,10 +7,12 @@ use actors::invoker::{self, Completed, Failed};
 use gateway_core::{Error, Shared, spans};
 use http::HeaderMap;
 use protocol::event::Encoded;
-use protocol::invocation::{Body, TraceContext};
+use protocol::invocation::{Body, Chain, TraceContext};
 use protocol::{Event, Failure, FunctionId, InvocationId, Phases, Space, Version};
 use tokio::time::Instant;
 use tracing::Instrument;
+
+use crate::arrival::Arrival;
 
 pub(crate) mod streamed;
 
@@ -20,13 +22,37 @@ pub(crate) struct FunctionCall<'a> {
     pub(crate) id: &'a InvocationId,
     /// The headers of the client's request, for its trace context.
     pub(crate) fields: &'a HeaderMap,
-    pub(crate) event: &'a Event,
+    pub(crate) cause: Cause<'a>,
     pub(crate) space: &'a Space,
     pub(crate) function_id: &'a FunctionId,
     /// The version to run, if one was named.
     pub(crate) version: Option<Version>,
     /// When the client's request began, if an authorizer was called for it.
     pub(crate) begun: Option<Instant>,
+}
+
+/// What a function is called for.
+#[derive(Clone, Copy)]
+pub(crate) enum Cause<'a> {
+    Event(&'a Event),
+    /// A request that arrived while no plugin or subscriber observed calls.
+    Request(&'a Arrival),
+}
+
+impl<'a> Cause<'a> {
+    fn event(self) -> Option<&'a Event> {
+        match self {
+            Self::Event(event) => Some(event),
+            Self::Request(_) => None,
+        }
+    }
+
+    fn chain(self) -> Option<Arc<Chain>> {
+        match self {
+            Self::Event(event) => event.attributes.chain.clone(),
+            Self::Request(arrival) => arrival.chain(),
+        }
+    }
 }
 
 impl FunctionCall<'_> {
@@ -55,13 +81,17 @@ impl FunctionCall<'_> {
         http: Option<HttpRequest<'_>>,
     ) -> Result<Completed, Error> {
         let emitter = &self.shared.emitter;
-        emitter.invoking(self.space, self.function_id, self.event);
+        if let Some(event) = self.cause.event() {
+            emitter.invoking(self.space, self.function_id, event);
+        }
         let outcome = self.invoke_for(encoded, http).await;
         match outcome.as_ref().map(|completed| &completed.reply.body) {
             Ok(Body::Stream(_)) => {}
             Ok(Body::Whole(result)) => {
                 self.shared.invocations.record(&outcome);
-                emitter.invoked(self.space, self.function_id, self.event, result);
+                if let Some(event) = self.cause.event() {
+                    emitter.invoked(self.space, self.function_id, event, result);
+                }
             }
             Err(_) => self.shared.invocations.record(&outcome),
         }
@@ -71,7 +101,9 @@ impl FunctionCall<'_> {
     fn failed(&self, failed: Failed) -> Error {
         let failure = &failed.failure;
         let emitter = &self.shared.emitter;
-        emitter.invocation_failed(self.space, self.function_id, self.event, failure);
+        if let Some(event) = self.cause.event() {
+            emitter.invocation_failed(self.space, self.function_id, event, failure);
+        }
         let (space, function, invocation) = (self.space, self.function_id, self.id);
         let (code, component) = (failure.code, failure.component);
         tracing::info!(%space, %function, %invocation, %code, %component, error = %failure, "function call failed");
@@ -98,7 +130,7 @@ impl FunctionCall<'_> {
             content_type: encoded.content_type,
             call: Some(Arc::new(encoded.call)),
             trace: TraceContext {
-                chain: self.event.attributes.chain.clone(),
+                chain: self.cause.chain(),
                 ..TraceContext::default()
             },
             begun: self.begun,

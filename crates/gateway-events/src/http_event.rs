@@ -24,19 +24,9 @@ pub(crate) async fn answer(
     arrival: &mut Arrival,
 ) -> Result<Response<AnswerBody>, Error> {
     shared.events.received_http.increment(1);
-    let mut payload = match arrival.payload() {
-        // The function decides about malformed JSON.
-        Err(_) if is_taken_as_sent(shared, arrival) => {
-            Payload::Bytes(arrival.plain_body()?.clone())
-        }
-        payload => payload?,
-    };
-    if arrival.is_trusted {
-        plugins::run_received_plugins(shared, id, arrival, &mut payload).await?;
-        if shared.emitter.has_received_subscribers() {
-            let event = arrival.http_event(id, payload.clone(), None);
-            arrival.notify_received(shared, &event);
-        }
+    let mut payload = None;
+    if shared.emitter.is_observed() {
+        payload = Some(Box::pin(announce(shared, id, arrival)).await?);
     }
     let arrival = &*arrival;
     let Arrival { parts, target, .. } = arrival;
@@ -63,8 +53,8 @@ pub(crate) async fn answer(
     );
     let scope = space.as_ref().or(default_space.as_ref());
     let mut typed_request = TypedRequest::new(shared, id, arrival, &registry, scope);
+    let route = matched.as_ref().map(|(route, _)| route);
     if requested_method.is_none() {
-        let route = matched.as_ref().map(|(route, _)| route);
         typed_request.token = jwt::token_for_route(shared, route, parts).await?;
     }
     let queued = match requested_method {
@@ -75,8 +65,13 @@ pub(crate) async fn answer(
     if let Some((subscription, _)) = matched.as_ref().filter(|_| requested_method.is_none()) {
         typed_request.limit(subscription);
     }
-    if is_queued {
-        Box::pin(typed_request.queue_request(queued, &payload)).await?;
+    if payload.is_none()
+        && (is_queued || route.is_none_or(|route| typed_request.needs_event(route)))
+    {
+        payload = Some(read_payload(shared, arrival)?);
+    }
+    if let Some(payload) = payload.as_ref().filter(|_| is_queued) {
+        Box::pin(typed_request.queue_request(queued, payload)).await?;
     }
     let rules = found_rules(&registry, matched.as_ref(), scope, &method, &route_path);
     if requested_method.is_some() {
@@ -90,9 +85,14 @@ pub(crate) async fn answer(
     });
     match matched {
         Some((subscription, params)) => {
-            let answered = typed_request
-                .answer_request(&subscription, params, payload, fields)
-                .await;
+            let answered = match payload {
+                Some(payload) => {
+                    typed_request
+                        .answer_request(&subscription, params, payload, fields)
+                        .await
+                }
+                None => typed_request.answer_raw(&subscription, fields).await,
+            };
             shared.events.processed_http(&subscription.space);
             answered
         }
@@ -102,6 +102,33 @@ pub(crate) async fn answer(
             Ok(response)
         }
         None => Err(Error::not_found("resource not found").with_fields(fields)),
+    }
+}
+
+/// Passes a request to the plugins and subscribers of received events. Returns its body after their changes.
+async fn announce(
+    shared: &Shared,
+    id: &InvocationId,
+    arrival: &mut Arrival,
+) -> Result<Payload, Error> {
+    let mut payload = read_payload(shared, arrival)?;
+    if arrival.is_trusted {
+        plugins::run_received_plugins(shared, id, arrival, &mut payload).await?;
+        if shared.emitter.has_received_subscribers() {
+            let event = arrival.http_event(id, payload.clone(), None);
+            arrival.notify_received(shared, &event);
+        }
+    }
+    Ok(payload)
+}
+
+fn read_payload(shared: &Shared, arrival: &Arrival) -> Result<Payload, Error> {
+    match arrival.payload() {
+        // The function decides about malformed JSON.
+        Err(_) if is_taken_as_sent(shared, arrival) => {
+            Ok(Payload::Bytes(arrival.plain_body()?.clone()))
+        }
+        payload => payload,
     }
 }
 

@@ -5,7 +5,7 @@ use http::{HeaderMap, Response};
 use protocol::{Event, InvocationId, Qualifier, Space};
 
 use crate::arrival::Arrival;
-use crate::call::FunctionCall;
+use crate::call::{Cause, FunctionCall};
 use crate::{dispatch, response};
 
 /// Answers an `invoke` event. The function must have a subscription for it, on exactly this path.
@@ -73,7 +73,7 @@ async fn run(
         shared,
         id,
         fields,
-        event: &event,
+        cause: Cause::Event(&event),
         space,
         function_id: &function_id,
         version,

@@ -58,7 +58,7 @@ struct ProxyRequest<'a> {
 pub(crate) async fn forward(
     shared: &Arc<Shared>,
     id: &InvocationId,
-    parts: Parts,
+    parts: &Parts,
     mut body: Incoming,
     target: ProxyTarget<'_>,
 ) -> Result<Response<AnswerBody>, Error> {
@@ -72,11 +72,11 @@ pub(crate) async fn forward(
     let request = ProxyRequest {
         shared,
         id,
-        parts: &parts,
+        parts,
         target: &target,
     };
     let length = body.length();
-    let response = if length == Some(0) && websocket::is_handshake(&parts) {
+    let response = if length == Some(0) && websocket::is_handshake(parts) {
         let response = Box::pin(websocket::forward(&request)).await?;
         // An open WebSocket has a permit of its own.
         if response.status().is_informational() {

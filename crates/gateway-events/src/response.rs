@@ -77,7 +77,9 @@ pub(crate) fn from_reply(
     let mut response = for_visitor(format, reply, fields, is_of_head)?;
     let fields = response.headers_mut();
     fields.remove(headers::SERVER_TIMING);
-    fields.extend(timing.map(|timing| (headers::SERVER_TIMING, timing)));
+    if let Some(timing) = timing {
+        fields.insert(headers::SERVER_TIMING, timing);
+    }
     complete(&mut response);
     Ok(response)
 }
@@ -181,8 +183,9 @@ fn replace(
     is_of_head: bool,
 ) {
     let mut replaced: Vec<HeaderName> = Vec::new();
+    let has_own = !fields.is_empty();
     for (name, value) in headers.filter(|(name, _)| may_set(name, is_of_head)) {
-        if !is_merged(&name) && !replaced.contains(&name) {
+        if has_own && !is_merged(&name) && !replaced.contains(&name) {
             fields.remove(&name);
             replaced.push(name.clone());
         }

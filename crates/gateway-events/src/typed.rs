@@ -21,6 +21,7 @@ use tokio::time::Instant;
 
 pub(crate) mod authorizer;
 mod function;
+mod raw;
 
 use self::authorizer::{Admitted, Authorizers, Question, Verdict};
 use crate::arrival::{Arrival, Params};
@@ -186,16 +187,16 @@ impl<'a> TypedRequest<'a> {
         body: Payload,
         fields: HeaderMap,
     ) -> Result<Response<AnswerBody>, Error> {
-        if subscription.is_typed() {
-            let event = self.with_claims(self.request_event(&body, params));
-            return self.answer(subscription, &event, None, fields).await;
-        }
         // Authorizers get the same event for both dialects, so that one authorizer works for both.
-        let has_authorizer = subscription.authorizer_id.is_some();
-        let authorizer_event =
-            has_authorizer.then(|| self.with_claims(self.request_event(&body, params.clone())));
-        let event = self.with_claims(self.arrival.http_event(self.id, body, params));
-        self.answer(subscription, &event, authorizer_event.as_ref(), fields)
+        let needs_other_event = !subscription.is_typed() && subscription.authorizer_id.is_some();
+        let authorizer_event = needs_other_event
+            .then(|| Box::new(self.with_claims(self.request_event(&body, params.clone()))));
+        let event = self.with_claims(if subscription.is_typed() {
+            self.request_event(&body, params)
+        } else {
+            self.arrival.http_event(self.id, body, params)
+        });
+        self.answer(subscription, &event, authorizer_event.as_deref(), fields)
             .await
     }
 
@@ -338,17 +339,32 @@ impl<'a> TypedRequest<'a> {
     ) -> Result<Response<AnswerBody>, Error> {
         let answered = self.answered(subscription, event, authorizer_event).await;
         match answered {
-            Ok((completed, format)) => {
-                let method = &self.arrival.parts.method;
-                let mut response =
-                    function::client_response(self.shared, completed, format, method, fields)?;
-                if let Some(callee) = self.callee.filter(|_| subscription.alias.is_some()) {
-                    qualified::set_version_header(response.headers_mut(), callee.version);
-                }
-                Ok(response)
-            }
+            Ok((completed, format)) => self.respond(subscription, completed, format, fields),
             Err(error) => Err(error.with_fields(fields)),
         }
+    }
+
+    fn respond(
+        &self,
+        subscription: &Subscription,
+        completed: Completed,
+        format: AnswerFormat,
+        fields: HeaderMap,
+    ) -> Result<Response<AnswerBody>, Error> {
+        let method = &self.arrival.parts.method;
+        let mut response =
+            function::client_response(self.shared, completed, format, method, fields)?;
+        if let Some(callee) = self.callee.filter(|_| subscription.alias.is_some()) {
+            qualified::set_version_header(response.headers_mut(), callee.version);
+        }
+        Ok(response)
+    }
+
+    fn check_token(&self, subscription: &Subscription) -> Result<(), Error> {
+        if subscription.jwt.is_some() && self.token.is_none() {
+            return Err(Error::jwt_needed());
+        }
+        Ok(())
     }
 
     async fn answered(
@@ -357,9 +373,7 @@ impl<'a> TypedRequest<'a> {
         event: &Event,
         authorizer_event: Option<&Event>,
     ) -> Result<(Completed, AnswerFormat), Error> {
-        if subscription.jwt.is_some() && self.token.is_none() {
-            return Err(Error::jwt_needed());
-        }
+        self.check_token(subscription)?;
         let admitted = match self.has_authorizer(subscription) {
             // Boxed, to keep the future of requests without an authorizer small.
             true => {

@@ -14,6 +14,7 @@ use gateway_events::DomainLookup;
 use gateway_lambda::LambdaCaller;
 use http::request::Parts;
 use http::{HeaderValue, Request, Response, StatusCode, header};
+use http1::boxed;
 use http1::server::{FieldLines, Incoming};
 use protocol::{ErrorCode, InvocationId};
 use tokio_util::sync::CancellationToken;
@@ -147,7 +148,7 @@ impl Surface {
             }
             Ok(Destination::Events { is_trusted }) => {
                 sender.forward_client(&mut parts);
-                gateway_events::answer(shared, &id, parts, body, is_trusted).await
+                boxed(|| gateway_events::answer(shared, &id, parts, body, is_trusted)).await
             }
             Ok(Destination::Router(caller)) => {
                 if let Some(caller) = caller {
@@ -180,7 +181,7 @@ impl Surface {
             }
             Ok(Destination::Domain(domain)) => {
                 let answered =
-                    gateway_events::answer_domain(shared, &id, &domain, parts, body).await;
+                    gateway_events::answer_domain(shared, &id, &domain, &parts, body).await;
                 answered.unwrap_or_else(|error| {
                     let mut response = error.answer_visitor(&id);
                     if domain.has_debug_headers() {

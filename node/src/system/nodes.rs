@@ -88,6 +88,8 @@ impl Nodes {
         site["eventFormat"] = json!("raw");
         let alias = json!({"version": 1});
         let domain = json!({"name": HOST, "functionId": "site", "alias": "live"});
+        let route =
+            json!({"event": "http", "method": "POST", "path": "/invoke", "functionId": "site"});
         let client = reqwest::Client::builder().no_proxy().build().unwrap();
         let space = format!("http://{}/v1/spaces/default", self.home.addresses().config);
         for (method, path, body) in [
@@ -96,6 +98,7 @@ impl Nodes {
             (Method::POST, "functions/site/versions", json!({})),
             (Method::PUT, "functions/site/aliases/live", alias),
             (Method::POST, "domains", domain),
+            (Method::POST, "subscriptions", route),
         ] {
             // A node refuses changes until it has read the store.
             eventually(path, Duration::from_secs(30), || async {

@@ -6,6 +6,7 @@ use std::time::SystemTime;
 
 use base64::Engine;
 use bytes::Bytes;
+use catalog::Registry;
 use plugins::{Mode, Stage};
 use protocol::event::Payload;
 use protocol::time::unix_ms;
@@ -71,13 +72,23 @@ impl Emitter {
 
     /// Whether `received` has any subscriber, so that the caller can skip building the event.
     pub fn has_received_subscribers(&self) -> bool {
+        self.has_subscribers(&self.node.registry(), Stage::Received)
+    }
+
+    /// Whether a subscriber or a plugin gets events at any stage.
+    pub fn is_observed(&self) -> bool {
         let registry = self.node.registry();
-        let subscriptions = &registry.subscriptions;
-        let name = Stage::Received.name();
+        Stage::ALL.into_iter().any(|stage| {
+            self.has_subscribers(&registry, stage) || self.plugins.any(stage, Mode::Sync)
+        })
+    }
+
+    fn has_subscribers(&self, registry: &Registry, stage: Stage) -> bool {
+        let (subscriptions, name) = (&registry.subscriptions, stage.name());
         (subscriptions.may_match(name)
             && subscriptions.subscribers(None, name, PATH).next().is_some())
-            || subscriptions.knows(typed_name(Stage::Received))
-            || self.plugins.any(Stage::Received, Mode::Async)
+            || subscriptions.knows(typed_name(stage))
+            || self.plugins.any(stage, Mode::Async)
     }
 
     /// Reports that a function is about to be called.

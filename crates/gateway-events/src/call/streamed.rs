@@ -52,7 +52,7 @@ pub(super) fn report_stream_end(
 /// All that is needed to report how a response ended.
 struct Ending {
     emitter: Arc<Emitter>,
-    event: Event,
+    event: Option<Event>,
     id: InvocationId,
     space: Space,
     function_id: FunctionId,
@@ -76,7 +76,7 @@ impl Ending {
         let meters = &call.shared.invocations;
         Self {
             emitter: Arc::clone(&call.shared.emitter),
-            event: call.event.clone(),
+            event: call.cause.event().cloned(),
             id: call.id.clone(),
             space: call.space.clone(),
             function_id: call.function_id.clone(),
@@ -96,8 +96,10 @@ impl Ending {
         self.answered.record(self.begun.elapsed());
         // The body was passed on and not kept.
         let result = bytes::Bytes::new();
-        self.emitter
-            .invoked(&self.space, &self.function_id, &self.event, &result);
+        if let Some(event) = &self.event {
+            self.emitter
+                .invoked(&self.space, &self.function_id, event, &result);
+        }
     }
 
     fn cut(mut self, failure: &Failure) {
@@ -113,8 +115,10 @@ impl Ending {
         let (code, component) = (failure.code, failure.component);
         let node = failure.node.as_deref().unwrap_or(&self.node);
         tracing::info!(%space, %function, %invocation, %node, %code, %component, error = %failure, "function response was cut short, client connection closed");
-        self.emitter
-            .invocation_failed(space, function, &self.event, failure);
+        if let Some(event) = &self.event {
+            self.emitter
+                .invocation_failed(space, function, event, failure);
+        }
     }
 }
 

@@ -14,7 +14,7 @@ use support::clock::now_ms;
 
 use super::Callee;
 use crate::arrival::{Arrival, Compressed};
-use crate::call::{FunctionCall, streamed};
+use crate::call::{Cause, FunctionCall, streamed};
 use crate::dispatch::Kind;
 use crate::plugins;
 use crate::response::{self, AnswerFormat};
@@ -77,7 +77,7 @@ async fn run(
         shared,
         id,
         fields: &arrival.parts.headers,
-        event,
+        cause: Cause::Event(event),
         space,
         function_id,
         version: callee.version,

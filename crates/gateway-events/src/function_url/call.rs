@@ -13,7 +13,7 @@ use protocol::invocation::{AnswerRule, Body, BodyStream, Call};
 use protocol::{Component, Effect, ErrorCode, Failure, FunctionUrl, InvocationId, Qualifier};
 
 use crate::arrival::Arrival;
-use crate::call::FunctionCall;
+use crate::call::{Cause, FunctionCall};
 use crate::{plugins, response};
 
 /// Runs the function for a request. Plugins and subscribers of system events see it as an `http` event.
@@ -58,7 +58,7 @@ pub(super) async fn run(
         shared,
         id,
         fields,
-        event,
+        cause: Cause::Event(event),
         space,
         function_id,
         version,

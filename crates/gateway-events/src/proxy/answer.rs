@@ -62,18 +62,12 @@ pub(super) fn push_headers(lines: &mut FieldLines, headers: &Headers) {
 
 /// The status of a reply that has a body with a media type, and no header that the node may replace later.
 fn usual_status(reply: &Reply) -> Option<StatusCode> {
-    let is_replaced = |name: &[u8]| {
-        matches!(
-            name,
-            b"strict-transport-security" | b"x-content-type-options"
-        ) || name.starts_with(b"ratelimit-")
-    };
     let is_usual = reply.content_type.is_some()
         && !matches!(reply.status, ..200 | 204 | 205 | 304)
         && !reply
             .headers
             .iter_bytes()
-            .any(|(name, _)| is_replaced(name));
+            .any(|(name, _)| name.starts_with(b"ratelimit-"));
     StatusCode::from_u16(reply.status).ok().filter(|_| is_usual)
 }
 

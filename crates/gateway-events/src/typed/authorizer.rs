@@ -22,7 +22,7 @@ use serde_json::value::RawValue;
 use tokio::time::{Instant, timeout_at};
 
 use crate::arrival::Arrival;
-use crate::call::FunctionCall;
+use crate::call::{Cause, FunctionCall};
 
 /// The header with the result of an authorizer, for functions whose event format has no field for it.
 const AUTHORIZATION: &str = "x-hearth-authorization";
@@ -177,7 +177,7 @@ impl Question<'_> {
             // An invocation of its own: the request's id belongs to the function that answers.
             id: &InvocationId::random(),
             fields: &self.arrival.parts.headers,
-            event: self.event,
+            cause: Cause::Event(self.event),
             space,
             function_id: authorizer,
             version: None,

@@ -9,7 +9,7 @@ use protocol::{Event, Subscription};
 
 use super::authorizer::Admitted;
 use super::{Callee, TypedRequest};
-use crate::call::FunctionCall;
+use crate::call::{Cause, FunctionCall};
 use crate::response::{self, AnswerFormat};
 use crate::{lambda_request, plugins};
 
@@ -34,7 +34,7 @@ pub(super) async fn run(
         shared,
         id,
         fields: &arrival.parts.headers,
-        event,
+        cause: Cause::Event(event),
         space,
         function_id,
         version,

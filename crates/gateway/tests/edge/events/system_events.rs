@@ -102,3 +102,23 @@ async fn system_event_reports_every_failed_call() {
     );
     assert_eq!(events[1]["data"]["error"], "the reason");
 }
+
+#[tokio::test]
+async fn single_subscriber_gets_the_event_of_a_raw_route() {
+    for name in [
+        "gateway.event.received",
+        "gateway.function.invoking",
+        "gateway.function.invoked",
+    ] {
+        let subscriber = json!({"event": name, "functionId": "g"});
+        let sandbox = sandbox(&[
+            ("default", subscriber),
+            ("default", http("POST", "/a", "raw")),
+        ]);
+        let call = Call::post("/a", "[1]").header("content-type", "application/json");
+        send(&sandbox, call).await;
+        eventually(name, || !received_events(&sandbox).is_empty()).await;
+        let reported = &received_events(&sandbox)[0];
+        assert_eq!(reported["data"]["event"]["data"]["body"], json!([1]));
+    }
+}

@@ -147,18 +147,18 @@ pub async fn answer_domain(
     shared: &Arc<Shared>,
     id: &InvocationId,
     domain: &Domain,
-    parts: &Parts,
+    parts: Parts,
     mut body: Incoming,
 ) -> Result<Response<AnswerBody>, Error> {
     shared.events.received_http.increment(1);
-    if is_grpc(parts) {
+    if is_grpc(&parts) {
         return Ok(refuse_grpc());
     }
     if domain.jwt.is_some() && headers::is_preflight(&parts.method, &parts.headers) {
         Box::pin(body::discard(&parts.headers, &mut body)).await;
         return Ok(jwt::preflight(&parts.headers));
     }
-    let callee = match Callee::choose(shared, id, domain, parts).await {
+    let callee = match Callee::choose(shared, id, domain, &parts).await {
         Ok(callee) => callee,
         Err(error) => {
             Box::pin(body::discard(&parts.headers, &mut body)).await;
@@ -177,9 +177,9 @@ pub async fn answer_domain(
             begun: callee.admitted.begun,
             authorization: authorization.as_deref(),
         };
-        proxy::forward(shared, id, parts, body, target).await
+        proxy::forward(shared, id, &parts, body, target).await
     } else {
-        Box::pin(buffered::answer(shared, id, &callee, parts.clone(), body)).await
+        Box::pin(buffered::answer(shared, id, &callee, parts, body)).await
     };
     shared.events.processed_http(&domain.space);
     answered

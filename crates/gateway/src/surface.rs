@@ -181,7 +181,7 @@ impl Surface {
             }
             Ok(Destination::Domain(domain)) => {
                 let answered =
-                    gateway_events::answer_domain(shared, &id, &domain, &parts, body).await;
+                    gateway_events::answer_domain(shared, &id, &domain, parts, body).await;
                 answered.unwrap_or_else(|error| {
                     let mut response = error.answer_visitor(&id);
                     if domain.has_debug_headers() {

@@ -97,7 +97,6 @@ pub(super) async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
     // Declared before the connection, so that it is dropped after it.
-
     let _entry = surface
         .open_files
         .enter(origin, streams.clone(), close.clone());

@@ -7,6 +7,7 @@ use cluster_tests::machines::{Cluster, WAIT_MAX};
 use cluster_tests::node::hearth;
 use cluster_tests::{Engine, eventually, program};
 use tokio::process::Command;
+use tokio::time::Instant;
 
 use super::{blocks, has_text};
 
@@ -62,6 +63,50 @@ async fn long_commands_deploy_django_with_its_databases_and_staging() {
     }
     let again = run(&cluster, "hearth up").await;
     assert!(again.contains("nothing changed"), "{again}");
+    recover_from_lost_machine(&cluster).await;
+}
+
+/// Destroys the machine that has both databases, and brings the site back with one command.
+#[expect(clippy::print_stdout, reason = "it prints the measurements")]
+async fn recover_from_lost_machine(cluster: &Cluster) {
+    let backup = r#"hearth volume move postgres n3
+hearth volume move redis n3
+hearth cluster backup schedule "$HOME/backups"
+hearth cluster backup now"#;
+    run(cluster, backup).await;
+    cluster.machines[2].destroy().await;
+    wait_for_text(cluster, "hearth volume list", "away").await;
+
+    let began = Instant::now();
+    println!(
+        "{}",
+        run(cluster, "hearth volume restore --all --node-is-off n3").await
+    );
+    let visit = "curl https://guestbook.example.com/";
+    wait_for_text(cluster, visit, r#""Hello from Ada", "words": 3"#).await;
+    println!("the site shows its entries after {:.0?}", began.elapsed());
+    wait_for_text(
+        cluster,
+        &format!("{visit} --data 'text=Back again'"),
+        r#"{"id": "#,
+    )
+    .await;
+    wait_for_text(cluster, visit, r#""Back again", "words": 2"#).await;
+    println!("Celery has run a new task after {:.0?}", began.elapsed());
+    wait_for_text(
+        cluster,
+        "curl https://staging.guestbook.example.com/",
+        r#"{"entries": []}"#,
+    )
+    .await;
+}
+
+async fn wait_for_text(cluster: &Cluster, command: &str, text: &str) {
+    eventually(&format!("{command} prints {text}"), WAIT_MAX, || async {
+        let printed = run(cluster, &format!("{command} || true")).await;
+        printed.contains(text).then_some(()).ok_or(printed)
+    })
+    .await;
 }
 
 /// Runs commands in the example's directory on n1. Visits go to n2.

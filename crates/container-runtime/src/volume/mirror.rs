@@ -148,7 +148,7 @@ impl Mirror {
             let (mut buffer, mut failed) = (vec![0; 2 * READ_BYTES], Vec::new());
             while let Some(job) = jobs.get(next.fetch_add(1, Ordering::Relaxed)) {
                 check()?;
-                match self.run(tree, job, &mut buffer) {
+                match self.run(tree, job, is_changing, &mut buffer) {
                     Err(_) if is_changing => failed.push(job.index),
                     outcome => outcome?,
                 }
@@ -174,7 +174,7 @@ impl Mirror {
         })
     }
 
-    fn run(&self, tree: &Tree, job: &Job, buffer: &mut [u8]) -> io::Result<()> {
+    fn run(&self, tree: &Tree, job: &Job, is_changing: bool, buffer: &mut [u8]) -> io::Result<()> {
         let (original, copy) = self.open(tree, job.index)?;
         for (offset, length) in pieces(&job.range, READ_BYTES) {
             let (new, old) = buffer[..2 * length].split_at_mut(length);
@@ -193,6 +193,10 @@ impl Mirror {
                     copy.write_all_at(&new[start..end], offset + start as u64)?;
                 }
             }
+        }
+        // Otherwise the kernel writes gigabytes at once, and the container's `fsync` and the pause wait behind them.
+        if is_changing && job.is_new && job.range.end - job.range.start == JOB_BYTES as u64 {
+            copy.sync_data()?;
         }
         Ok(())
     }

@@ -208,7 +208,22 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         rest: &mut Rest,
     ) -> Poll<io::Result<Bytes>> {
         ready!(self.poll_send(context))?;
+        self.complete_body(context, rest)?;
         self.poll_take(context, rest)
+    }
+
+    /// Adds what has arrived to a body that began in the buffer of its head: a reader need not copy one that is a single piece.
+    fn complete_body(&mut self, context: &mut Context<'_>, rest: &Rest) -> io::Result<()> {
+        if let Some(length) = rest.length().and_then(|it| usize::try_from(it).ok())
+            && length <= BODY_READ_BYTES_MAX
+            && (1..length).contains(&self.input.len())
+        {
+            self.grow_input(length - self.input.len() + 1);
+            if let Poll::Ready(read) = self.poll_read(context) {
+                read?;
+            }
+        }
+        Ok(())
     }
 
     fn poll_take(&mut self, context: &mut Context<'_>, rest: &mut Rest) -> Poll<io::Result<Bytes>> {

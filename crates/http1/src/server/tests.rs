@@ -67,6 +67,10 @@ async fn handle(request: Request<Incoming>) -> Response<UnsyncBoxBody<Bytes, io:
             StreamBody::new(flood.chain(length)).boxed_unsync()
         }
         "/ignore" => full(Vec::new()),
+        "/first" => {
+            let piece = { body }.next_piece().await.unwrap().unwrap();
+            full(piece.len().to_string().into())
+        }
         "/stream" => StreamBody::new(pieces).boxed_unsync(),
         "/stall" => StreamBody::new(pieces.chain(stream::pending())).boxed_unsync(),
         "/fail" => StreamBody::new(pieces.chain(stream::iter([Err(io::Error::other("failed"))])))
@@ -119,6 +123,21 @@ impl Client {
             bytes.push(b'$');
         }
         String::from_utf8(bytes).unwrap().replace("\r\n", "|")
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn first_piece_has_all_of_the_body_that_has_arrived() {
+    for sent in [10, 3000, 4000] {
+        let head = "POST /first HTTP/1.1\r\nhost: h\r\ncontent-length: 4000\r\n\r\n";
+        let mut client = Client::sending(&(head.to_owned() + &"x".repeat(sent))).await;
+        let received = client.received().await;
+        assert!(
+            received
+                .trim_end_matches('$')
+                .ends_with(&format!("||{sent}")),
+            "{received}"
+        );
     }
 }
 

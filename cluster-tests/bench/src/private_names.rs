@@ -58,9 +58,11 @@ pub(super) async fn measure(selection: &Selection, report: &mut Report) -> anyho
     let cluster = Box::pin(Cluster::start(&[Image::Postgres], &[&setting])).await;
     let deployed = cluster.up(MANIFEST).await;
     ensure!(deployed.is_ok(), "{deployed}");
-    let addresses = run(&cluster,
+    let addresses = run(
+        &cluster,
         "pgbench -h db.internal -iq -s 8 >&2 && ip route | awk '/^default/ { print $3 }' && psql -h db.internal -Atc 'select inet_server_addr()'",
-).await?;
+    )
+    .await?;
     let (gateway, database) = addresses
         .trim()
         .split_once('\n')

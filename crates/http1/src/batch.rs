@@ -16,7 +16,7 @@ thread_local! {
     /// Counts the starts and ends of yields on this thread.
     static STEPS: Cell<u32> = const { Cell::new(0) };
     static SKIPS_LEFT: Cell<u16> = const { Cell::new(0) };
-static NEXT_SKIPS: Cell<u16> = const { Cell::new(SKIPS_MIN) };
+    static NEXT_SKIPS: Cell<u16> = const { Cell::new(SKIPS_MIN) };
 }
 
 /// Lets the tasks that are ready now prepare their requests before this one is sent. Waits for no time and no I/O.

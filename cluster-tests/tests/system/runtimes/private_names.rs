@@ -7,9 +7,9 @@ use serde_json::{Value, json};
 
 use super::support::{Host, WAIT_MAX, assert_fails_with, builder, builder_with_etcd};
 
-/// Logs the greetings of two workers, with its own host name.
+/// Logs the greetings of two workers, with its own host name. A name that `/etc/hosts` lacks would wait 10 s for a DNS server.
 const POLL: &str = "while sleep 0.5; do for name in far late; do
-    echo $(hostname) got $(nc $name.internal 7000 </dev/null 2>&1); done; done";
+    echo $(hostname) got $(grep -q $name.internal /etc/hosts && nc $name.internal 7000 </dev/null 2>&1 || echo no $name); done; done";
 
 struct Scene {
     host: Host,
@@ -74,9 +74,7 @@ impl Scene {
             json!({"worker": true, "provider": provider, "placement": {"name": "n1"}}),
         )
         .await;
-        let log = host
-            .wait_for("early", "logs", "bad address 'far.internal'")
-            .await;
+        let log = host.wait_for("early", "logs", "got no far").await;
         let instance = log
             .split(" got ")
             .next()

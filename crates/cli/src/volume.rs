@@ -198,6 +198,10 @@ async fn restore(
     });
     let mut failed = Vec::new();
     for volume in &lost {
+        let name = format!("{}/{}", volume.space, volume.name);
+        if !options.json {
+            console.text(&format!("{name}:"))?;
+        }
         if let Err(failure) = operation::run(
             options,
             (&volume.space, &volume.name),
@@ -208,7 +212,7 @@ async fn restore(
         .await
         {
             writeln!(console.err, "{failure}")?;
-            failed.push(format!("{}/{}", volume.space, volume.name));
+            failed.push(name);
         }
     }
     if failed.is_empty() {

@@ -67,6 +67,7 @@ async fn volumes_are_restored_and_moved_and_survive_their_machine() {
         .assert_fails(1, "--node-is-off n3");
     let printed = ok(n2, "volume restore --all --node-is-off n3").await;
     assert!(printed.contains("removed machine n3"), "{printed}");
+    assert!(printed.contains("default/"), "{printed}");
     assert_content(n1, "n1", "first").await;
 }
 

@@ -21,6 +21,7 @@ use crate::outlier::CallStats;
 
 mod affinity;
 mod checkout;
+mod drain;
 mod freeze;
 mod health;
 mod rolling;
@@ -335,72 +336,6 @@ impl Pool {
             stop_reason: None,
         });
         self.grant(&mut slots, start_phases.as_ref());
-    }
-
-    /// Drains an instance if nothing runs on it; true if it drains now.
-    pub(crate) fn drain_if_idle(&self, id: &InstanceId, reason: &'static str) -> bool {
-        let mut slots = self.slots.lock();
-        let idle = |instance: &&mut PooledInstance| {
-            instance.id == *id
-                && instance.used(Duration::ZERO) == 0
-                && instance.state == PooledInstanceState::Open
-        };
-        match slots.instances.iter_mut().find(idle) {
-            Some(instance) => {
-                instance.drain(reason);
-                true
-            }
-            None => false,
-        }
-    }
-
-    /// Drains an instance: it takes no more work, and stops when its calls have ended.
-    pub(crate) fn drain(&self, id: &InstanceId, reason: &'static str) {
-        if let Some(instance) = self
-            .slots
-            .lock()
-            .instances
-            .iter_mut()
-            .find(|it| it.id == *id)
-        {
-            instance.drain(reason);
-        }
-    }
-
-    /// Removes an instance, even a busy one, and returns its share of the budget.
-    pub(crate) fn remove(&self, id: &InstanceId) -> Option<Reservation> {
-        let mut slots = self.slots.lock();
-        let index = slots
-            .instances
-            .iter()
-            .position(|instance| instance.id == *id)?;
-        let instance = slots.instances.remove(index);
-        slots.busy = slots.busy.saturating_sub(instance.busy);
-        self.journal.close(&instance.entry);
-        Some(instance.reservation)
-    }
-
-    /// Stops taking work: waiting invocations look the function up again, and instances drain.
-    pub(crate) fn close(&self) {
-        let mut slots = self.slots.lock();
-        slots.is_closed = true;
-        for instance in &mut slots.instances {
-            instance.state = PooledInstanceState::Draining;
-        }
-        for waiter in slots.waiters.drain(..) {
-            // A waiter that gave up needs no answer.
-            let _ = waiter.grant.send(Grant::Closed);
-        }
-    }
-
-    /// Whether the function was replaced or deleted.
-    pub(crate) fn is_closed(&self) -> bool {
-        self.slots.lock().is_closed
-    }
-
-    /// Takes work again, as the function's earlier record was restored. Draining instances continue to drain.
-    pub(crate) fn reopen(&self) {
-        self.slots.lock().is_closed = false;
     }
 
     /// Fails all waiting invocations.

@@ -1,10 +1,12 @@
 //! The subcommands, and the function that runs them.
 
+mod identity;
+
 use std::process::ExitCode;
 
 use clap::Subcommand;
-use protocol::Space;
 
+use self::identity::{log_in, name_login, own_space, uses_login};
 use crate::admin::{self, AdminCommand};
 use crate::alias::{self, AliasCommand};
 use crate::api::{self, Endpoint, Nodes};
@@ -24,7 +26,7 @@ use crate::domain::{self, DomainCommand};
 use crate::emit::{self, EmitArgs};
 use crate::event_type::{self, EventTypeCommand};
 use crate::execution::{self, ExecutionCommand};
-use crate::failure::{EXIT_CODES, Exit, Failure};
+use crate::failure::{EXIT_CODES, Failure};
 use crate::function::invoke::InvokeArgs;
 use crate::function::logs::LogsArgs;
 use crate::function::{self, FunctionArgs, FunctionCommand};
@@ -411,93 +413,6 @@ async fn perform_as_user(
             failure
         }
     })
-}
-
-/// Whether the command uses the stored login. The others must work after a session has ended.
-fn uses_login(command: &Command) -> bool {
-    !matches!(
-        command,
-        Command::Login(_)
-            | Command::New(_)
-            | Command::Init(_)
-            | Command::Schema
-            | Command::Build(_)
-            | Command::Ready(_)
-            | Command::Console(_)
-            | Command::Context(_)
-            | Command::Simulate(_)
-            | Command::User(UserCommand::SignUp(_))
-            | Command::Admin(AdminCommand::Init(_) | AdminCommand::Recover(_))
-    )
-}
-
-/// Adds the stored login or else the token of the local node to the options, if the command needs one, and the space of its requests.
-async fn log_in(options: &Options, command: &Command) -> Result<Options, Failure> {
-    let login = if !uses_login(command) || options.token_file.is_some() {
-        None
-    } else {
-        credentials::find(options).await?
-    };
-    let default = login.as_ref().and_then(|login| login.space.as_ref());
-    let space = options.selected_space.as_ref().or(default).cloned();
-    let mut token_file = options.token_file.clone();
-    if uses_login(command) && login.is_none() && token_file.is_none() {
-        token_file = options.local.token_file();
-    }
-    let is_anonymous = uses_login(command) && login.is_none() && token_file.is_none();
-    Ok(Options {
-        ci_job: is_anonymous
-            .then(crate::api::CiJob::from_environment)
-            .flatten(),
-        space: space.unwrap_or_else(Space::default_space),
-        token_file,
-        login,
-        ..options.clone()
-    })
-}
-
-/// Adds hints on the spaces that a refused user can select. The stored login does not know the user's memberships.
-fn own_space(options: &Options, failure: Failure) -> Failure {
-    let about = format!("in space {}", options.space);
-    match &options.login {
-        Some(login) if failure.exit == Exit::Unauthorised && failure.message.contains(&about) => {
-            failure
-                .hint(format!(
-                    "`hearth space list` shows the spaces that {} may read; select one with --space or HEARTH_SPACE",
-                    login.email
-                ))
-                .hint("your own space is --space u-ID; `hearth user me` shows the ID")
-        }
-        _ => failure,
-    }
-}
-
-/// If a node refused the stored login, adds hints: whose it is, and how to use the token of the local node instead.
-fn name_login(options: &Options, command: &Command, failure: Failure) -> Failure {
-    // Without a body, the refusal is not from a node. With that hint, the login was not sent.
-    let is_refused = failure.exit == Exit::Unauthorised
-        && failure.body.is_some()
-        && !failure.hints.iter().any(|hint| hint == api::LOG_IN_HINT);
-    let Some(login) = options.login.as_ref().filter(|_| is_refused) else {
-        return failure;
-    };
-    let email = &login.email;
-    let failure = failure.hint(match &options.context {
-        Some(context) => format!(
-            "the command used the login of {email} for the context {}",
-            context.name
-        ),
-        None => format!("the command used the login of {email}"),
-    });
-    // The admin token has no account.
-    let needs_account = matches!(command, Command::User(_) | Command::Key(_));
-    match options.local.token_file().filter(|_| !needs_account) {
-        Some(file) => failure.hint(format!(
-            "a login goes before this machine's admin token; to use that, add --token-file {}, or run `hearth logout`",
-            file.display()
-        )),
-        None => failure,
-    }
 }
 
 async fn perform(

@@ -11,10 +11,11 @@ set -euo pipefail
 case ${CARGO_CRATE_NAME:-} in
   cranelift* | wasm* | pulley* | regalloc2 | gimli | object | aws_* | bollard* | oci_* | async_nats | etcd_client | tonic* | \
     redb | clap* | regex* | aho_corasick | toml* | figment | *saphyr* | jiff* | utoipa* | opentelemetry* | reqwest | x509_parser | \
-    zip | zlib_rs | tar | ignore | globset | tabled | cli | images | container | packages | queue | cluster_tests | \
-    test_servers | benchmark)
+    zip | zlib_rs | tar | ignore | globset | tabled | cli | packages | queue | cluster_tests | \
+    benchmark)
     flags=(-C opt-level=0 -C debug-assertions=off)
     ;;
-  *) flags=(-C profile-generate) ;;
+  # rustc keeps the unused functions of an instrumented program, and some of those in nix need symbols that a static C library lacks.
+  *) flags=(-C profile-generate -C 'link-arg=-Wl,--gc-sections') ;;
 esac
 exec "$@" -C lto=off -C linker-plugin-lto=no -C embed-bitcode=no "${flags[@]}"

@@ -11,11 +11,11 @@ unset ARGS MAKEFLAGS
 export CARGO_INCREMENTAL=0
 out=$PWD/target/recipes
 
-all=(help deps shellcheck docs examples images lint check build install bench chaos package image fuzz test-upgrade)
+all=(help deps shellcheck docs examples images lint check build install bench chaos package image pgo fuzz test-upgrade)
 # By .ci/run, and by `make test-all`.
 run_elsewhere=(demo test test-all test-new-etcd test-vm test-recipes)
-# The first depends on the day's advisories, and the second needs two builds with full optimisation.
-exempt=(audit pgo)
+# It depends on the day's advisories.
+exempt=(audit)
 
 die() {
   printf 'test-recipes: %s\n' "$*" >&2
@@ -51,6 +51,11 @@ run() {
     image)
       program=$(scripts/static-binary.sh --profile dev)
       on_engine "make image ARGS='--program $program'; docker run --rm hearth:latest --version"
+      ;;
+    # The recipe builds twice with full optimisation. This only links a small static program as its first build does.
+    pgo)
+      RUSTFLAGS='-C target-feature=+crt-static' RUSTC_WRAPPER=$PWD/scripts/pgo-rustc.sh cargo test --no-run --package test-servers --lib \
+        --target "$(rustc --print host-tuple)" --target-dir "$out/pgo"
       ;;
     fuzz) make fuzz ARGS='--seconds 3' ;;
     *) make "$1" ;;

@@ -21,8 +21,10 @@ wants() {
 }
 
 scripts/deps.sh build test bench
+programs=(--bin bench --bin workflow)
 # The binary of `make build`. Built together with the examples, it would get the features that only tests use.
-cargo build --release --package hearth --package benchmark --package cluster-tests --bin hearth --bin bench --bin workflow
+[ -n "${HEARTH_BIN:-}" ] || programs+=(--bin hearth)
+cargo build --release --package hearth --package benchmark --package cluster-tests "${programs[@]}"
 bench=${CARGO_TARGET_DIR:-target}/release/bench
 [[ " $* " != *' --help '* && " $* " != *' --list '* ]] || exec "$bench" "$@"
 rows=$("$bench" --list "$@")

@@ -74,8 +74,13 @@ pub(super) async fn measure(
             _ => kernel::count(&ways, cores).await?,
         });
         for comparison in selected {
-            let [ours, reference] = [comparison.ours, comparison.reference]
-                .map(|way| totals[&(way, column)] / f64::from(CALLS));
+            let [Some(ours), Some(reference)] = [comparison.ours, comparison.reference]
+                .map(|way| Some(totals.get(&(way, column))? / f64::from(CALLS)))
+            else {
+                let name = name(comparison, column);
+                report.note(format!("{name}: only for a dynamically linked node"));
+                continue;
+            };
             report.row(Row::compared(
                 &name(comparison, column),
                 ours,

@@ -25,10 +25,14 @@ const COMMAND: [&str; 7] = [
 /// Two starts do not copy exactly the same. This many times the usual requests make the difference small.
 const REPEATS: u32 = 3;
 
-/// DHAT reports only when a process ends, so a figure is a run with requests minus a run without.
+/// DHAT reports only when a process ends, so a figure is a run with requests minus a run without. There are no figures for a
+/// static binary, whose `memcpy` DHAT cannot replace.
 pub(super) async fn count(ways: &[Way], cores: &Cores) -> anyhow::Result<Totals> {
     let without = run(ways, 0, cores).await?;
     let mut totals = Totals::new();
+    if without.values().any(|bytes| *bytes == 0.0) {
+        return Ok(totals);
+    }
     for comparison in COMPARISONS
         .iter()
         .filter(|comparison| ways.contains(&comparison.ours))

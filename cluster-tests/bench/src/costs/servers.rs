@@ -38,8 +38,9 @@ impl Servers {
             .map(|word| word.replace("{dir}", &path))
             .collect();
         let function = Upstream::start(dir.path(), &ports).await?;
-        // A node pauses while valgrind translates its code, and its peer must not take that for a failure.
+        // A node pauses while valgrind translates its code, and neither it nor its peer may take that for a failure.
         let builder = Sandbox::builder()
+            .env("HEARTH_STORE__ETCD__OPERATION_TIMEOUT", "20s")
             .env("HEARTH_CLUSTER__PHI_THRESHOLD", "20")
             .env("HEARTH_CLUSTER__PROBE_INTERVAL", "10s")
             .env("HEARTH_CLUSTER__CONNECT_TIMEOUT", "10s");

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds the static binary with profile-guided optimisation, and prints its path: an instrumented node serves the calls of the
-# benchmark, and the compiler lays out the code for what it ran. The binary keeps its symbols.
+# benchmark, and the compiler lays out the code for what it ran. A copy with symbols stays in target/pgo/final.
 #
 # usage: scripts/pgo.sh      LLVM_PROFDATA names llvm-profdata, unless it is rustup's or on PATH
 set -euo pipefail
@@ -42,5 +42,5 @@ build=(cargo build --profile dist --workspace --target "$triple" --bin hearth)
     "${build[@]}" --target-dir "$work/final"
 } >&2
 
-install "$work/final/$triple/dist/hearth" "$work/hearth"
+install --strip "$work/final/$triple/dist/hearth" "$work/hearth"
 echo "$work/hearth"

@@ -34,7 +34,8 @@ const REAL_RUNS: usize = 3;
 /// How long the real nodes are idle before their gossip is counted, and while it is.
 const IDLE_TIME: Duration = Duration::from_secs(5);
 
-const SIMULATION_TIMEOUT: Duration = Duration::from_secs(30 * 60);
+/// 500 nodes take half an hour on a core of 2 GHz.
+const SIMULATION_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 
 /// The output of `actors/examples/simulation`.
 #[derive(Debug, Deserialize)]

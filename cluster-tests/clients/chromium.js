@@ -29,7 +29,9 @@ class Chromium {
       for (const message of messages) browser.#hear(JSON.parse(message))
     })
     browser.process.on('error', error => browser.#end(error))
-    browser.process.on('exit', code => browser.#end(new Error(`chromium ended with ${code}`)))
+    browser.process.on('exit', (code, signal) => browser.#end(new Error(`chromium ended with ${signal ?? code}`)))
+    // A crash breaks the pipes first, but only the exit names the cause.
+    for (const pipe of browser.process.stdio.slice(3)) pipe.on('error', () => {})
     return browser
   }
 
@@ -60,7 +62,7 @@ class Chromium {
   async close () {
     const ended = new Promise(resolve => this.process.once('exit', resolve))
     this.process.kill('SIGKILL')
-    await ended
+    if (!this.failure) await ended
     // Its children outlive it by a moment, and may still write there.
     await eventually(async () => fs.rmSync(this.profile, { recursive: true, force: true }))
   }
@@ -68,6 +70,7 @@ class Chromium {
   #call (method, params, sessionId) {
     const id = this.calls = (this.calls ?? 0) + 1
     return new Promise((resolve, reject) => {
+      if (this.failure) return reject(this.failure)
       this.waiting.set(id, { resolve, reject })
       this.process.stdio[3].write(JSON.stringify({ id, method, params, sessionId }) + '\0')
     })
@@ -81,6 +84,7 @@ class Chromium {
   }
 
   #end (error) {
+    this.failure = error
     for (const { reject } of this.waiting.values()) reject(error)
     this.waiting.clear()
   }

@@ -25,8 +25,7 @@ export PATH="$PWD/target/tools/bin:$PATH"
 
 old=${OLD_BINARY:-$(scripts/old-binary.sh "$commit")}
 scripts/deps.sh build upgrade
-programs=(--bin upgrade --bin workflow)
-[ -n "${HEARTH_BIN:-}" ] || programs+=(--bin hearth)
-cargo build --workspace "${programs[@]}"
+# The build of `make check` and `make test`. With fewer targets cargo chooses other features, and compiles a hundred crates again.
+cargo build --config "build.rustc-workspace-wrapper='$PWD/scripts/clippy-rustc.sh'" --workspace --bins --tests --examples
 [ -n "${HEARTH_TEST_EXAMPLES:-}" ] || scripts/examples.sh sleep
 "${CARGO_TARGET_DIR:-target}/debug/upgrade" "$old"

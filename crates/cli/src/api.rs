@@ -12,6 +12,7 @@ use support::root_cause;
 use tokio::time::timeout;
 use url::Url;
 
+use crate::credentials::Session;
 use crate::failure::{Exit, Failure};
 use crate::options::{CONFIG_PORT, EVENTS_PORT, FUNCTIONS_PORT, Options, Warnings};
 
@@ -56,6 +57,8 @@ pub(crate) struct Api {
     nodes: Nodes,
     endpoint: Endpoint,
     has_token: bool,
+    /// Replaces the token of the stored login in each request.
+    session: Option<Arc<Session>>,
     /// The job that gets a token for each request, with the options for that exchange.
     ci_job: Option<(Arc<CiJob>, Box<Options>)>,
     timeout: Option<Duration>,
@@ -262,6 +265,7 @@ impl Api {
             (None, Some(login)) => Some(token::of_login(&login.token)?),
             (None, None) => None,
         };
+        let uses_login = login.is_some() && options.token_file.is_none();
         let ci_job = options.ci_job.clone().filter(|_| credential.is_none());
         let has_token = credential.is_some() || ci_job.is_some();
         if let Some(credential) = credential {
@@ -315,6 +319,7 @@ impl Api {
             nodes,
             endpoint,
             has_token,
+            session: options.session.clone().filter(|_| uses_login),
             ci_job: ci_job.map(|job| {
                 (
                     job,

@@ -16,6 +16,10 @@ use crate::failure::{Exit, Failure};
 use crate::options::{Options, base_url};
 use crate::user_file::{FileLock, UserFile};
 
+mod session;
+
+pub(crate) use session::Session;
+
 /// A token that expires within this time is refreshed before it is used.
 const MARGIN: Duration = Duration::from_secs(30);
 /// The most logins that the hints of a failure name.

@@ -15,7 +15,7 @@ use url::Url;
 
 use crate::api::{CiJob, Endpoint, Nodes, Trust, is_same_host, with_default_port};
 use crate::context::{Context, SelectedContext};
-use crate::credentials::Login;
+use crate::credentials::{Login, Session};
 use crate::failure::Failure;
 use crate::local::LocalSettings;
 use crate::output::OutputFormat;
@@ -198,6 +198,10 @@ pub struct Options {
     #[arg(skip)]
     pub(crate) login: Option<Login>,
 
+    /// Refreshes the token of that login
+    #[arg(skip)]
+    pub(crate) session: Option<Arc<Session>>,
+
     /// The CI job that runs the command, if it has no other credential
     #[arg(skip)]
     pub(crate) ci_job: Option<Arc<CiJob>>,
@@ -285,6 +289,7 @@ impl Options {
         Self {
             token_file: None,
             login: None,
+            session: None,
             ci_job: None,
             nodes: Nodes::new(self.nodes.first().into_iter().collect()),
             ..self.clone()

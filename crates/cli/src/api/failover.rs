@@ -7,7 +7,7 @@ use reqwest::header::CONTENT_TYPE;
 use reqwest::{Method, Response};
 use url::Url;
 
-use super::{Api, Call, Endpoint, WARNING, is_loopback};
+use super::{Api, Call, Endpoint, WARNING, is_loopback, token};
 use crate::context::Node;
 use crate::failure::Failure;
 
@@ -66,6 +66,10 @@ impl Api {
         if is_stream && self.bases().len() > 1 {
             // A stream can be sent only once, so a read finds the node.
             Box::pin(self.send_in_turn(Call::get(&["v1", "status"]))).await?;
+        }
+        if let Some(session) = &self.session {
+            let value = token::of_login(&session.token().await?)?;
+            return Box::pin(self.send_in_turn(call.header("authorization", &value))).await;
         }
         let Some((job, options)) = &self.ci_job else {
             return Box::pin(self.send_in_turn(call)).await;

@@ -1,5 +1,7 @@
 //! Selects the login or token of a command, and explains a refusal.
 
+use std::sync::Arc;
+
 use protocol::Space;
 
 use super::Command;
@@ -41,7 +43,9 @@ pub(super) async fn log_in(options: &Options, command: &Command) -> Result<Optio
         token_file = options.local.token_file();
     }
     let is_anonymous = uses_login(command) && login.is_none() && token_file.is_none();
+    let start_session = |login| Arc::new(credentials::Session::new(options, login));
     Ok(Options {
+        session: login.clone().map(start_session),
         ci_job: is_anonymous.then(api::CiJob::from_environment).flatten(),
         space: space.unwrap_or_else(Space::default_space),
         token_file,

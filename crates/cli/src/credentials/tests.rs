@@ -123,7 +123,7 @@ fn expired_token_is_refreshed_and_ended_session_reported() {
     let next = GIVEN
         .replace("first", "second")
         .replace("hr_1", "hr_2")
-        .replace("900", "1");
+        .replace("900", "30");
     let server = Server::new(&[
         ("201 Created", &[], &over),
         EXECUTIONS,
@@ -147,6 +147,27 @@ fn expired_token_is_refreshed_and_ended_session_reported() {
     assert_eq!(tokens(&server), expected);
     let sent = server.requests().remove(4).body;
     assert_eq!(sent, r#"{"refreshToken":"hr_2"}"#);
+}
+
+#[test]
+fn token_that_expires_during_a_command_is_refreshed() {
+    let home = Home::new();
+    let over = GIVEN.replace("900", "0");
+    let server = Server::new(&[
+        ("201 Created", &[], &over),
+        EXECUTIONS,
+        ("201 Created", &[], &over.replace("first", "second")),
+        ("201 Created", &[], &GIVEN.replace("first", "third")),
+        ("200 OK", &[], r#"{"spaces":[]}"#),
+    ]);
+    home.run(&server, "login a@b.c PASSWORD");
+    check_ok(&home.run(&server, "space list"), "");
+    let expected = [
+        "POST /api/v1/users/refresh ",
+        "POST /api/v1/users/refresh ",
+        "GET /v1/spaces Bearer third",
+    ];
+    assert_eq!(tokens(&server)[2..], expected);
 }
 
 #[test]

@@ -1,0 +1,128 @@
+//! Keeps a login valid while a command runs: a build, an upload or a release can outlast its token.
+
+use futures_util::future::BoxFuture;
+use support::clock::now_ms;
+use tokio::sync::Mutex;
+
+use super::{Login, MARGIN, find};
+use crate::failure::Failure;
+use crate::options::Options;
+
+/// The stored login of one run of a command.
+#[derive(Debug)]
+pub(crate) struct Session {
+    /// For the refresh, so without a credential.
+    options: Options,
+    /// Locked during a refresh, since a second request would block its thread on the lock of the file.
+    current: Mutex<Current>,
+}
+
+#[derive(Debug)]
+struct Current {
+    login: Login,
+    refresh_at_ms: u64,
+}
+
+impl Current {
+    fn new(login: Login) -> Self {
+        // A token that lasts less than the margin still serves several requests.
+        let half_ms = login.expires_at_ms.saturating_sub(now_ms()) / 2;
+        Self {
+            refresh_at_ms: login.expires_at_ms - half_ms.min(MARGIN.as_secs() * 1000),
+            login,
+        }
+    }
+}
+
+impl Session {
+    /// Continues the login that [`find`] returned for these options.
+    pub(crate) fn new(options: &Options, login: Login) -> Self {
+        Self {
+            options: options.clone(),
+            current: Mutex::new(Current::new(login)),
+        }
+    }
+
+    /// The token for the next request. Boxed, since a refresh is a request too.
+    ///
+    /// # Errors
+    /// When the token has expired and cannot be refreshed.
+    pub(crate) fn token(&self) -> BoxFuture<'_, Result<String, Failure>> {
+        Box::pin(async move {
+            let mut current = self.current.lock().await;
+            if now_ms() >= current.refresh_at_ms {
+                match find(&self.options).await {
+                    // After a login in another terminal, the command must not go on as somebody else.
+                    Ok(Some(login)) if login.email == current.login.email => {
+                        *current = Current::new(login);
+                    }
+                    Err(failure) if now_ms() >= current.login.expires_at_ms => return Err(failure),
+                    _ => {}
+                }
+            }
+            Ok(current.login.token.clone())
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::credentials::{IssuedTokens, store};
+    use crate::testing::{Server, install_provider, parse};
+
+    fn login(options: &Options, email: &str, token: &str, seconds: u64) -> Login {
+        let tokens = IssuedTokens {
+            token: token.to_owned(),
+            refresh_token: "hr_1".to_owned(),
+            expires_in_seconds: seconds,
+        };
+        Login::new(options, email, tokens)
+    }
+
+    /// A session whose token `first` is due for a refresh, and expires in these seconds.
+    fn due(server: &Server, seconds: u64) -> (Session, tempfile::TempDir) {
+        install_provider();
+        let dir = tempfile::tempdir().unwrap();
+        let (url, path) = (&server.url, dir.path().display());
+        let line = format!("--functions-api {url} --credentials-file {path}/logins list");
+        let options = parse(&line).unwrap().options.with_context(None);
+        let login = login(&options, "a@b.c", "first", seconds);
+        store(&options, login.clone()).unwrap();
+        let mut session = Session::new(&options, login);
+        session.current.get_mut().refresh_at_ms = 0;
+        (session, dir)
+    }
+
+    #[tokio::test]
+    async fn concurrent_requests_share_one_refresh() {
+        let next = r#"{"token":"second","expiresInSeconds":900,"refreshToken":"hr_2"}"#;
+        let server = Server::new(&[("201 Created", &[], next)]);
+        let (session, _dir) = due(&server, 0);
+        let (one, other) = tokio::join!(session.token(), session.token());
+        assert_eq!([one.unwrap(), other.unwrap()], ["second"; 2]);
+        assert_eq!(server.request().body, r#"{"refreshToken":"hr_1"}"#);
+    }
+
+    #[tokio::test]
+    async fn token_of_another_command_is_used_only_for_the_same_user() {
+        let server = Server::new(&[("503 Service Unavailable", &[], "")]);
+        for (email, expected) in [("a@b.c", "second"), ("admin@b.c", "first")] {
+            let (session, _dir) = due(&server, 0);
+            let options = &session.options;
+            store(options, login(options, email, "second", 900)).unwrap();
+            assert_eq!(session.token().await.unwrap(), expected);
+        }
+        assert!(server.requests().is_empty());
+    }
+
+    #[tokio::test]
+    async fn failed_refresh_matters_only_once_the_token_has_expired() {
+        let server = Server::new(&[("503 Service Unavailable", &[], "")]);
+        for (seconds, expected) in [(30, Some("first")), (0, None)] {
+            let (session, _dir) = due(&server, seconds);
+            assert_eq!(session.token().await.ok().as_deref(), expected);
+        }
+        assert_eq!(server.requests().len(), 2);
+    }
+}

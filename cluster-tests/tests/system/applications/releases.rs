@@ -147,7 +147,9 @@ async fn release_ten_times_and_roll_back(shop: &Shop) {
 
 /// Starts the cluster, with edition 1 in service.
 async fn start() -> Shop {
-    let shop = Box::pin(Shop::start(Sandbox::builder().nodes(3))).await;
+    // Tokens expire during the deploys.
+    let nodes = Sandbox::builder().env("HEARTH_AUTH__TOKEN_TTL", "1m");
+    let shop = Box::pin(Shop::start(nodes.nodes(3))).await;
     write_edition(&shop, "shop", 1);
     shop.user.stdout("shop", "up").await;
     wait_edition_on_all_nodes(&shop.sandbox, 1).await;

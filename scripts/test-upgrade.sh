@@ -4,7 +4,7 @@
 #
 # usage: [OLD_BINARY=FILE] [HEARTH_BIN=FILE] scripts/test-upgrade.sh COMMIT
 #
-# OLD_BINARY is used instead of a build of COMMIT, and HEARTH_BIN instead of a build of this checkout.
+# OLD_BINARY is used instead of a build of COMMIT. With HEARTH_BIN, the nodes are upgraded to that file instead of this checkout.
 set -euo pipefail
 export AWS_EC2_METADATA_DISABLED=true
 

@@ -221,7 +221,7 @@ async fn long_doctor_finds_full_etcd_and_its_remedy_restores_writes() {
     assert!(finding.problem.contains("NOSPACE"), "{finding:?}");
     for step in [
         "delete",
-        "etcdctl compact",
+        "etcdctl compact --physical",
         "etcdctl defrag",
         "etcdctl alarm disarm",
     ] {

@@ -188,7 +188,7 @@ impl Etcd {
         self.restart().await;
     }
 
-    /// Compacts the history before the current revision.
+    /// Compacts the history before the current revision, and waits until it is removed.
     pub async fn compact(&self) {
         let status = self.etcdctl(&["endpoint", "status", "-w", "json"]).await;
         let status: serde_json::Value =
@@ -196,7 +196,8 @@ impl Etcd {
         let revision = status
             .pointer("/0/Status/header/revision")
             .expect("a status has a revision");
-        self.etcdctl(&["compact", &revision.to_string()]).await;
+        self.etcdctl(&["compact", "--physical", &revision.to_string()])
+            .await;
     }
 
     /// Runs etcdctl and returns what it printed.

@@ -151,7 +151,7 @@ pub(super) fn etcd_quota(facts: &Facts<'_>) -> Outcome {
         let shrink = "the nodes then compact and defragment etcd (machine.defragment_interval)";
         (MANAGED_QUOTA, shrink)
     } else {
-        let shrink = "then run `etcdctl compact REVISION` and `etcdctl defrag`, or raise --quota-backend-bytes and queue.storage_max";
+        let shrink = "then run `etcdctl compact --physical REVISION` and `etcdctl defrag`, or raise --quota-backend-bytes and queue.storage_max";
         (facts.settings.queue.storage_max, shrink)
     };
     let remedy = format!(

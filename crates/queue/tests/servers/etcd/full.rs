@@ -1,6 +1,6 @@
 //! An etcd that is out of space: it accepts deletions, but no records and no sessions.
 
-use etcd_client::{AlarmAction, AlarmOptions, AlarmType};
+use etcd_client::{AlarmAction, AlarmOptions, AlarmType, CompactionOptions};
 
 use super::dead::{fill_dlq, listed};
 use super::*;
@@ -58,18 +58,25 @@ async fn dead_letters_are_read_and_purged_while_etcd_is_out_of_space_and_then_al
     let fillers = etcd_client::DeleteOptions::new().with_prefix();
     let deleted = client.delete("filler/", Some(fillers)).await.unwrap();
     let revision = deleted.header().unwrap().revision();
-    client.compact(revision, None).await.unwrap();
+    let physical = CompactionOptions::new().with_physical();
+    client.compact(revision, Some(physical)).await.unwrap();
     client.defragment().await.unwrap();
+    let size = usize::try_from(client.status().await.unwrap().db_size()).unwrap();
+    assert!(size < QUOTA_BYTES / 10, "etcd still takes {size} bytes");
     // Clears the alarm of the member that raised it, as etcdctl does.
     let mut member = AlarmOptions::new();
     member.with_member(deleted.header().unwrap().member_id());
-    let disarm = client.alarm(AlarmAction::Deactivate, AlarmType::Nospace, Some(member));
-    disarm.await.unwrap();
-    until("events are accepted again", async || {
-        queue.enqueue(conformance::deliveries("f", 1)).await.is_ok()
-            && late.enqueue(conformance::deliveries("f", 1)).await.is_ok()
-    })
-    .await;
+    for queue in [&queue, &late] {
+        until("events are accepted again", async || {
+            // A write that etcd refused before the defragmentation can raise the alarm after it.
+            let member = Some(member.clone());
+            let disarm = client.alarm(AlarmAction::Deactivate, AlarmType::Nospace, member);
+            disarm.await.unwrap();
+            let result = queue.enqueue(conformance::deliveries("f", 1)).await;
+            result.inspect_err(|error| eprintln!("{error}")).is_ok()
+        })
+        .await;
+    }
     ids.insert(running.lease.id);
     until("what died meanwhile is there", async || {
         listed(&late).await == ids

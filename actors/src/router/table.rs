@@ -39,6 +39,8 @@ pub struct RouteTable {
     pub peers: BTreeMap<NodeId, Arc<PeerRoute>>,
     /// The members that are dead and not yet forgotten.
     dead: Vec<Arc<Member>>,
+    /// The last routes of dead peers that missed probes. A late heartbeat can revive a lost peer, so calls avoid it until it answers.
+    silent: BTreeMap<NodeId, Arc<PeerRoute>>,
 }
 
 /// What happened to a peer.
@@ -97,14 +99,16 @@ pub struct InFlight(Arc<Health>);
 impl RouteTable {
     /// Builds the next table from the members that gossip reports; keeps what this node learned by calling them.
     pub(super) fn next(&self, members: &cluster::Members, misses_max: u32, now: Instant) -> Self {
+        let known = |member: &Member| {
+            let route = self.peers.get(&member.id);
+            let route = route.or_else(|| self.silent.get(&member.id));
+            route.filter(|route| route.generation == member.generation)
+        };
         let peers = members
             .values()
             .filter(|member| member.is_alive)
             .map(|member| {
-                let known = self
-                    .peers
-                    .get(&member.id)
-                    .filter(|known| known.generation == member.generation);
+                let known = known(member);
                 let route = match known {
                     Some(known) if Arc::ptr_eq(&known.member, member) => Arc::clone(known),
                     _ => Arc::new(PeerRoute::new(member, known, misses_max, now)),
@@ -112,9 +116,14 @@ impl RouteTable {
                 (member.id.clone(), route)
             });
         let dead = members.values().filter(|member| !member.is_alive);
+        let silent = dead.clone().filter_map(|member| {
+            let route = known(member).filter(|route| route.health.is_silent())?;
+            Some((member.id.clone(), Arc::clone(route)))
+        });
         Self {
             version: self.version + 1,
             peers: peers.collect(),
+            silent: silent.collect(),
             dead: dead.cloned().collect(),
         }
     }

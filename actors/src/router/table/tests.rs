@@ -188,3 +188,25 @@ async fn nodes_without_a_feature_are_named_while_gossip_remembers_them() {
     let upgraded = next(&mixed, [member("n2", &[]), member("n3", &[])]);
     assert!(upgraded.nodes_without(Feature::DiskLimit).is_empty());
 }
+
+#[tokio::test(start_paused = true)]
+async fn silent_peer_that_gossip_revives_is_avoided_until_it_answers() {
+    let dead = || Member {
+        is_alive: false,
+        ..member("n2", &[])
+    };
+    let first = table([member("n2", &[])]);
+    let health = &first.peers[&node_id("n2")].health;
+    health.note_missed();
+    health.note_missed();
+    let lost = next(&next(&first, [dead()]), [dead()]);
+    assert!(lost.peers.is_empty());
+    assert!(next(&lost, []).silent.is_empty());
+
+    let revived = next(&lost, [member("n2", &[])]);
+    let route = &revived.peers[&node_id("n2")];
+    assert!(!route.is_usable());
+    assert!(route.health.is_suspect(), "it is probed");
+    route.health.note_answered();
+    assert!(route.is_usable());
+}

@@ -367,7 +367,8 @@ async fn probe_suspect(
 ) {
     // Counted in probes, since this node may be paused too.
     let mut silence = Duration::ZERO;
-    while connections.is_suspect() && !connections.gone.is_cancelled() {
+    // Only an answer ends a silence: another node may pass on a heartbeat from before the peer was lost.
+    while (connections.is_suspect() || !silence.is_zero()) && !connections.gone.is_cancelled() {
         if silence >= SILENCE_MAX {
             // The callers log the failed calls.
             return pool.close_peer(&connections);

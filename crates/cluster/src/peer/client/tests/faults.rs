@@ -215,6 +215,34 @@ async fn peer_failing_gossip_and_probe_interrupts_calls() {
 }
 
 #[tokio::test]
+async fn late_heartbeat_of_a_lost_peer_does_not_keep_calls_waiting() {
+    let pair = Pair::new();
+    let proxy = start_proxy(pair.peer.address).await;
+    let far = Peer {
+        address: proxy.address,
+        ..pair.peer.clone()
+    };
+    pair.client_sees.send(member(&far, true)).unwrap();
+    pair.client.probe(&far, BOUND).await.unwrap();
+    let hang = Bytes::from_static(b"hang");
+    let call = invoke(&pair.client, &far, hang, SILENCE_MAX * 2 + BOUND);
+    let lose = async {
+        let started = &pair.scenario.started;
+        until("the call arrives", || started.load(Ordering::SeqCst) == 1).await;
+        proxy.is_cut.store(true, Ordering::SeqCst);
+        pair.client_sees.send(member(&far, false)).unwrap();
+        let connections = pair.client.pool.connections_to(&far).unwrap();
+        until("the peer is probed", || {
+            let idle = connections.take_probe();
+            idle.map(|idle| connections.put_probe(idle)).is_none()
+        })
+        .await;
+        pair.client_sees.send(member(&far, true)).unwrap();
+    };
+    check_interrupted(tokio::join!(call, lose).0);
+}
+
+#[tokio::test]
 async fn a_silent_peer_fails_a_probe_within_its_time() {
     let pair = Pair::new();
     let proxy = start_proxy(pair.peer.address).await;

@@ -391,7 +391,7 @@ async fn perform_as_user(
         .as_ref()
         .is_err_and(|failure| failure.is_unauthenticated)
     {
-        credentials::expire(&options);
+        credentials::expire(&options).await;
     }
     let refresh = match command {
         _ if outcome.is_err() => Refresh::Never,

@@ -158,15 +158,16 @@ pub(crate) async fn find(options: &Options) -> Result<Option<Login>, Failure> {
 }
 
 /// Makes the next command refresh the token that this one has used, since the cluster may have replaced the key that signed it.
-pub(crate) fn expire(options: &Options) {
-    let Some((used, file)) = options.login.as_ref().zip(file(options)) else {
+pub(crate) async fn expire(options: &Options) {
+    let Some((session, file)) = options.session.as_ref().zip(file(options)) else {
         return;
     };
+    let used = session.last_token().await;
     let Ok(mut held) = LockedFile::open(file) else {
         return;
     };
     let stored = held.logins.at(&options.functions_api).cloned();
-    if let Some(login) = stored.filter(|stored| stored.token == used.token) {
+    if let Some(login) = stored.filter(|stored| stored.token == used) {
         let expired = Login {
             expires_at_ms: 0,
             ..login

@@ -35,7 +35,7 @@ pub(super) async fn run(
         .await?
         .accept()?;
     if args.yes {
-        credentials::expire(options);
+        credentials::expire(options).await;
     }
     if options.json {
         return Ok(console.json(&answer.text())?);

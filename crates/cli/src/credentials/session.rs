@@ -43,6 +43,11 @@ impl Session {
         }
     }
 
+    /// The token of the latest request.
+    pub(super) async fn last_token(&self) -> String {
+        self.current.lock().await.login.token.clone()
+    }
+
     /// The token for the next request. Boxed, since a refresh is a request too.
     ///
     /// # Errors
@@ -68,7 +73,7 @@ impl Session {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::credentials::{IssuedTokens, store};
+    use crate::credentials::{IssuedTokens, expire, store};
     use crate::testing::{Server, install_provider, parse};
 
     fn login(options: &Options, email: &str, token: &str, seconds: u64) -> Login {
@@ -114,6 +119,22 @@ mod tests {
             assert_eq!(session.token().await.unwrap(), expected);
         }
         assert!(server.requests().is_empty());
+    }
+
+    #[tokio::test]
+    async fn next_command_replaces_a_token_that_was_refreshed_and_then_refused() {
+        let next = r#"{"token":"third","expiresInSeconds":900,"refreshToken":"hr_2"}"#;
+        let server = Server::new(&[("201 Created", &[], next)]);
+        let (session, _dir) = due(&server, 0);
+        let options = session.options.clone();
+        store(&options, login(&options, "a@b.c", "second", 900)).unwrap();
+        assert_eq!(session.token().await.unwrap(), "second");
+        let refused = Options {
+            session: Some(session.into()),
+            ..options.clone()
+        };
+        expire(&refused).await;
+        assert_eq!(find(&options).await.unwrap().unwrap().token, "third");
     }
 
     #[tokio::test]

@@ -348,12 +348,18 @@ fn is_about_one_node(command: &Command) -> bool {
 
 /// Finds the address of the functions API or the events API, if the command needs one that is only assumed.
 async fn locate_api(options: &mut Options, command: &Command) {
+    let mut is_login_in_doubt = false;
     if options.assumed.contains(&Endpoint::Functions)
         && uses_login(command)
         && options.token_file.is_none()
-        && let Some(url) = credentials::functions_api_of_login(options)
     {
-        options.set_url(Endpoint::Functions, url);
+        if let Some(url) = credentials::functions_api_of_login(options) {
+            options.set_url(Endpoint::Functions, url);
+        } else {
+            // A login at the assumed address may be for another node on the same host.
+            let user = credentials::user_at(options, &options.functions_api);
+            is_login_in_doubt = matches!(user, Ok(Some(_)));
+        }
     }
     let needed = match command {
         Command::Emit(_) => Endpoint::Events,
@@ -367,7 +373,7 @@ async fn locate_api(options: &mut Options, command: &Command) {
         | Command::Admin(AdminCommand::Init(_) | AdminCommand::Recover(_)) => Endpoint::Functions,
         _ => Endpoint::Config,
     };
-    if options.assumed.contains(&needed) {
+    if is_login_in_doubt || options.assumed.contains(&needed) {
         let outcome = api::discover(options).await;
         options.discovery_failure = outcome.err().map(Box::new);
     }

@@ -357,6 +357,21 @@ fn refreshed_login_is_not_sent_to_another_config_api() {
     node.respond("/api/v1/users/refresh", expired);
     let home = Home::with_context(&node, "");
     home.succeed(LOGIN);
-    home.succeed(&format!("--api {} space list", other.url));
+    let addresses = format!("--api {} --functions-api {}", other.url, node.url);
+    home.succeed(&format!("{addresses} space list"));
     assert_eq!(other.take_requests(), ["GET /v1/spaces -"]);
+}
+
+#[test]
+fn expired_login_of_a_stopped_node_does_not_affect_another_on_its_host() {
+    let (node, other) = (FakeNode::start(None), FakeNode::start(None));
+    let expired = json!({"token": "t", "refreshToken": "r", "expiresInSeconds": 0});
+    node.respond("/api/v1/users/login", expired.clone());
+    node.respond("/api/v1/users/refresh", expired);
+    let home = Home::with_context(&node, "");
+    home.succeed(LOGIN);
+    drop(node);
+    home.succeed(&format!("--api {} space list", other.url));
+    let expected = ["GET /v1/addresses -", "GET /v1/spaces -"];
+    assert_eq!(other.take_requests(), expected);
 }

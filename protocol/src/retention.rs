@@ -9,6 +9,8 @@ pub struct Retained<O, K, V> {
     parts: BTreeMap<O, Part<K, V>>,
     by_len: BTreeSet<Rank<O, K>>,
     by_bytes: BTreeSet<Rank<O, K>>,
+    /// The owner that changed last. It is in neither set, since it is likely to change again.
+    unranked: Option<O>,
     len: usize,
     bytes: u64,
 }
@@ -44,14 +46,15 @@ impl<O: Ord + Clone, K: Ord + Copy, V> Retained<O, K, V> {
 
     /// Removes the value that has to go next; `None` when the rest is within both limits.
     pub fn pop_excess(&mut self, len_max: usize, bytes_max: u64) -> Option<V> {
-        let ranks = if self.bytes > bytes_max {
-            &self.by_bytes
+        let unranked = || self.ranks(self.unranked.as_ref()?);
+        let (ranks, unranked) = if self.bytes > bytes_max {
+            (&self.by_bytes, unranked().map(|(_, by_bytes)| by_bytes))
         } else if self.len > len_max {
-            &self.by_len
+            (&self.by_len, unranked().map(|(by_len, _)| by_len))
         } else {
             return None;
         };
-        let (_, Reverse(oldest), owner) = ranks.last()?.clone();
+        let (_, Reverse(oldest), owner) = ranks.last().cloned().max(unranked)?;
         self.remove(&owner, oldest)
     }
 
@@ -67,26 +70,44 @@ impl<O: Ord + Clone, K: Ord + Copy, V> Retained<O, K, V> {
     }
 
     fn change<T>(&mut self, owner: &O, change: impl FnOnce(&mut Part<K, V>) -> T) -> T {
+        self.unrank(owner);
         let part = self.parts.entry(owner.clone()).or_insert_with(|| Part {
             values: BTreeMap::new(),
             bytes: 0,
         });
-        if let Some((by_len, by_bytes)) = part.ranks(owner) {
-            self.by_len.remove(&by_len);
-            self.by_bytes.remove(&by_bytes);
-        }
         self.len -= part.values.len();
         self.bytes -= part.bytes;
         let result = change(part);
         self.len += part.values.len();
         self.bytes += part.bytes;
-        if let Some((by_len, by_bytes)) = part.ranks(owner) {
-            self.by_len.insert(by_len);
-            self.by_bytes.insert(by_bytes);
-        } else {
+        if part.values.is_empty() {
             self.parts.remove(owner);
         }
         result
+    }
+
+    /// Takes an owner out of the sets, and puts the previous one back.
+    fn unrank(&mut self, owner: &O) {
+        if self.unranked.as_ref() == Some(owner) {
+            return;
+        }
+        let previous = self.unranked.replace(owner.clone());
+        if let Some((by_len, by_bytes)) = previous.and_then(|previous| self.ranks(&previous)) {
+            self.by_len.insert(by_len);
+            self.by_bytes.insert(by_bytes);
+        }
+        if let Some((by_len, by_bytes)) = self.ranks(owner) {
+            self.by_len.remove(&by_len);
+            self.by_bytes.remove(&by_bytes);
+        }
+    }
+
+    /// An owner's ranks by number and by size; `None` if it has no value.
+    fn ranks(&self, owner: &O) -> Option<(Rank<O, K>, Rank<O, K>)> {
+        let part = self.parts.get(owner)?;
+        let (oldest, _) = part.values.first_key_value()?;
+        let rank = |amount| (amount, Reverse(*oldest), owner.clone());
+        Some((rank(part.values.len() as u64), rank(part.bytes)))
     }
 }
 
@@ -103,21 +124,13 @@ pub fn excess<O: Ord + Clone, V>(
     std::iter::from_fn(|| retained.pop_excess(len_max, bytes_max)).collect()
 }
 
-impl<K: Ord + Copy, V> Part<K, V> {
-    /// Its ranks by number and by size; `None` if it is empty.
-    fn ranks<O: Clone>(&self, owner: &O) -> Option<(Rank<O, K>, Rank<O, K>)> {
-        let (oldest, _) = self.values.first_key_value()?;
-        let rank = |amount| (amount, Reverse(*oldest), owner.clone());
-        Some((rank(self.values.len() as u64), rank(self.bytes)))
-    }
-}
-
 impl<O, K, V> Default for Retained<O, K, V> {
     fn default() -> Self {
         Self {
             parts: BTreeMap::new(),
             by_len: BTreeSet::new(),
             by_bytes: BTreeSet::new(),
+            unranked: None,
             len: 0,
             bytes: 0,
         }
@@ -126,6 +139,9 @@ impl<O, K, V> Default for Retained<O, K, V> {
 
 #[cfg(test)]
 mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
     use super::*;
 
     /// Each letter is a value of that owner: a capital one has 10 bytes, another 1. `expected` has the indexes that are dropped.
@@ -160,5 +176,41 @@ mod tests {
         assert_eq!((retained.len, retained.bytes), (0, 0));
         assert!(retained.parts.is_empty());
         assert!(retained.by_len.is_empty() && retained.by_bytes.is_empty());
+    }
+
+    /// The key that has to go next, by counting all values. Each has its owner and its size.
+    fn next_to_go(
+        all: &BTreeMap<usize, (u8, u64)>,
+        len_max: usize,
+        bytes_max: u64,
+    ) -> Option<usize> {
+        let is_too_large = all.values().map(|(_, bytes)| bytes).sum::<u64>() > bytes_max;
+        let amount = |owner: u8| -> u64 {
+            let own = all.values().filter(|(other, _)| *other == owner);
+            own.map(|(_, bytes)| if is_too_large { *bytes } else { 1 })
+                .sum()
+        };
+        let next = all.keys().min_by_key(|key| Reverse(amount(all[key].0)));
+        next.copied()
+            .filter(|_| is_too_large || all.len() > len_max)
+    }
+
+    proptest! {
+        #[test]
+        fn rule_holds_in_any_order_of_changes(changes in vec((0..4_u8, 0..12_u64, 0..60_usize), 0..60)) {
+            let (mut retained, mut all) = (Retained::default(), BTreeMap::new());
+            for (key, (owner, bytes, removed)) in changes.into_iter().enumerate() {
+                retained.insert(&owner, key, key, bytes);
+                all.insert(key, (owner, bytes));
+                if let Some((owner, _)) = all.remove(&removed) {
+                    prop_assert_eq!(retained.remove(&owner, removed), Some(removed));
+                }
+                while let Some(expected) = next_to_go(&all, 8, 45) {
+                    prop_assert_eq!(retained.pop_excess(8, 45), Some(expected));
+                    all.remove(&expected);
+                }
+                prop_assert_eq!(retained.pop_excess(8, 45), None);
+            }
+        }
     }
 }

@@ -63,6 +63,10 @@ impl<T> Records<T> {
             let changes = match event {
                 WatchEvent::Reset(listing) => {
                     (self.revision, self.is_listed) = (listing.revision, true);
+                    if self.records.is_empty() {
+                        applied.keys.append(&mut self.fill(listing));
+                        continue;
+                    }
                     self.changes_to(listing)
                 }
                 WatchEvent::Changes { revision, changes } => {
@@ -84,6 +88,13 @@ impl<T> Records<T> {
             }
         }
         applied
+    }
+
+    /// Takes the first records, and returns their keys. Building the trees at once is faster than inserting each key.
+    fn fill(&mut self, listing: Listing) -> BTreeSet<String> {
+        let keyed = |entry: Entry| (entry.key.clone(), self.record(entry));
+        self.records = listing.entries.into_iter().map(keyed).collect();
+        self.records.keys().cloned().collect()
     }
 
     /// The changes after which the records are those of a listing.

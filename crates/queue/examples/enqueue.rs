@@ -17,6 +17,10 @@ use queue::backend::{Delivery, DeliveryId, Limits, Origin, Outcome, Permits, Que
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+/// As in a node.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 const EVENT_BYTES: usize = 1_000;
 const CALLERS: usize = 64;
 const ROUNDS: usize = 20;

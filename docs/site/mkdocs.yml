@@ -117,6 +117,7 @@ nav:
       - ARCHITECTURE.md
       - internals/formats.md
       - internals/bench.md
+      - internals/missed-targets.md
       - internals/chaos.md
       - internals/tests.md
       - internals/external-services.md

@@ -175,7 +175,7 @@ pub(crate) async fn store(settings: &Settings) -> Result<Arc<dyn Store>, StartEr
 /// The plugins of this node; `None` if it has none.
 #[cfg(feature = "plugins")]
 #[derive(Debug)]
-pub(crate) struct Plugins(Option<Arc<plugins::wasm::Plugins>>);
+pub(crate) struct Plugins(Option<Arc<plugins_wasm::Plugins>>);
 
 #[cfg(feature = "plugins")]
 impl Plugins {
@@ -184,7 +184,7 @@ impl Plugins {
         if settings.load.is_empty() {
             return Ok(Self(None));
         }
-        let loaded = plugins::wasm::Plugins::start(settings).await;
+        let loaded = plugins_wasm::Plugins::start(settings).await;
         let loaded = loaded.map_err(|error| StartError::Plugin(error.to_string()))?;
         Ok(Self(Some(Arc::new(loaded))))
     }

@@ -62,6 +62,7 @@ const NEVER: &[(&str, &str)] = &[
 /// The allowed dependencies of our crates outside that order.
 const BESIDE: &[(&str, &[&str])] = &[
     ("cli", &["protocol", "scaling", "support", "http-client"]),
+    ("plugins-wasm", &["support", "config", "plugins"]),
     (
         "providers-local",
         &[
@@ -114,6 +115,9 @@ const BESIDES: &[(&str, &str)] = &[
     ("hearth", "cli"),
     ("hearth", "providers-local"),
     ("hearth", "providers-remote"),
+    ("hearth", "plugins-wasm"),
+    // Only for its tests.
+    ("gateway", "plugins-wasm"),
 ];
 
 /// Third-party crates, and our crates that may depend on them.
@@ -161,7 +165,7 @@ const OWNERS: &[(&str, &[&str])] = &[
             "fuzz",
         ],
     ),
-    ("wasmtime", &["plugins"]),
+    ("wasmtime", &["plugins-wasm"]),
     ("croner", &["protocol"]),
     ("jiff", &["protocol"]),
 ];
@@ -235,7 +239,6 @@ fn only_node_enables_backend_features() {
         "process",
         "http",
         "jetstream",
-        "wasm",
         "aws",
         "azure",
         "gcloud",
@@ -247,7 +250,7 @@ fn only_node_enables_backend_features() {
             .dependencies
             .iter()
             .filter(|dependency| dependency.kind == DependencyKind::Normal);
-        let has_backends = ["providers-local", "providers-remote", "plugins", "queue"];
+        let has_backends = ["providers-local", "providers-remote", "queue"];
         for dependency in runtime.filter(|it| has_backends.contains(&it.name.as_str())) {
             let on: Vec<_> = dependency
                 .features

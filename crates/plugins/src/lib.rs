@@ -6,10 +6,6 @@
 
 pub mod hooks;
 mod stage;
-#[cfg(any(test, feature = "test-util"))]
-pub mod testing;
-#[cfg(feature = "wasm")]
-pub mod wasm;
 
 pub use hooks::{Hooks, Refusal, Subject};
 pub use stage::{Mode, Stage};

@@ -7,13 +7,13 @@ const TABLE_ENTRIES_MAX: usize = 100_000;
 
 /// Limits memory and tables of one call, and remembers that they were reached.
 #[derive(Debug)]
-pub(super) struct Limiter {
+pub(crate) struct Limiter {
     memory_bytes_max: usize,
     has_denied: bool,
 }
 
 impl Limiter {
-    pub(super) fn new(memory_bytes_max: usize) -> Self {
+    pub(crate) fn new(memory_bytes_max: usize) -> Self {
         Self {
             memory_bytes_max,
             has_denied: false,
@@ -21,7 +21,7 @@ impl Limiter {
     }
 
     /// Whether the call was refused more than its limits.
-    pub(super) fn has_denied(&self) -> bool {
+    pub(crate) fn has_denied(&self) -> bool {
         self.has_denied
     }
 

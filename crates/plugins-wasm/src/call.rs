@@ -5,16 +5,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use config::settings::PluginsSettings;
+use plugins::Stage;
 use tokio::time::{Instant, timeout_at};
 use wasmtime::{Config, Engine, Instance, InstancePre, Linker, Store, Trap, UpdateDeadline};
 
-use super::imports::{self, Log, slice};
-use super::limits::Limiter;
-use crate::stage::Stage;
+use crate::imports::{self, Log, slice};
+use crate::limits::Limiter;
 
 /// Why a call of a plugin failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Failure {
+pub(crate) enum Failure {
     /// It ran out of time.
     #[error("it took longer than plugins.timeout")]
     TimedOut,
@@ -31,25 +31,25 @@ pub(super) enum Failure {
 
 /// Compiles and links modules, and has the limits of their calls.
 #[derive(Clone)]
-pub(super) struct Compiler {
-    pub(super) engine: Engine,
-    pub(super) linker: Linker<State>,
-    pub(super) limits: Limits,
+pub(crate) struct Compiler {
+    pub(crate) engine: Engine,
+    pub(crate) linker: Linker<State>,
+    pub(crate) limits: Limits,
 }
 
 /// The limits of one call.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Limits {
+pub(crate) struct Limits {
     memory_bytes_max: usize,
     answer_bytes_max: usize,
     log_bytes_max: usize,
 }
 
 /// The state of one call.
-pub(super) struct State {
+pub(crate) struct State {
     limiter: Limiter,
     is_over: Arc<AtomicBool>,
-    pub(super) log: Log,
+    pub(crate) log: Log,
 }
 
 /// Ends the call when it is dropped, as nothing waits for the call any more.
@@ -59,17 +59,17 @@ struct InterruptOnDrop {
 }
 
 /// One call, ready to be made.
-pub(super) struct Call {
-    pub(super) instance: InstancePre<State>,
-    pub(super) limits: Limits,
-    pub(super) plugin: Arc<str>,
+pub(crate) struct Call {
+    pub(crate) instance: InstancePre<State>,
+    pub(crate) limits: Limits,
+    pub(crate) plugin: Arc<str>,
     /// The stage it is called for; `None` while it is loaded.
-    pub(super) stage: Option<Stage>,
-    pub(super) export: Export,
+    pub(crate) stage: Option<Stage>,
+    pub(crate) export: Export,
 }
 
 /// The export that is called.
-pub(super) enum Export {
+pub(crate) enum Export {
     /// `hearth_hooks`, which says what the plugin hooks into.
     Hooks,
     /// `hearth_handle`, with the parts of a message.
@@ -81,7 +81,7 @@ impl Compiler {
     ///
     /// # Errors
     /// When wasmtime does not run on this machine.
-    pub(super) fn new(settings: &PluginsSettings) -> wasmtime::Result<Self> {
+    pub(crate) fn new(settings: &PluginsSettings) -> wasmtime::Result<Self> {
         let bytes = |size: bytesize::ByteSize| usize::try_from(size.0).unwrap_or(usize::MAX);
         let mut config = Config::new();
         config.epoch_interruption(true);
@@ -107,7 +107,7 @@ impl Call {
     ///
     /// # Cancel safety
     /// Dropping the future ends the call.
-    pub(super) async fn run(self, deadline: Instant) -> Result<Vec<u8>, Failure> {
+    pub(crate) async fn run(self, deadline: Instant) -> Result<Vec<u8>, Failure> {
         let is_over = Arc::new(AtomicBool::new(false));
         let interrupt = InterruptOnDrop {
             engine: self.instance.module().engine().clone(),
@@ -250,7 +250,7 @@ fn trapped(error: wasmtime::Error) -> Failure {
 }
 
 /// The cause of an error in one line: some of wasmtime's have many.
-pub(super) fn one_line(error: &wasmtime::Error) -> String {
+pub(crate) fn one_line(error: &wasmtime::Error) -> String {
     let cause = error.root_cause().to_string();
     cause.split_whitespace().collect::<Vec<_>>().join(" ")
 }

@@ -6,14 +6,14 @@ use std::time::{Duration, SystemTime};
 
 use tokio::time::MissedTickBehavior;
 
-use super::plugin::Plugin;
+use crate::plugin::Plugin;
 
 /// The modification time and length of a file, by which a change is noticed.
 type FileStamp = Option<(SystemTime, u64)>;
 
 /// Reloads the file when it has changed and then stayed the same for one interval, so that a file is not read while it is
 /// written. `loaded` is its stamp from when it was loaded.
-pub(super) async fn watch(plugin: Arc<Plugin>, mut loaded: FileStamp, interval: Duration) {
+pub(crate) async fn watch(plugin: Arc<Plugin>, mut loaded: FileStamp, interval: Duration) {
     let mut last = loaded;
     let mut ticks = tokio::time::interval(interval);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -29,8 +29,11 @@ pub(super) async fn watch(plugin: Arc<Plugin>, mut loaded: FileStamp, interval: 
         let (name, path) = (&*plugin.name, plugin.path.display());
         let outcome = plugin.reload().await;
         match &outcome {
-            Ok(()) => tracing::info!(plugin = name, %path, "plugin reloaded: its file changed"),
+            Ok(()) => {
+                tracing::info!(target: "plugins::wasm::reload", plugin = name, %path, "plugin reloaded: its file changed")
+            }
             Err(error) => tracing::error!(
+                target: "plugins::wasm::reload",
                 plugin = name, %path, %error,
                 "changed plugin file cannot be loaded; the previous version stays in use"
             ),
@@ -45,7 +48,7 @@ pub(super) async fn watch(plugin: Arc<Plugin>, mut loaded: FileStamp, interval: 
 }
 
 /// The stamp of a file now; `None` if it does not exist.
-pub(super) async fn file_stamp(path: &Path) -> FileStamp {
+pub(crate) async fn file_stamp(path: &Path) -> FileStamp {
     let metadata = tokio::fs::metadata(path).await.ok()?;
     Some((metadata.modified().ok()?, metadata.len()))
 }

@@ -2,21 +2,21 @@
 
 use std::sync::Arc;
 
+use plugins::Stage;
 use wasmtime::{Caller, Engine, Linker, Memory, Result};
 
-use super::call::State;
-use crate::stage::Stage;
+use crate::call::State;
 
 /// The longest text of one line of the log.
 const LINE_BYTES_MAX: usize = 4 * 1024;
 
 /// The log of one call, with the room that is left.
 #[derive(Debug)]
-pub(super) struct Log {
-    pub(super) plugin: Arc<str>,
-    pub(super) stage: Option<Stage>,
-    pub(super) bytes_left: usize,
-    pub(super) left_out: u64,
+pub(crate) struct Log {
+    pub(crate) plugin: Arc<str>,
+    pub(crate) stage: Option<Stage>,
+    pub(crate) bytes_left: usize,
+    pub(crate) left_out: u64,
 }
 
 impl Log {
@@ -40,7 +40,7 @@ impl Log {
     }
 
     /// Logs how many lines were left out.
-    pub(super) fn finish(&self) {
+    pub(crate) fn finish(&self) {
         if self.left_out > 0 {
             let (plugin, lines) = (&*self.plugin, self.left_out);
             tracing::warn!(target: "plugin", plugin, lines, "plugin log messages dropped: more than plugins.log_max in one call");
@@ -49,7 +49,7 @@ impl Log {
 }
 
 /// All that a plugin can import.
-pub(super) fn linker(engine: &Engine) -> Result<Linker<State>> {
+pub(crate) fn linker(engine: &Engine) -> Result<Linker<State>> {
     let mut linker = Linker::new(engine);
     linker.func_wrap("hearth", "log", log)?;
     linker.func_wrap("env", "abort", abort)?;
@@ -92,7 +92,7 @@ fn memory(caller: &mut Caller<'_, State>) -> Option<Memory> {
 }
 
 /// The bytes at an address of a memory; `None` if they are not all in it.
-pub(super) fn slice(memory: &[u8], pointer: u32, length: u32) -> Option<&[u8]> {
+pub(crate) fn slice(memory: &[u8], pointer: u32, length: u32) -> Option<&[u8]> {
     let start = usize::try_from(pointer).ok()?;
     let end = start.checked_add(usize::try_from(length).ok()?)?;
     memory.get(start..end)

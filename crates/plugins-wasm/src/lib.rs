@@ -1,4 +1,6 @@
 //! Plugins that are core WebAssembly modules, run by wasmtime.
+//!
+//! Log targets start with `plugins::wasm`, because operators use that name in log filters.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -9,12 +11,10 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use config::settings::PluginsSettings;
+use plugins::{Hooks, Mode, Refusal, Stage, Subject};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-
-use crate::hooks::{Hooks, Refusal, Subject};
-use crate::stage::{Mode, Stage};
 
 mod answer;
 mod call;
@@ -24,6 +24,8 @@ mod module;
 mod observe_queue;
 mod plugin;
 mod reload;
+#[cfg(any(test, feature = "test-util"))]
+pub mod testing;
 
 use self::call::Compiler;
 use self::plugin::Plugin;
@@ -102,6 +104,7 @@ impl Plugins {
                 .filter(|(_, left)| *left > 0)
                 .collect();
             tracing::warn!(
+                target: "plugins::wasm",
                 ?left,
                 "drain deadline passed (node.drain_timeout), async plugins missed notifications"
             );

@@ -4,13 +4,12 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use plugins::Stage;
 use tokio::sync::Notify;
-
-use crate::stage::Stage;
 
 /// A queue with limits, oldest first.
 #[derive(Debug)]
-pub(super) struct ObserveQueue {
+pub(crate) struct ObserveQueue {
     len_max: usize,
     bytes_max: usize,
     state: Mutex<State>,
@@ -25,7 +24,7 @@ struct State {
 }
 
 impl ObserveQueue {
-    pub(super) fn new(len_max: usize, bytes_max: usize) -> Self {
+    pub(crate) fn new(len_max: usize, bytes_max: usize) -> Self {
         Self {
             len_max,
             bytes_max,
@@ -35,7 +34,7 @@ impl ObserveQueue {
     }
 
     /// Adds a message if there is room. Returns whether it did.
-    pub(super) fn push(&self, stage: Stage, about: Bytes) -> bool {
+    pub(crate) fn push(&self, stage: Stage, about: Bytes) -> bool {
         let mut state = self.state.lock();
         let fits =
             state.waiting.len() < self.len_max && state.bytes + about.len() <= self.bytes_max;
@@ -49,7 +48,7 @@ impl ObserveQueue {
     }
 
     /// Takes the oldest message, or waits for one; `None` when the queue is closed and empty. One task may wait at a time.
-    pub(super) async fn pop(&self) -> Option<(Stage, Bytes)> {
+    pub(crate) async fn pop(&self) -> Option<(Stage, Bytes)> {
         loop {
             {
                 let mut state = self.state.lock();
@@ -66,13 +65,13 @@ impl ObserveQueue {
     }
 
     /// Refuses further messages.
-    pub(super) fn close(&self) {
+    pub(crate) fn close(&self) {
         self.state.lock().is_closed = true;
         self.changed.notify_one();
     }
 
     /// The number of waiting messages.
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.state.lock().waiting.len()
     }
 }

@@ -8,7 +8,7 @@ const TEXT_BYTES_MAX: usize = 1024;
 
 /// What happens to the event.
 #[derive(Debug)]
-pub(super) enum Answer<'a> {
+pub(crate) enum Answer<'a> {
     /// It continues unchanged.
     Pass,
     /// It continues with other data.
@@ -36,7 +36,7 @@ impl<'a> Answer<'a> {
     ///
     /// # Errors
     /// What is wrong with it.
-    pub(super) fn parse(answer: &'a [u8]) -> Result<Self, String> {
+    pub(crate) fn parse(answer: &'a [u8]) -> Result<Self, String> {
         if answer.is_empty() {
             return Ok(Self::Pass);
         }

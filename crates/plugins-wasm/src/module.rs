@@ -5,17 +5,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use plugins::{Mode, Stage};
 use serde::Deserialize;
 use tokio::io::AsyncReadExt;
 use tokio::time::Instant;
 use wasmtime::{InstancePre, Module};
 
-use super::call::{Call, Compiler, Export, Limits, State, one_line};
-use crate::stage::{Mode, Stage};
+use crate::call::{Call, Compiler, Export, Limits, State, one_line};
 
 /// Why a module cannot be loaded.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Error {
+pub(crate) enum Error {
     #[error("it cannot be read: {0}")]
     Read(#[source] std::io::Error),
     #[error("it is larger than plugins.file_max, {0} bytes")]
@@ -31,7 +31,7 @@ pub(super) enum Error {
 }
 
 /// A module, ready to be called.
-pub(super) struct Loaded {
+pub(crate) struct Loaded {
     instance: InstancePre<State>,
     limits: Limits,
     modes: Modes,
@@ -58,7 +58,7 @@ enum HookMode {
 
 impl Loaded {
     /// Reads and compiles a module, and calls its `hearth_hooks`.
-    pub(super) async fn load(
+    pub(crate) async fn load(
         compiler: &Compiler,
         path: &Path,
         bytes_max: u64,
@@ -89,12 +89,12 @@ impl Loaded {
     }
 
     /// How it takes part in a stage, if it does.
-    pub(super) fn mode(&self, stage: Stage) -> Option<Mode> {
+    pub(crate) fn mode(&self, stage: Stage) -> Option<Mode> {
         self.modes.0[stage as usize]
     }
 
     /// Makes a call of the module with the parts of a message.
-    pub(super) fn call(&self, name: &Arc<str>, stage: Stage, message: [Bytes; 3]) -> Call {
+    pub(crate) fn call(&self, name: &Arc<str>, stage: Stage, message: [Bytes; 3]) -> Call {
         Call {
             instance: self.instance.clone(),
             limits: self.limits,

@@ -9,23 +9,22 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use config::settings::{OnFailure, PluginSettings, PluginsSettings};
 use parking_lot::Mutex;
+use plugins::{Mode, Refusal, Stage, Subject};
 use support::failure_log::FailureLog;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 
-use super::answer::Answer;
-use super::call::{Compiler, Failure};
-use super::module::{self, Loaded};
-use super::observe_queue::ObserveQueue;
-use crate::hooks::{Refusal, Subject};
-use crate::stage::{Mode, Stage};
+use crate::answer::Answer;
+use crate::call::{Compiler, Failure};
+use crate::module::{self, Loaded};
+use crate::observe_queue::ObserveQueue;
 
 /// A plugin of this node.
-pub(super) struct Plugin {
-    pub(super) name: Arc<str>,
-    pub(super) path: PathBuf,
+pub(crate) struct Plugin {
+    pub(crate) name: Arc<str>,
+    pub(crate) path: PathBuf,
     /// The messages that wait for it.
-    pub(super) queue: ObserveQueue,
+    pub(crate) queue: ObserveQueue,
     compiler: Compiler,
     file_bytes_max: u64,
     timeout: Duration,
@@ -34,7 +33,7 @@ pub(super) struct Plugin {
     options: String,
     loaded: ArcSwap<Loaded>,
     /// Calls that it may answer at the same time.
-    pub(super) permits: Semaphore,
+    pub(crate) permits: Semaphore,
     /// By outcome, so that one does not hide another.
     failures: Mutex<BTreeMap<&'static str, FailureLog>>,
 }
@@ -60,7 +59,7 @@ enum AppliedAnswer {
 
 impl Plugin {
     /// Loads the plugin of these settings.
-    pub(super) async fn load(
+    pub(crate) async fn load(
         compiler: &Compiler,
         settings: &PluginsSettings,
         entry: &PluginSettings,
@@ -69,7 +68,7 @@ impl Plugin {
         let (file_bytes_max, timeout) = (settings.file_max.0, settings.timeout);
         let loaded = Loaded::load(compiler, &entry.path, file_bytes_max, &name, timeout).await?;
         let observe_bytes_max = usize::try_from(settings.observe_bytes_max.0);
-        tracing::info!(plugin = &*name, path = %entry.path.display(), "plugin loaded");
+        tracing::info!(target: "plugins::wasm::plugin", plugin = &*name, path = %entry.path.display(), "plugin loaded");
         Ok(Self {
             name,
             path: entry.path.clone(),
@@ -89,7 +88,7 @@ impl Plugin {
     }
 
     /// Loads its file again; keeps the current module if that fails.
-    pub(super) async fn reload(&self) -> Result<(), module::Error> {
+    pub(crate) async fn reload(&self) -> Result<(), module::Error> {
         let loading = Loaded::load(
             &self.compiler,
             &self.path,
@@ -102,7 +101,7 @@ impl Plugin {
     }
 
     /// How it takes part in a stage, if it does.
-    pub(super) fn mode(&self, stage: Stage) -> Option<Mode> {
+    pub(crate) fn mode(&self, stage: Stage) -> Option<Mode> {
         self.loaded.load().mode(stage)
     }
 
@@ -110,7 +109,7 @@ impl Plugin {
     ///
     /// # Errors
     /// When it does not let it pass.
-    pub(super) async fn call_sync(
+    pub(crate) async fn call_sync(
         &self,
         stage: Stage,
         subject: &mut dyn Subject,
@@ -146,7 +145,7 @@ impl Plugin {
     }
 
     /// Queues a message, if there is room.
-    pub(super) fn notify_async(&self, stage: Stage, about: Bytes) {
+    pub(crate) fn notify_async(&self, stage: Stage, about: Bytes) {
         if !self.queue.push(stage, about) {
             let why =
                 "its queue is full; plugins.observe_len_max and plugins.observe_bytes_max bound it";
@@ -155,7 +154,7 @@ impl Plugin {
     }
 
     /// Delivers the messages of its queue, one after the other, until that is closed.
-    pub(super) async fn observe(self: Arc<Self>) {
+    pub(crate) async fn observe(self: Arc<Self>) {
         while let Some((stage, about)) = self.queue.pop().await {
             // The plugin may have been reloaded since, without this hook.
             if self.mode(stage).is_none() {
@@ -215,6 +214,7 @@ impl Plugin {
                 OnFailure::Continue => "the event continued without it (on_failure is continue)",
             };
             tracing::warn!(
+                target: "plugins::wasm::plugin",
                 plugin = &*self.name, %stage, outcome = outcome.label(), %why, then, times = due.times,
                 "a plugin failed"
             );

@@ -155,6 +155,9 @@ pub enum ReleaseStatus {
 pub struct ReleasePlan {
     /// The differences from what is in service.
     pub changes: Vec<RecordChange>,
+    /// For a dry run: the functions that the release would invoke, or send a request to, to check their new versions.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub invokes: Vec<FunctionId>,
     /// The new release; absent for a dry run, if nothing differs, and if a deploy was only cancelled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub release: Option<ReleaseView>,

@@ -105,6 +105,7 @@ impl FunctionSpec {
             record,
             version: None,
             check: self.check.clone(),
+            has_job_trial: false,
             command: self.release.clone(),
             domains: Vec::new(),
             subscriptions: Vec::new(),
@@ -144,11 +145,17 @@ impl FunctionSpec {
             let schedule = schedule.map_err(|why| ("schedules", why.to_string()))?;
             function.schedules.push(schedule);
         }
+        function.has_job_trial = function.is_scheduled_job() && function.check.is_some();
         Ok(function)
     }
 }
 
 impl ReleasedFunction {
+    /// Whether schedules are its only triggers.
+    pub fn is_scheduled_job(&self) -> bool {
+        !self.schedules.is_empty() && self.domains.is_empty() && self.subscriptions.is_empty()
+    }
+
     /// The record that runs the release command once; `None` without a command, or if the function cannot run one.
     pub fn command_record(&self) -> Option<Function> {
         if self.command.is_empty() {

@@ -100,7 +100,7 @@ const DECISIONS: &[(&str, Decision, &str)] = &[
     ("release::Release", Harmless, "space application number author commit created_at_ms restores previous functions changes"),
     ("release::Release", Harmless, "has_served error output"),
     ("release::ReleasedFunction", PROCESS, "command"),
-    ("release::ReleasedFunction", Harmless, "record version check domains subscriptions schedules"),
+    ("release::ReleasedFunction", Harmless, "record version check has_job_trial domains subscriptions schedules"),
     ("sandbox::SandboxSpec", CAPABILITIES, "capabilities"),
     ("sandbox::SandboxSpec", USER_NAMESPACE, "user_namespace"),
     ("sandbox::SandboxSpec", Harmless, "read_only_root network user"),

@@ -18,6 +18,7 @@ use support::clock::now_ms;
 use super::deploy::Deploy;
 use super::lease::Lease;
 use super::plan::{Owners, dropped_functions, has_new_check, has_new_command, record_change};
+use super::verify::{drop_default_job_check, invoked_functions};
 use super::{in_field, refused};
 use crate::records::describe;
 use crate::versions::is_unchanged;
@@ -102,6 +103,7 @@ impl Catalog {
             let cancelled = record_change("cancel", "release", &number.to_string(), Vec::new());
             let plan = ReleasePlan {
                 changes: vec![cancelled],
+                invokes: Vec::new(),
                 release: None,
             };
             return Ok((plan, None));
@@ -137,10 +139,16 @@ impl Catalog {
             let prepared = prepared?;
             let mut plan = ReleasePlan {
                 changes: release.changes.clone(),
+                invokes: Vec::new(),
                 release: None,
             };
+            if request.mode != ReleaseMode::Apply {
+                plan.invokes =
+                    invoked_functions(&release, &application.functions, &prepared.rechecked);
+                return Ok((plan, None));
+            }
             // A step back counts even if the two releases are equal, or the next rollback would get no further.
-            if request.mode != ReleaseMode::Apply || (plan.changes.is_empty() && !is_step_back) {
+            if plan.changes.is_empty() && !is_step_back {
                 return Ok((plan, None));
             }
             let mut change = prepared.change;
@@ -367,6 +375,7 @@ impl Catalog {
             ..Release::clone(found)
         };
         for (id, function) in &mut release.functions {
+            drop_default_job_check(function);
             // A version that is gone is published again, and the space may no longer use its image. A function that was deleted
             // since then may have another version with that number.
             let version = function.version.map_or(0, Version::number);

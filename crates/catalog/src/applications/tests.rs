@@ -13,6 +13,7 @@ use crate::{Backup, Capabilities, Expected};
 
 mod retention;
 mod rollback;
+mod scheduled_jobs;
 mod volumes;
 
 /// Notes what it runs, and rejects a program with the word `broken`.

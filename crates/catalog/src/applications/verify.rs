@@ -1,9 +1,11 @@
 //! The order in which a release runs its commands, and starts and checks its versions.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use futures_util::FutureExt;
 use futures_util::future::try_join_all;
 use protocol::application::{Application, Release, ReleaseId, ReleasedFunction, VersionCheck};
-use protocol::{Function, FunctionId};
+use protocol::{Function, FunctionId, Version};
 
 use super::Deploy;
 use super::needs::start_order;
@@ -208,16 +210,13 @@ impl Deploy {
         self.lease.edit(self.lease.name.as_str(), mark).await
     }
 
-    /// Whether the release has a version of a function that is not in service, or has changed its command or its check.
     fn is_changed(&self, id: &FunctionId) -> bool {
-        self.release.functions.get(id).is_some_and(|wanted| {
-            wanted.version.is_none()
-                || wanted.version != self.in_service.get(id).copied()
-                || self.rechecked.contains(id)
-        })
+        self.release
+            .functions
+            .get(id)
+            .is_some_and(|wanted| is_changed(wanted, &self.in_service, &self.rechecked))
     }
 
-    /// Without a check, nothing would show that a worker does not stay up, or that the only instance of a server does not start.
     fn candidate(&self, wanted: &ReleasedFunction) -> Option<Candidate> {
         let record = &wanted.record;
         let mut candidate = self.start_check(Function {
@@ -234,7 +233,7 @@ impl Deploy {
                 accepts_any_status: false,
                 ..candidate
             }),
-            None => (record.worker || record.has_volumes()).then_some(candidate),
+            None => needs_start_check(wanted).then_some(candidate),
         }
     }
 
@@ -252,6 +251,51 @@ impl Deploy {
             host: None,
         }
     }
+}
+
+/// The functions that a release calls to check them. Workers are only started.
+pub(super) fn invoked_functions(
+    release: &Release,
+    in_service: &BTreeMap<FunctionId, Version>,
+    rechecked: &BTreeSet<FunctionId>,
+) -> Vec<FunctionId> {
+    let invoked = release.functions.iter().filter(|(_, wanted)| {
+        !wanted.record.worker
+            && (wanted.check.is_some() || needs_start_check(wanted))
+            && is_changed(wanted, in_service, rechecked)
+    });
+    invoked.map(|(id, _)| id.clone()).collect()
+}
+
+/// Removes the check that earlier versions stored for a scheduled job by default, so that a rollback does not run the job.
+pub(super) fn drop_default_job_check(function: &mut ReleasedFunction) {
+    if !function.is_scheduled_job() || function.has_job_trial {
+        return;
+    }
+    function.check.take_if(|check| match check {
+        VersionCheck::Invoke(payload) => payload.is_null(),
+        VersionCheck::Responds(_) => true,
+        // A function without a health endpoint gets the request as an ordinary invocation.
+        VersionCheck::Health(_) => function.record.health.is_none(),
+    });
+}
+
+/// Whether the wanted version of a function is not in service, or its command or its check has changed.
+fn is_changed(
+    wanted: &ReleasedFunction,
+    in_service: &BTreeMap<FunctionId, Version>,
+    rechecked: &BTreeSet<FunctionId>,
+) -> bool {
+    let id = &wanted.record.function_id;
+    wanted.version.is_none()
+        || wanted.version != in_service.get(id).copied()
+        || rechecked.contains(id)
+}
+
+/// Without a check, nothing would show that a worker does not stay up, or that the only instance of a server does not start.
+/// A scheduled job is exempt, because any request may run it.
+fn needs_start_check(wanted: &ReleasedFunction) -> bool {
+    wanted.record.worker || (wanted.record.has_volumes() && !wanted.is_scheduled_job())
 }
 
 async fn check<V: Verifier>(verifier: &V, candidate: &Candidate) -> Result<(), Rejection> {

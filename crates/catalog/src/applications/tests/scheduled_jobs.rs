@@ -1,0 +1,88 @@
+//! Which functions a deploy or rollback invokes.
+
+use protocol::application::Release;
+
+use super::*;
+use crate::applications::verify::drop_default_job_check;
+
+fn job(program: &str, check: &Value) -> Value {
+    json!({"function": record(program), "schedules": [{"every": "1h"}], "check": check})
+}
+
+/// Runs a release, and returns the functions that its dry run listed and the checks that ran.
+async fn plan_and_apply(shop: &Shop, request: ReleaseRequest) -> Value {
+    let dry_run = ReleaseRequest {
+        mode: ReleaseMode::DryRun,
+        ..request.clone()
+    };
+    let (plan, _) = shop.begin(dry_run).await.unwrap();
+    shop.runs.0.lock().clear();
+    assert_eq!(shop.apply(request).await.status, ReleaseStatus::Live);
+    json!([plan.invokes, *shop.runs.0.lock()])
+}
+
+#[tokio::test(start_paused = true)]
+async fn dry_run_lists_only_changed_functions_with_a_check() {
+    let shop = Shop::start();
+    let functions = |program: &str| {
+        deploy(
+            json!({"api": serving("same", "/a"), "web": serving(program, "/b"), "job": job(program, &Value::Null)}),
+        )
+    };
+    let first = plan_and_apply(&shop, functions("one")).await;
+    assert_eq!(first, json!([["api", "web"], ["check same", "check one"]]));
+    let second = plan_and_apply(&shop, functions("two")).await;
+    assert_eq!(second, json!([["web"], ["check two"]]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn rollback_invokes_a_job_only_if_its_deploy_asked_for_it() {
+    let invoked = json!([["job"], ["check one"]]);
+    let skipped = json!([[], []]);
+    for (check, is_from_earlier_version, expected) in [
+        (json!({"invoke": null}), false, &invoked),
+        (json!({"invoke": null}), true, &skipped),
+        (json!({"responds": "/"}), true, &skipped),
+        (json!({"invoke": {"test": true}}), true, &invoked),
+    ] {
+        let shop = Shop::start();
+        shop.apply(deploy(json!({"job": job("one", &check)}))).await;
+        shop.apply(deploy(json!({"job": job("two", &check)}))).await;
+        if is_from_earlier_version {
+            let stored = shop.store.list("releases/").await.unwrap();
+            let entry = &stored.entries[0];
+            let mut release: Release = serde_json::from_slice(&entry.value).unwrap();
+            release.functions.get_mut("job").unwrap().has_job_trial = false;
+            let mut change = crate::Change::default();
+            change.replace(Some(entry), &release);
+            assert!(shop.node.catalog.commit_applied(change).await.unwrap());
+        }
+        let rollback = request(ReleaseSource::Rollback(None));
+        assert_eq!(plan_and_apply(&shop, rollback).await, *expected, "{check}");
+    }
+}
+
+#[test]
+fn function_with_another_trigger_keeps_its_stored_check() {
+    let mut web = job("one", &json!({"invoke": null}));
+    web["subscriptions"] = json!([{"event": "order.placed"}]);
+    let spec: protocol::application::ApplicationSpec =
+        serde_json::from_value(json!({"functions": {"web": web}})).unwrap();
+    let (_, mut web) = spec
+        .records(&Space::default_space())
+        .unwrap()
+        .pop_first()
+        .unwrap();
+    drop_default_job_check(&mut web);
+    assert!(web.check.is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn job_with_a_volume_gets_no_request() {
+    let shop = Shop::with_images(Arc::default());
+    let mut job = container("app");
+    job["function"]["volumes"] = json!({"data": {"path": "/data", "sizeMb": 16}});
+    job["schedules"] = json!([{"every": "1h"}]);
+    let outcome = plan_and_apply(&shop, deploy(json!({"job": job}))).await;
+    assert_eq!(outcome, json!([[], []]));
+}

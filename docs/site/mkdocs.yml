@@ -1,5 +1,6 @@
 # The site of the pages in docs/. scripts/docs.sh builds it.
 site_name: Hearth
+site_description: Hearth is a self-hosted platform for functions, web apps and background jobs.
 docs_dir: ..
 site_dir: ../../target/site
 exclude_docs: /site/
@@ -21,7 +22,7 @@ theme:
   palette:
     - { media: "(prefers-color-scheme: light)", scheme: default }
     - { media: "(prefers-color-scheme: dark)", scheme: slate }
-  features: [content.code.copy, navigation.footer, navigation.tabs, search.highlight]
+  features: [content.code.copy, navigation.footer, navigation.sections, navigation.tabs, search.highlight]
 extra_css: [site.css]
 
 markdown_extensions:
@@ -39,44 +40,40 @@ nav:
       - get-started/install.md
       - get-started/tour.md
   - Guides:
-      - guides/write-a-function.md
-      - guides/applications.md
-      - guides/web-servers.md
-      - guides/workers.md
-      - guides/private-names.md
-      - guides/databases.md
-      - guides/volumes.md
-      - guides/functions.md
-      - guides/invocations.md
-      - guides/executions.md
-      - guides/events.md
-      - guides/background-work.md
-      - guides/groups.md
-      - guides/workflows.md
-      - guides/http-requests.md
-      - guides/domains.md
-      - guides/websockets.md
-      - guides/typed-subscriptions.md
-      - guides/dead-letters.md
-      - guides/schedules.md
-      - guides/secrets.md
-      - guides/certificates.md
-      - guides/versions.md
-      - guides/scaling.md
-      - guides/users.md
-      - guides/jwt.md
-      - guides/ci.md
-      - guides/cloud-providers.md
-      - guides/plugins.md
-  - AWS Lambda:
-      - lambda/index.md
-      - lambda/migrate.md
-      - lambda/http.md
-      - lambda/sqs.md
-      - lambda/events.md
-      - lambda/extensions.md
-      - lambda/durable.md
-      - lambda/compatibility.md
+      - Applications:
+          - guides/applications.md
+          - guides/web-servers.md
+          - guides/domains.md
+          - guides/certificates.md
+          - guides/websockets.md
+          - guides/secrets.md
+          - guides/databases.md
+          - guides/volumes.md
+          - guides/private-names.md
+          - guides/scaling.md
+          - guides/ci.md
+      - Functions:
+          - guides/write-a-function.md
+          - guides/invocations.md
+          - guides/functions.md
+          - guides/http-requests.md
+          - guides/versions.md
+      - Background work:
+          - guides/choose-background-work.md
+          - guides/executions.md
+          - guides/events.md
+          - guides/schedules.md
+          - guides/workflows.md
+          - guides/workers.md
+          - guides/background-work.md
+          - guides/dead-letters.md
+          - guides/groups.md
+      - Authentication:
+          - guides/users.md
+          - guides/jwt.md
+      - Integrations:
+          - guides/cloud-providers.md
+          - guides/plugins.md
   - Concepts:
       - concepts/guarantees.md
       - concepts/runtimes.md
@@ -112,12 +109,23 @@ nav:
       - reference/limits.md
       - reference/errors.md
       - reference/metrics.md
-      - reference/event-gateway.md
+  - Compatibility:
+      - AWS Lambda:
+          - lambda/index.md
+          - lambda/migrate.md
+          - lambda/http.md
+          - lambda/sqs.md
+          - lambda/events.md
+          - lambda/extensions.md
+          - lambda/durable.md
+          - lambda/compatibility.md
+      - Event Gateway:
+          - reference/event-gateway.md
+          - guides/typed-subscriptions.md
   - Internals:
       - ARCHITECTURE.md
       - internals/formats.md
       - internals/bench.md
-      - internals/missed-targets.md
       - internals/chaos.md
       - internals/tests.md
       - internals/external-services.md

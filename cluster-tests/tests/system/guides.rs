@@ -1,5 +1,6 @@
 //! The commands of README.md, the tour and the pages on background work, workflows and clusters run as they stand, one after the other, as a new user types them.
 
+mod client_examples;
 mod databases;
 
 use std::fmt::Write;

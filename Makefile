@@ -1,6 +1,6 @@
 # The recipes of the project; each is one command or one script. `make` alone lists them.
 .DEFAULT_GOAL := help
-.PHONY: help deps build pgo demo check test test-all test-new-etcd test-vm test-upgrade test-recipes bench chaos fuzz lint audit shellcheck docs examples images image package
+.PHONY: help deps build pgo demo check test test-system test-all test-new-etcd test-vm test-upgrade test-recipes bench chaos fuzz lint audit shellcheck docs examples images image package
 
 # Where scripts/deps.sh puts the tools that it does not install for the whole system.
 export PATH := $(CURDIR)/target/tools/bin:$(PATH)
@@ -14,11 +14,14 @@ demo: ## Shows three nodes that share their work, and one of them killed
 check: ## Checks format and lints, and runs the tests that need no root, Docker or browser
 	scripts/check.sh $(ARGS)
 
-test: ## Checks format and lints, and runs the whole suite on its own container engine; needs root or sudo
-	scripts/test.sh $(ARGS)
+test: ## Runs the quick tests: the core crates and real three-node clusters; needs no root
+	@scripts/test.sh $(ARGS)
+
+test-system: ## Checks format and lints, and runs the whole suite on its own container engine; needs root or sudo
+	scripts/test-system.sh $(ARGS)
 
 test-all: ## Runs the suite with its long tests, then test-new-etcd, test-vm and test-recipes
-	scripts/test.sh --all
+	scripts/test-system.sh --all
 	$(MAKE) test-new-etcd
 	HEARTH_BIN=$${HEARTH_BIN:-$${CARGO_TARGET_DIR:-target}/debug/hearth} $(MAKE) test-vm
 	$(MAKE) test-recipes
@@ -78,5 +81,5 @@ examples: ## Builds the example functions into target/examples/bin
 images: ## Builds the images of the example functions: make images ARGS="--docker-host unix:///var/run/docker.sock"
 	scripts/images.sh $(ARGS)
 
-deps: ## Installs what build, demo, check, test and bench need, where it is missing
+deps: ## Installs what build, demo, bench and the tests need, where it is missing
 	scripts/deps.sh

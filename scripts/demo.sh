@@ -9,11 +9,11 @@
 set -euo pipefail
 export AWS_EC2_METADATA_DISABLED=true
 cd "$(dirname "$0")/.."
-export PATH="$PWD/target/tools/bin:$PATH:/usr/local/sbin:/usr/sbin:/sbin"
+source scripts/dev-build.sh
 # Settings of the caller's own nodes are not for these.
 unset "${!HEARTH_@}"
 
-hearth=${CARGO_TARGET_DIR:-target}/demo/hearth
+hearth=${CARGO_TARGET_DIR:-target}/debug/hearth
 hello=$PWD/target/examples/bin/hello
 nodes=(n1 n2 n3)
 declare -A functions_port config_port peer_port pid
@@ -194,10 +194,7 @@ case ${1:-} in
     scripts/deps.sh build demo
     step "Building"
     scripts/examples.sh hello &
-    # Forced inlining makes zstd the slowest dependency to compile. Lints are for `make check`.
-    CFLAGS="${CFLAGS:-} -DZSTD_NO_INLINE" \
-      cargo build --profile demo --package hearth --no-default-features --features native-standalone,process \
-      --config 'build.rustflags=["--cap-lints=allow"]'
+    build_small_node
     wait $!
     isolate
     ;;

@@ -2,9 +2,9 @@
 # Installs what is missing, with the system's package manager. What is there already is left alone, wherever it came from,
 # and no service of a new package is started or set to start at boot.
 #
-# For a user who cannot become root, the programs of the groups build, demo and check are unpacked into target/tools instead.
+# For a user who cannot become root, the programs of the groups build, demo, quick and check are unpacked into target/tools instead.
 #
-# usage: scripts/deps.sh [build] [demo] [check] [test] [bench] [lint] [compose] [vm] [upgrade]      (no group: the first five)
+# usage: scripts/deps.sh [build] [demo] [quick] [check] [test] [bench] [lint] [compose] [vm] [upgrade]      (no group: the first six)
 set -euo pipefail
 cd "$(dirname "$0")/.."
 # Daemons are found also by somebody whose PATH has no sbin directories.
@@ -88,6 +88,9 @@ for group in "${groups[@]}"; do
         need iproute2 has ip
       fi
       ;;
+    quick)
+      need etcd-server has etcd
+      ;;
     check)
       need etcd-server has etcd
       need etcd-client has etcdctl
@@ -165,7 +168,7 @@ for group in "${groups[@]}"; do
       need etcd-server has etcd
       need haproxy has haproxy
       ;;
-    *) die "no group '$group'; the groups are build, demo, check, test, bench, lint, compose, vm and upgrade" ;;
+    *) die "no group '$group'; the groups are build, demo, quick, check, test, bench, lint, compose, vm and upgrade" ;;
   esac
 done
 
@@ -266,7 +269,7 @@ if [ ${#missing[@]} -gt 0 ]; then
   if can_become_root; then install_for_system; else install_for_user; fi
 fi
 
-if wants check && ! cargo nextest --version >/dev/null 2>&1; then
+if { wants quick || wants check; } && ! cargo nextest --version >/dev/null 2>&1; then
   # Without the self-update it needs no TLS library.
   scripts/cargo-tool.sh cargo-nextest --no-default-features --features default-no-update
 fi

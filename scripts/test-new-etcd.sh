@@ -23,10 +23,11 @@ apt=(apt-get -qq -o "Dir::Etc::SourceList=$dir/apt/sources.list" -o "Dir::Etc::S
 for package in "$dir"/apt/*.deb; do dpkg --extract "$package" "$dir"; done
 rm -rf "$dir/apt"
 
-export PATH="$dir/usr/bin:$PWD/target/tools/bin:$PATH"
+source scripts/dev-build.sh
+export PATH="$dir/usr/bin:$PATH"
 etcd --version
 [ "${1:-}" != --fetch-only ] || exit 0
 scripts/deps.sh build test
-# With the compiler of scripts/test.sh, so that its build is used.
-CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0} cargo nextest run --config "build.rustc-workspace-wrapper='$PWD/scripts/clippy-rustc.sh'" \
+# With the compiler of scripts/test-system.sh, so that its build is used.
+cargo nextest run "${with_clippy[@]}" \
   --workspace --profile all -E 'binary_id(config::etcd) | (package(queue) & test(/^etcd::|a_queue_in_etcd/))'

@@ -7,13 +7,13 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 # The ARGS of the make that started this script are not for the recipes.
 unset ARGS MAKEFLAGS
-# As in scripts/test.sh, so that its build is used.
+# As in scripts/test-system.sh, so that its build is used.
 export CARGO_INCREMENTAL=0
 out=$PWD/target/recipes
 
 all=(help deps shellcheck docs examples images lint check build install bench chaos package image pgo fuzz test-upgrade)
 # By .ci/run, and by `make test-all`.
-run_elsewhere=(demo test test-all test-new-etcd test-vm test-recipes)
+run_elsewhere=(demo test test-system test-all test-new-etcd test-vm test-recipes)
 # It depends on the day's advisories.
 exempt=(audit)
 

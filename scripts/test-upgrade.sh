@@ -21,11 +21,11 @@ for name in OLD_BINARY HEARTH_BIN; do
   fi
 done
 cd "$(dirname "$0")/.."
-export PATH="$PWD/target/tools/bin:$PATH"
+source scripts/dev-build.sh
 
 old=${OLD_BINARY:-$(scripts/old-binary.sh "$commit")}
 scripts/deps.sh build upgrade
-# The build of `make check` and `make test`. With fewer targets cargo chooses other features, and compiles a hundred crates again.
-cargo build --config "build.rustc-workspace-wrapper='$PWD/scripts/clippy-rustc.sh'" --workspace --bins --tests --examples
+# The build of `make check` and `make test-system`. With fewer targets cargo chooses other features, and compiles a hundred crates again.
+cargo build "${with_clippy[@]}" --workspace --bins --tests --examples
 [ -n "${HEARTH_TEST_EXAMPLES:-}" ] || scripts/examples.sh sleep
 "${CARGO_TARGET_DIR:-target}/debug/upgrade" "$old"

@@ -1,61 +1,30 @@
 #!/usr/bin/env bash
-# The whole suite: installs what it needs, checks format and lints, builds, starts a container engine of its own, and tests.
-# Tests start the etcd and the nodes that they need.
+# The quick tests: unit tests of the core crates, and tests of routing, membership and node loss on real three-node clusters.
+# They need no root, container engine or browser, and start their own etcd.
 #
-# usage: scripts/test.sh [--all] [NEXTEST ARGUMENT...]      --all: the long tests, too
+# usage: scripts/test.sh [NEXTEST ARGUMENT...]
 set -euo pipefail
-export AWS_EC2_METADATA_DISABLED=true
 cd "$(dirname "$0")/.."
-export PATH="$PWD/target/tools/bin:$PATH"
-# The suite builds everything once: incremental compilation would only cost time and disk.
-export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0}
+# The long tests are part of the full suite.
+[ "${1:-}" != --all ] || exec scripts/test-system.sh "$@"
+source scripts/dev-build.sh
 
-profile=${NEXTEST_PROFILE:-default}
-groups=(test)
-if [ "${1:-}" = --all ]; then
-  profile=all
-  groups+=(compose)
-  # Outages last as long as they would, not just longer than the timeout that they test.
-  export HEARTH_TEST_FULL=1
-  shift
-fi
+scripts/deps.sh build quick
+scripts/examples.sh hello sleep wordcount &
+build_small_node
+wait $!
 
-refuse() {
-  printf 'test: %s\n' "$1" "The suite runs containers. 'make check' runs the lints and most tests without such rights." >&2
-  exit 1
-}
+status=0
+cargo nextest run "${partial_build[@]}" "${core_crates[@]/#/--package=}" --package cluster-tests --lib --test cluster \
+  --filterset "$quick_tests" "$@" || status=$?
 
-as_root=()
-if [ "$(id -u)" -ne 0 ]; then
-  as_root=(sudo)
-  sudo --non-interactive true 2>/dev/null || { [ -t 0 ] && sudo --validate 2>/dev/null; } || refuse 'This user is not root, and cannot use sudo.'
-fi
-"${as_root[@]}" unshare --net --mount true 2>/dev/null || refuse 'Root cannot create namespaces here, as in a container without --privileged.'
+cat <<TEXT
 
-scripts/deps.sh build
+These were the quick tests: routing, membership and node loss on real clusters, and the unit tests of
+${core_crates[*]}. To run what they leave out:
 
-# Clippy is the compiler of our crates: a pass of its own would add four minutes on two cores. No test runs before it has passed.
-linted=(--config "build.rustc-workspace-wrapper='$PWD/scripts/clippy-rustc.sh'")
-
-# All is installed before the engine starts, since its network namespace has no way to a package registry. Much of the
-# installation waits for downloads or uses one core, so the build runs beside it.
-cargo build "${linted[@]}" --workspace --bins --tests --examples &
-build=$!
-trap 'kill "$build" 2>/dev/null || true' EXIT
-scripts/deps.sh "${groups[@]}"
-scripts/lint.sh format shell recipes console scripts
-# nextest reads the manifests of all crates, also of those that only other features need.
-cargo fetch --quiet --locked
-scripts/plugins.sh
-scripts/clients.sh
-scripts/database-images.sh
-scripts/examples.sh
-[ "$profile" != all ] || target/clients/venv/bin/pip download --quiet --disable-pip-version-check \
-  --requirement examples/shop/web/requirements.txt --requirement examples/shop/checkout/requirements.txt --dest target/clients/shop-wheels
-# Without these only their own tests fail, and say why.
-[ "$profile" != all ] || scripts/opentofu.sh || true
-[ "$profile" != all ] || scripts/workflow-clients.sh || true
-wait "$build"
-trap - EXIT
-
-scripts/with-engine.sh cargo nextest run "${linted[@]}" --workspace --profile "$profile" "$@"
+  make check         the other crates, the HTTP APIs, the CLI, more cluster tests, and clippy (no root)
+  make test-system   all of that, plus containers, real clients and the console (needs root or sudo)
+  make lint          all static checks
+TEXT
+exit "$status"

@@ -24,8 +24,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        # `check` runs as the runner's ordinary user, and so finds a test that needs root but does not say so.
-        recipe: [demo, lint, check, test]
+        recipe: [demo, lint, test, test-system ARGS=--rest]
     steps:
       - uses: actions/checkout@v4
         with:

@@ -16,7 +16,8 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        recipe: [audit, fuzz, chaos, test ARGS=--all, test-recipes]
+        # `check` runs as the runner's ordinary user, and so finds a test that needs root but does not say so.
+        recipe: [audit, check, fuzz, chaos, test-system ARGS=--all, test-recipes]
     steps:
       - uses: actions/checkout@v4
         with:

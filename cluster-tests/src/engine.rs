@@ -39,7 +39,7 @@ impl Engine {
     /// When the suite was started without one.
     pub fn suite() -> Self {
         let host = std::env::var("HEARTH_TEST_DOCKER").expect(
-            "HEARTH_TEST_DOCKER must name the suite's container engine, as unix:///path: make test starts one and sets it",
+            "HEARTH_TEST_DOCKER must name the suite's container engine, as unix:///path: make test-system starts one and sets it",
         );
         Self { host }
     }

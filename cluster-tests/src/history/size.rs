@@ -35,7 +35,7 @@ pub struct Size {
 }
 
 impl Size {
-    /// For `make test`.
+    /// For `make test-system`.
     pub const SHORT: Self = Self {
         events: 300,
         writers: 12,

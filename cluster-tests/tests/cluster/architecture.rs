@@ -363,11 +363,13 @@ fn metadata() -> Metadata {
         .expect("cargo metadata reads the workspace")
 }
 
+/// Our packages, except `workspace-hack`, which lists dependencies but has no code that uses them.
 fn workspace(metadata: &Metadata) -> impl Iterator<Item = &Package> {
     metadata
         .packages
         .iter()
         .filter(|package| metadata.workspace_members.contains(&package.id))
+        .filter(|package| package.name.as_str() != "workspace-hack")
 }
 
 /// Our crates with all their dependencies, including those for tests. Examples with a separate workspace are not included.

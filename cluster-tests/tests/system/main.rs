@@ -1,5 +1,5 @@
 //! The tests that need more than those of `tests/cluster`: root, a container engine, a browser, other languages' tools, or what
-//! `make test` installs into `target`.
+//! `make test-system` installs into `target`.
 
 mod accounts;
 mod applications;

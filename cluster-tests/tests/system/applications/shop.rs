@@ -88,7 +88,7 @@ impl Shop {
         let path = format!("{}:{path}", library("venv/bin").display());
         let mut install = Command::new("sh");
         install.arg("install.sh").env("PATH", path);
-        // The suite reaches no registry. `scripts/test.sh --all` has downloaded the packages.
+        // The suite reaches no registry. `scripts/test-system.sh --all` has downloaded the packages.
         install
             .env("PIP_NO_INDEX", "1")
             .env("PIP_FIND_LINKS", library("shop-wheels"));

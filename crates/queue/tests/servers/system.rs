@@ -1,4 +1,4 @@
-//! Tests with a cluster of NATS servers, for which `make test` installs a later version.
+//! Tests with a cluster of NATS servers, for which `make test-system` installs a later version.
 
 use queue::Queue;
 use test_servers::nats::Trio;

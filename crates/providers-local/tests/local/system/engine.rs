@@ -1,4 +1,4 @@
-//! A provider on the engine that `make test` starts, with a cluster of its own for each test.
+//! A provider on the engine that `make test-system` starts, with a cluster of its own for each test.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -251,7 +251,7 @@ fn free_address() -> SocketAddr {
 
 fn host() -> String {
     std::env::var("HEARTH_TEST_DOCKER").expect(
-        "HEARTH_TEST_DOCKER is not set: these tests need a container engine of their own, which `make test` starts; \
+        "HEARTH_TEST_DOCKER is not set: these tests need a container engine of their own, which `make test-system` starts; \
          by hand: HEARTH_TEST_DOCKER=unix:///path/of/a/docker.sock",
     )
 }

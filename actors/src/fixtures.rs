@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use bytes::Bytes;
 use catalog::registry::{Registered, Registry};
 use cluster::membership::scripted::{local_state, members};
@@ -82,7 +82,7 @@ pub(crate) fn instance_id(text: &str) -> InstanceId {
 #[derive(Debug)]
 pub(crate) struct Echo;
 
-#[async_trait]
+#[boxed_async]
 impl Invoke for Echo {
     async fn invoke(&self, _: &Function, invocation: &Invocation) -> Result<Reply, Error> {
         Ok(Reply {

@@ -8,8 +8,8 @@ use std::io;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime};
 
-use async_trait::async_trait;
 use blob_store::Packages;
+use boxed_async::boxed_async;
 use bytes::Bytes;
 use catalog::{Capabilities, Reader, Registry};
 use cluster::PeerClient;
@@ -154,7 +154,7 @@ impl Images {
     }
 }
 
-#[async_trait]
+#[boxed_async]
 impl Capabilities for Images {
     async fn resolve_image(&self, image: &str) -> Result<String, Failure> {
         let deadline = Instant::now() + self.timeout;

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use catalog::registry::Registered;
 use catalog::{Reader, Registry};
 use cluster::PeerClient;
@@ -48,7 +48,7 @@ pub(crate) struct Relay {
     pub(crate) index: Mutex<WorkerIndex>,
 }
 
-#[async_trait]
+#[boxed_async]
 impl PrivateNames for Relay {
     fn workers(&self, space: &Space) -> Vec<FunctionId> {
         self.index.lock().workers(&self.registry, space)

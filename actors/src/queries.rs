@@ -3,7 +3,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use bytes::Bytes;
 use catalog::Reader;
 use cluster::{Peer, PeerClient, peer};
@@ -20,7 +20,7 @@ const SIGN_UP_QUERY: &str = "exposes-sign-up";
 const SIGN_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Answers the queries of peers.
-#[async_trait]
+#[boxed_async]
 pub trait QueryHandler: Send + Sync {
     /// Answers one query; `None` if it does not know it.
     async fn answer(&self, query: Bytes) -> Option<Bytes>;

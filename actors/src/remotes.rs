@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use catalog::{Reader, Registry};
 use protocol::function::Provider;
 use protocol::{Function, FunctionId, Invocation, Reply, Space};
@@ -86,7 +86,7 @@ impl Remotes {
     }
 }
 
-#[async_trait]
+#[boxed_async]
 impl Remote for WithSecrets {
     async fn invoke_after(
         &self,
@@ -123,7 +123,7 @@ mod tests {
     #[derive(Debug)]
     struct EchoSecret;
 
-    #[async_trait]
+    #[boxed_async]
     impl Remote for EchoSecret {
         async fn invoke_after(
             &self,

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use bytes::Bytes;
 use cluster::PeerHandler;
 use cluster::peer::relay::{Refusal, Request, WorkerConnection};
@@ -50,7 +50,7 @@ impl Serving {
     }
 }
 
-#[async_trait]
+#[boxed_async]
 impl PeerHandler for Serving {
     async fn invoke(&self, head: InvokeHead, payload: Bytes) -> (ReplyHead, Body) {
         self.invoker.serve(head, payload).await

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use bytes::Bytes;
 use protocol::{Component, Effect, ErrorCode, Failure};
 use serde::{Deserialize, Serialize};
@@ -144,7 +144,7 @@ pub const WATCH_BUFFER: usize = 256;
 pub const OPERATIONS_MAX: usize = 120;
 
 /// The cluster's records. Every backend passes the same conformance suite.
-#[async_trait]
+#[boxed_async]
 pub trait Store: Send + Sync + std::fmt::Debug + 'static {
     /// Reads one record, the newest.
     ///

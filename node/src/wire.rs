@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use accounts::Accounts;
 use actors::executor::{Journal, Launchers};
 use actors::supervisor::Parts;
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use bytesize::ByteSize;
 use catalog::Quotas;
 use cluster::identity::Identity;
@@ -100,7 +100,7 @@ pub(crate) struct Backends<'a> {
 #[derive(Debug)]
 pub(crate) struct Instances(pub(crate) Callers);
 
-#[async_trait]
+#[boxed_async]
 impl gateway::Callers for Instances {
     async fn identify(
         &self,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use bytes::{Buf, Bytes};
 use protocol::{Function, Generation, InstanceId, Invocation, Phases, Reply};
 use providers::fake::FakeProvider;
@@ -70,7 +70,7 @@ impl Instances {
     }
 }
 
-#[async_trait]
+#[boxed_async]
 impl Launch for Instances {
     async fn start(&self, spec: LaunchSpec) -> Result<Launched, Error> {
         let mut launched = self.provider.start(spec).await?;
@@ -124,7 +124,7 @@ impl Launch for Instances {
     }
 }
 
-#[async_trait]
+#[boxed_async]
 impl Invoke for Instance {
     async fn invoke(&self, _: &Function, invocation: &Invocation) -> Result<Reply, Error> {
         let work = Work::from_payload(&invocation.payload);

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use bytes::Bytes;
 use cluster::peer::Error;
 use cluster::{Peer, PeerClient, PeerHandler};
@@ -64,7 +64,7 @@ async fn round_trip<T>(
     })
 }
 
-#[async_trait]
+#[boxed_async]
 impl PeerClient for Network {
     async fn invoke(
         &self,

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 
-use async_trait::async_trait;
 use blob_store::{Error, ImageRuntime, ImageUse};
+use boxed_async::boxed_async;
 use catalog::{Reader, Registry};
 use parking_lot::Mutex;
 use protocol::Feature;
@@ -42,7 +42,7 @@ impl KnownUses {
     }
 }
 
-#[async_trait]
+#[boxed_async]
 impl ImageRuntime for Runtime {
     async fn export(&self, sha256: Digest) -> Result<StoredImage, Error> {
         let missing = || Error::Unavailable("this node runs no containers".to_owned());

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use protocol::peer::JobHead;
@@ -26,7 +26,7 @@ const START_QUERY: &str = "start-job ";
 const START_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Records the start of a job.
-#[async_trait]
+#[boxed_async]
 pub trait StartGate: Send + Sync {
     /// Called at most once, when the job has a slot and the function has not seen it.
     ///
@@ -58,7 +58,7 @@ pub trait StartGate: Send + Sync {
 #[derive(Debug)]
 pub struct OpenGate;
 
-#[async_trait]
+#[boxed_async]
 impl StartGate for OpenGate {
     async fn start(&self) -> Result<(), Failure> {
         Ok(())

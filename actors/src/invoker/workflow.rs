@@ -3,13 +3,13 @@
 use std::fmt;
 use std::sync::Weak;
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use protocol::{Component, ErrorCode, Failure};
 
 use super::{Attempt, Completed, Failed, Invoker, Mode, Request, refusal};
 
 /// Runs workflows for callers that wait.
-#[async_trait]
+#[boxed_async]
 pub trait WorkflowRunner: Send + Sync + fmt::Debug + 'static {
     /// Starts an execution, and answers with its result.
     ///

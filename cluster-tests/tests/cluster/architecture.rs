@@ -8,6 +8,7 @@ use cargo_metadata::{DependencyKind, Metadata, MetadataCommand, Package};
 
 /// Our crates from left to right: each may depend on those in earlier groups, but not on those in its own.
 const GROUPS: &[&[&str]] = &[
+    &["boxed-async"],
     &["protocol", "sigv4", "http-client", "test-servers"],
     &["support"],
     &["config", "http1"],
@@ -133,6 +134,7 @@ const OWNERS: &[(&str, &[&str])] = &[
     ("async-nats", &["queue"]),
     ("etcd-client", &["config", "queue", "machines"]),
     ("chitchat", &["cluster"]),
+    ("async-trait", &["cluster"]),
     ("instant-acme", &["certificates"]),
     ("backon", &["support"]),
     ("bollard", &["providers-local"]),
@@ -343,7 +345,7 @@ fn only_listed_files_read_the_clock_of_the_machine() {
 
 fn may_name(name: &str, dependency: &str) -> bool {
     if let Some((_, named)) = BESIDE.iter().find(|(beside, _)| *beside == name) {
-        return named.contains(&dependency);
+        return dependency == "boxed-async" || named.contains(&dependency);
     }
     if BESIDES.contains(&(name, dependency)) {
         return true;

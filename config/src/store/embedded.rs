@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use parking_lot::Mutex;
 use protocol::Effect;
 
@@ -67,7 +67,7 @@ impl EmbeddedStore {
     }
 }
 
-#[async_trait]
+#[boxed_async]
 impl Store for EmbeddedStore {
     async fn get(&self, key: &str) -> Result<Option<Entry>, Error> {
         Ok(self.records.get(key))

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use bytes::Bytes;
 use etcd_client::{GetOptions, KeyValue, ResponseHeader, Txn, TxnOp, TxnOpResponse};
 use parking_lot::Mutex;
@@ -111,7 +111,7 @@ impl EtcdStore {
     }
 }
 
-#[async_trait]
+#[boxed_async]
 impl Store for EtcdStore {
     fn etcd(&self) -> Option<&Members> {
         Some(&self.cluster.members)

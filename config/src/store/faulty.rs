@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use parking_lot::Mutex;
 use protocol::Effect;
 
@@ -43,7 +43,7 @@ impl FaultyStore {
     }
 }
 
-#[async_trait]
+#[boxed_async]
 impl Store for FaultyStore {
     async fn get(&self, key: &str) -> Result<Option<Entry>, Error> {
         self.reads.fetch_add(1, Ordering::SeqCst);

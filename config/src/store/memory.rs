@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 
 use super::records::{LocalRecords, Records};
 use super::{Entry, Error, Listing, Revision, Store, Transaction, Watch};
@@ -29,7 +29,7 @@ impl Default for MemoryStore {
     }
 }
 
-#[async_trait]
+#[boxed_async]
 impl Store for MemoryStore {
     async fn get(&self, key: &str) -> Result<Option<Entry>, Error> {
         Ok(self.records.get(key))

@@ -5,7 +5,7 @@ use std::io::{self, ErrorKind, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use bytes::Bytes;
 use futures_util::TryStreamExt;
 use support::files::{NewFile, sync_parent};
@@ -16,7 +16,7 @@ use crate::location::{Pieces, Storage};
 #[derive(Debug)]
 pub(crate) struct FileSystem;
 
-#[async_trait]
+#[boxed_async]
 impl Storage for FileSystem {
     async fn list(&self, path: &str) -> io::Result<Vec<(String, Option<u64>)>> {
         let path = PathBuf::from(path);

@@ -5,7 +5,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt};
 
@@ -21,7 +21,7 @@ const PIECE_BYTES: u64 = 8 << 20;
 pub type Pieces = BoxStream<'static, io::Result<Bytes>>;
 
 /// A file system, or S3, where a path is `BUCKET/KEY`.
-#[async_trait]
+#[boxed_async]
 pub trait Storage: fmt::Debug + Send + Sync {
     /// The names in a directory: files with their size, directories with `None`. Empty if there is no such directory.
     ///

@@ -5,8 +5,8 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use blob_store::{Code, Packages, stream_file};
+use boxed_async::boxed_async;
 use config::Store;
 use config::etcd::{Member, Members, save_snapshot};
 
@@ -17,7 +17,7 @@ const SCRATCH_FILE: &str = "backup-snapshot.db";
 const STATE_FILE: &str = "cluster/state.json";
 
 /// The content of a backup.
-#[async_trait]
+#[boxed_async]
 pub trait Source: Debug + Send + Sync {
     /// Whether the store is the embedded one, and not etcd.
     fn is_single_node(&self) -> bool {
@@ -74,7 +74,7 @@ impl ClusterSource {
     }
 }
 
-#[async_trait]
+#[boxed_async]
 impl Source for ClusterSource {
     fn is_single_node(&self) -> bool {
         self.store.etcd().is_none()

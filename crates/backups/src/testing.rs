@@ -3,8 +3,8 @@
 use std::io;
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use blob_store::Code;
+use boxed_async::boxed_async;
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt};
 use parking_lot::Mutex;
@@ -35,7 +35,7 @@ impl FakeSource {
     }
 }
 
-#[async_trait]
+#[boxed_async]
 impl Source for FakeSource {
     async fn store_id(&self) -> Result<u64, Error> {
         Ok(self.0.lock().etcd_id)

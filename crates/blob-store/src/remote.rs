@@ -5,7 +5,7 @@ use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use bytes::Bytes;
 use protocol::image::StoredImage;
 use protocol::package::Digest;
@@ -14,7 +14,7 @@ use protocol::{NodeId, Space};
 use crate::Error;
 
 /// The other nodes of the cluster.
-#[async_trait]
+#[boxed_async]
 pub trait Peers: Debug + Send + Sync {
     /// Those that are alive.
     fn live(&self) -> Vec<NodeId>;
@@ -27,7 +27,7 @@ pub trait Peers: Debug + Send + Sync {
 }
 
 /// An S3 service. Each call has a time limit.
-#[async_trait]
+#[boxed_async]
 pub trait ObjectStore: Debug + Send + Sync {
     /// Reads an object. `named_by` is the space that asks for it, or `None` for the node itself.
     ///
@@ -56,7 +56,7 @@ pub trait ObjectStore: Debug + Send + Sync {
 }
 
 /// The images that a node runs.
-#[async_trait]
+#[boxed_async]
 pub trait ImageRuntime: Debug + Send + Sync {
     /// Stores an image of the node's runtime with [`crate::Packages::write_image`].
     ///

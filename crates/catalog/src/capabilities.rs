@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::SystemTime;
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
 use protocol::{Component, Effect, ErrorCode, Failure, NodeId, Volume};
@@ -25,7 +25,7 @@ pub struct VolumeNode {
 }
 
 /// What the nodes of the cluster can run.
-#[async_trait]
+#[boxed_async]
 pub trait Capabilities: std::fmt::Debug + Send + Sync + 'static {
     /// Resolves an image reference to its current digest.
     ///

@@ -60,7 +60,7 @@ mod tests {
     use std::sync::Arc;
     use std::sync::atomic::{AtomicBool, Ordering};
 
-    use async_trait::async_trait;
+    use boxed_async::boxed_async;
     use config::Store;
     use config::store::MemoryStore;
     use protocol::{ErrorCode, Failure, Function};
@@ -76,7 +76,7 @@ mod tests {
         has_memory_queue: AtomicBool,
     }
 
-    #[async_trait]
+    #[boxed_async]
     impl Capabilities for Nodes {
         async fn resolve_image(&self, _: &str) -> Result<String, Failure> {
             Ok("sha256:0".to_owned())

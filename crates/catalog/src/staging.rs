@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use bytes::Bytes;
 use config::store::{Entry, Error, Listing, Precondition, Transaction, Watch, Write};
 use config::{Revision, Store};
@@ -145,7 +145,7 @@ impl StagedWrite {
     }
 }
 
-#[async_trait]
+#[boxed_async]
 impl Store for Staging {
     async fn get(&self, key: &str) -> Result<Option<Entry>, Error> {
         match self.staged(key) {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use config::settings::{SchedulesSettings, SecretsSettings};
 use config::{Keyring, Revision, Store};
 use protocol::{Component, Effect, ErrorCode, Failure, Function, Subscription};
@@ -33,7 +33,7 @@ pub struct TestCatalog {
 #[derive(Debug)]
 struct ProcessesOnly;
 
-#[async_trait]
+#[boxed_async]
 impl Capabilities for ProcessesOnly {
     async fn resolve_image(&self, image: &str) -> Result<String, Failure> {
         let message = format!("image {image} cannot be looked up: this node runs no containers");

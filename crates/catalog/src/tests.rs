@@ -1,7 +1,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use config::Revision;
 use config::store::{Entry, Error as StoreError, Listing, MemoryStore, Store, Transaction, Watch};
 use futures_util::future::join_all;
@@ -324,7 +324,7 @@ fn unreachable() -> StoreError {
     }
 }
 
-#[async_trait]
+#[boxed_async]
 impl Store for UnreachableStore {
     async fn get(&self, _: &str) -> Result<Option<Entry>, StoreError> {
         Err(unreachable())

@@ -3,7 +3,7 @@
 use std::error::Error as StdError;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use instant_acme::{
     Account, AuthorizationStatus, ChallengeStatus, ChallengeType, Error, Identifier, Key, NewOrder,
     Order, OrderStatus, Problem, RetryPolicy,
@@ -29,7 +29,7 @@ const REGISTRATION_PAUSE: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone, Copy)]
 pub struct Acme;
 
-#[async_trait]
+#[boxed_async]
 impl Authority for Acme {
     async fn order(&self, request: &OrderRequest<'_>) -> Result<Issued, AuthorityError> {
         let client = Client::new(request.settings).map_err(|error| error.to_string())?;

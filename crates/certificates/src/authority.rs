@@ -4,12 +4,12 @@ use std::fmt::Debug;
 use std::ops::Range;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use protocol::certificate::AcmeSettings;
 use vault::Plaintext;
 
 /// Issues certificates.
-#[async_trait]
+#[boxed_async]
 pub trait Authority: Debug + Send + Sync + 'static {
     /// Orders a certificate with a new key.
     ///
@@ -63,7 +63,7 @@ pub struct RenewalAdvice {
 }
 
 /// Makes all nodes answer a challenge.
-#[async_trait]
+#[boxed_async]
 pub trait Responder: Debug + Send + Sync {
     /// Returns once every node answers a request for `token` with `response`.
     ///

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::pin::pin;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use boxed_async::boxed_async;
 use config::Revision;
 use config::store::retry::OUTAGE_BACKOFF;
 use config::store::{self, Precondition, Transaction, Write, claim};
@@ -380,7 +380,7 @@ impl Attempt<'_> {
     }
 }
 
-#[async_trait]
+#[boxed_async]
 impl Responder for Attempt<'_> {
     async fn publish(&self, token: &str, response: &str) -> Result<(), String> {
         let challenge = Challenge {

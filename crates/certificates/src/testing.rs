@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use config::Keyring;
 use config::store::FaultyStore;
 use parking_lot::Mutex;
@@ -99,7 +99,7 @@ pub(crate) struct FakeAuthority {
 #[derive(Debug)]
 struct Connection(Arc<FakeAuthority>, usize);
 
-#[async_trait]
+#[boxed_async]
 impl Authority for Connection {
     async fn order(&self, request: &OrderRequest<'_>) -> Result<Issued, AuthorityError> {
         let Self(authority, node) = self;

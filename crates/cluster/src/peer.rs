@@ -4,7 +4,7 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
 use protocol::api::NodeScaling;
@@ -48,7 +48,7 @@ impl fmt::Debug for Fingerprint {
 }
 
 /// Calls peers. Dropping a call's future cancels it at the peer.
-#[async_trait]
+#[boxed_async]
 pub trait PeerClient: Send + Sync + fmt::Debug + 'static {
     /// Forwards an invocation. A streamed body continues after the future has resolved; dropping it cancels the run at the peer.
     ///
@@ -126,7 +126,7 @@ pub trait PeerClient: Send + Sync + fmt::Debug + 'static {
 }
 
 /// Handles the calls of peers. When a caller cancels its call, the future is dropped.
-#[async_trait]
+#[boxed_async]
 pub trait PeerHandler: Send + Sync + fmt::Debug + 'static {
     /// Runs a forwarded invocation, or refuses it. A streamed body is dropped when the caller disconnects.
     async fn invoke(&self, head: InvokeHead, payload: Bytes) -> (ReplyHead, Body);

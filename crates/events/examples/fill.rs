@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actors::invoker::{Completed, Failed, Request};
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use catalog::{Quotas, Registry};
 use config::settings::Origin;
 use config::store::{EmbeddedStore, Entry, EtcdStore, MemoryStore, Transaction, Write};
@@ -57,7 +57,7 @@ struct Samples {
 #[derive(Debug)]
 struct Acceptor(Arc<Registry>);
 
-#[async_trait]
+#[boxed_async]
 impl Node for Acceptor {
     fn registry(&self) -> Arc<Registry> {
         Arc::clone(&self.0)

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use actors::calls::Trigger;
 use actors::invoker::{Completed, Request, StartGate};
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use protocol::invocation::{AnswerRule, Chain, RedirectRule, TraceContext};
 use protocol::{
     Answered, Component, Destination, Effect, ErrorCode, Event, Failure, Function, InvocationId,
@@ -244,7 +244,7 @@ impl Invocations {
     }
 }
 
-#[async_trait]
+#[boxed_async]
 impl Deliver for Invocations {
     /// A durable queue has deliveries before the node has its functions.
     async fn ready(&self) -> Result<(), Failure> {
@@ -376,7 +376,7 @@ impl Deliver for Invocations {
 /// Records the start of an event's delivery in its queue, and in its group.
 struct EventGate<'a>(&'a Attempt<'a>, Option<&'a EventMember<'a>>);
 
-#[async_trait]
+#[boxed_async]
 impl StartGate for EventGate<'_> {
     async fn start(&self) -> Result<(), Failure> {
         // First, so that the group records no attempt that a pause or a drain refuses.

@@ -7,7 +7,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use bytes::Bytes;
 use catalog::Registry;
 use config::settings::DestinationsSettings;
@@ -45,7 +45,7 @@ pub(crate) use deliver::{emit, post};
 const BACKOFF: Backoff = Backoff::capped(Duration::from_millis(50), Duration::from_secs(2));
 
 /// Posts to URLs of destinations.
-#[async_trait]
+#[boxed_async]
 pub trait Post: Send + Sync + fmt::Debug + 'static {
     /// Posts a request, and waits for a successful status.
     ///
@@ -55,7 +55,7 @@ pub trait Post: Send + Sync + fmt::Debug + 'static {
 }
 
 /// Sends messages to the SQS queues and SNS topics of destinations.
-#[async_trait]
+#[boxed_async]
 pub trait SendMessage: Send + Sync + fmt::Debug + 'static {
     /// Sends a message for a space, with the node's credentials.
     ///
@@ -106,7 +106,7 @@ pub(crate) struct CompletionEvent<'a> {
     pub(crate) trace: TraceContext,
 }
 
-#[async_trait]
+#[boxed_async]
 impl CompletionNotifier for Emitter {
     async fn notify(&self, notification: PendingNotification) -> bool {
         let id = notification.0.id;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actors::invoker::{Completed, Failed, Request};
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use catalog::{Quotas, Registry};
 use config::{Settings, Store};
 use parking_lot::Mutex;
@@ -28,7 +28,7 @@ pub(crate) struct TestNode {
     pub(crate) requests: Mutex<Vec<Request>>,
 }
 
-#[async_trait]
+#[boxed_async]
 impl Node for TestNode {
     fn registry(&self) -> Arc<Registry> {
         Arc::clone(&self.registry.lock())

@@ -7,7 +7,7 @@ use std::time::Duration;
 use actors::Control;
 use actors::calls::{HttpRequest, ListedCall, Trigger};
 use actors::invoker::{Completed, Failed, Request, StartGate};
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use catalog::quotas::Admitted;
 use catalog::{Quotas, Registry};
 use protocol::invocation::{Body, Outcome};
@@ -23,7 +23,7 @@ const LIMIT_WAIT: Duration = Duration::from_secs(2);
 pub(crate) const ZERO_RESERVED: &str = "the function's reserved concurrency is 0";
 
 /// The node as event processing uses it: [`actors::Control`] in a running node, a scripted one in tests.
-#[async_trait]
+#[boxed_async]
 pub trait Node: Send + Sync + fmt::Debug + 'static {
     /// The functions and subscriptions that this node has loaded. Runs for every event, so it must be cheap.
     fn registry(&self) -> Arc<Registry>;
@@ -83,7 +83,7 @@ pub trait Node: Send + Sync + fmt::Debug + 'static {
     }
 }
 
-#[async_trait]
+#[boxed_async]
 impl Node for Control {
     fn registry(&self) -> Arc<Registry> {
         self.registry.get()

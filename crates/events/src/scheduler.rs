@@ -10,7 +10,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use catalog::progress::{PROGRESS_PREFIX, Progress};
 use catalog::{Reader, Registry};
 use cluster::Members;
@@ -55,7 +55,7 @@ pub enum SlotOutcome {
 }
 
 /// Emits the events of schedules.
-#[async_trait]
+#[boxed_async]
 pub trait Fire: Send + Sync + fmt::Debug + 'static {
     /// Queues the deliveries of a slot. A repeated call for the same slot gives them the same ids.
     ///

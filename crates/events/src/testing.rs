@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use config::Settings;
 use config::settings::ExecutionsSettings;
 use config::store::MemoryStore;
@@ -46,7 +46,7 @@ pub struct Posts {
     pub refusals: Mutex<Vec<Failure>>,
 }
 
-#[async_trait]
+#[boxed_async]
 impl Post for Posts {
     async fn post(&self, url: &str, letter: WebhookRequest) -> Result<(), Failure> {
         if let Some(failure) = self.refusals.lock().pop() {
@@ -58,7 +58,7 @@ impl Post for Posts {
     }
 }
 
-#[async_trait]
+#[boxed_async]
 impl SendMessage for Posts {
     async fn send(
         &self,

@@ -1,7 +1,7 @@
 //! Starts workflows for events and asynchronous invocations, calls functions for them, and handles their ends.
 
 use actors::invoker::{Completed, Request, StartGate};
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use protocol::destination::QueuedNotification;
 use protocol::event::cloudevents::PARTITION_KEY;
 use protocol::execution::check_group;
@@ -23,7 +23,7 @@ pub(crate) struct Functions<'a> {
     pub(crate) leased: &'a Leased,
 }
 
-#[async_trait]
+#[boxed_async]
 impl workflows::Call for Functions<'_> {
     async fn call(&self, request: Request, gate: &dyn StartGate) -> Result<Completed, Failure> {
         let current = Callee::of(&self.node.registry(), &self.leased.delivery)?.current;
@@ -33,7 +33,7 @@ impl workflows::Call for Functions<'_> {
     }
 }
 
-#[async_trait]
+#[boxed_async]
 impl EndHook for Emitter {
     fn is_needed(&self, head: &Head) -> bool {
         head.notify().member.is_some() || destinations::workflow::is_wanted(self, head)

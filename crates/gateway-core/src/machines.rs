@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use protocol::Failure;
 use protocol::api::{self, AdminToken, ClusterAuthority, JoinToken, JoinTokens};
 
 /// The machines of a cluster, their credentials, and the tokens with which more join.
-#[async_trait]
+#[boxed_async]
 pub trait Machines: Send + Sync {
     /// Asks all machines how they are.
     async fn list(&self) -> api::Machines;

@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use actors::output::Output;
 use actors::view::Readiness;
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use catalog::{Backup, Catalog};
 use protocol::{Component, Effect, ErrorCode, FunctionId, Space, api};
 
 /// The node behind the edge, with what it needs beyond events: [`actors::Control`] in a running node, a scripted one in tests.
-#[async_trait]
+#[boxed_async]
 pub trait Node: events::Node {
     /// The `--name` of the node.
     fn name(&self) -> &Arc<str>;
@@ -61,7 +61,7 @@ pub trait Node: events::Node {
     }
 }
 
-#[async_trait]
+#[boxed_async]
 impl Node for actors::Control {
     fn name(&self) -> &Arc<str> {
         &self.node_name

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use actors::queries::QueryHandler;
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use bytes::Bytes;
 use log_store::{Filter, SEARCH_TIME_MAX};
 use protocol::Space;
@@ -86,7 +86,7 @@ impl Monitor {
     }
 }
 
-#[async_trait]
+#[boxed_async]
 impl QueryHandler for Monitor {
     async fn answer(&self, query: Bytes) -> Option<Bytes> {
         Some(match serde_json::from_slice(&query).ok()? {

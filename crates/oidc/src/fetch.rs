@@ -3,7 +3,7 @@
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use http::header::{ACCEPT, AUTHORIZATION};
 use http::{Request, Response};
 use http_client::ChosenBy;
@@ -17,7 +17,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 const BODY_BYTES_MAX: usize = 256 * 1024;
 
 /// Sends a request, and reads its whole response.
-#[async_trait]
+#[boxed_async]
 pub(crate) trait Transport: Send + Sync {
     async fn send(&self, request: Request<Vec<u8>>) -> Result<Response<Vec<u8>>, Error>;
 }
@@ -86,7 +86,7 @@ impl HttpTransport {
     }
 }
 
-#[async_trait]
+#[boxed_async]
 impl Transport for HttpTransport {
     async fn send(&self, request: Request<Vec<u8>>) -> Result<Response<Vec<u8>>, Error> {
         let (parts, body) = request.into_parts();

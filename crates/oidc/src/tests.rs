@@ -31,7 +31,7 @@ struct Provider {
     fetches: AtomicUsize,
 }
 
-#[async_trait::async_trait]
+#[boxed_async::boxed_async]
 impl Transport for Provider {
     async fn send(&self, request: Request<Vec<u8>>) -> Result<Response<Vec<u8>>, Error> {
         if self.is_down.load(Relaxed) {

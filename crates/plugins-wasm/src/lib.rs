@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use bytes::Bytes;
 use config::settings::PluginsSettings;
 use plugins::{Hooks, Mode, Refusal, Stage, Subject};
@@ -128,7 +128,7 @@ impl Drop for Plugins {
     }
 }
 
-#[async_trait]
+#[boxed_async]
 impl Hooks for Plugins {
     fn any(&self, stage: Stage, mode: Mode) -> bool {
         self.plugins

@@ -3,14 +3,14 @@
 use std::fmt;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use bytes::Bytes;
 use serde_json::value::RawValue;
 
 use crate::stage::{Mode, Stage};
 
 /// The plugins of a node.
-#[async_trait]
+#[boxed_async]
 pub trait Hooks: Send + Sync + fmt::Debug + 'static {
     /// Whether any plugin hooks into a stage in this mode; if none does, no message has to be written. Runs for every event, so
     /// it must be cheap.

@@ -36,9 +36,9 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use async_trait::async_trait;
 use bollard::models::ContainerSummary;
 use bollard::query_parameters::StopContainerOptionsBuilder;
+use boxed_async::boxed_async;
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
 use protocol::image::StoredImage;
@@ -186,7 +186,7 @@ impl Docker {
     }
 }
 
-#[async_trait]
+#[boxed_async]
 impl Launch for Docker {
     async fn start(&self, spec: LaunchSpec) -> Result<Launched, Error> {
         let function = Arc::clone(&spec.function);

@@ -21,7 +21,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use bytes::Bytes;
 use container::Runtime;
 use futures_util::stream::BoxStream;
@@ -159,7 +159,7 @@ impl Native {
     }
 }
 
-#[async_trait]
+#[boxed_async]
 impl Launch for Native {
     async fn start(&self, spec: LaunchSpec) -> Result<Launched, Error> {
         let launched = launch::start(self, &spec).await?;

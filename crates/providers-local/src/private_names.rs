@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use parking_lot::Mutex;
 use protocol::{Function, InstanceId, Space};
 use providers::PrivateNames;
@@ -31,7 +31,7 @@ const FILE: &str = "private-names.json";
 const NOTICE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What differs between the runtimes. Errors are messages for the function's log.
-#[async_trait]
+#[boxed_async]
 pub(crate) trait NameRuntime: Send + Sync + 'static {
     /// The bridge of the containers that have a network.
     async fn bridge(&self) -> Result<String, String>;

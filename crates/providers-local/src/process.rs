@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime};
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use parking_lot::Mutex;
 use protocol::function::Contract;
 use protocol::one_off::CommandExit;
@@ -120,7 +120,7 @@ impl Process {
     }
 }
 
-#[async_trait]
+#[boxed_async]
 impl Launch for Process {
     async fn start(&self, spec: LaunchSpec) -> Result<Launched, Error> {
         match spec.function.contract() {

@@ -17,8 +17,8 @@ mod sqs;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use async_trait::async_trait;
 use aws_credential_types::Credentials;
+use boxed_async::boxed_async;
 use bytes::Bytes;
 use config::settings::{CloudSettings, HttpSettings};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -203,7 +203,7 @@ impl Aws {
     }
 }
 
-#[async_trait]
+#[boxed_async]
 impl Remote for Aws {
     async fn invoke_after(
         &self,

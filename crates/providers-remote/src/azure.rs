@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use bytes::Bytes;
 use config::settings::{CloudSettings, HttpSettings};
 use protocol::function::Provider;
@@ -39,7 +39,7 @@ pub fn new_webhook(
 #[derive(Debug)]
 struct Keys;
 
-#[async_trait]
+#[boxed_async]
 impl Authorize for Keys {
     fn check(&self, payload: &Bytes) -> Result<(), Error> {
         check_size("Azure", payload.len(), PAYLOAD_BYTES_MAX)

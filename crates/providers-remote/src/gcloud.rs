@@ -7,7 +7,7 @@ mod tokens;
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use bytes::Bytes;
 use config::settings::{CloudSettings, HttpSettings};
 use protocol::function::Provider;
@@ -38,7 +38,7 @@ pub fn new_webhook(
     Ok(Webhook::new(http, limits, guard)?.with_authorization(Arc::new(tokens), cloud))
 }
 
-#[async_trait]
+#[boxed_async]
 impl Authorize for Tokens {
     fn check(&self, payload: &Bytes) -> Result<(), Error> {
         check_size("Google Cloud", payload.len(), PAYLOAD_BYTES_MAX)

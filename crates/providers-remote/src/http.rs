@@ -14,7 +14,7 @@ mod target;
 use std::fmt;
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use bytes::Bytes;
 use config::settings::CloudSettings;
 use config::settings::HttpSettings;
@@ -44,7 +44,7 @@ pub use self::post::{Notification, Poster};
 pub use http_client::OutboundPolicy;
 
 /// Authenticates calls of a platform's webhooks, and recognizes the platform's refusals.
-#[async_trait]
+#[boxed_async]
 pub(crate) trait Authorize: Send + Sync + fmt::Debug + 'static {
     /// Refuses a payload that the platform does not accept.
     ///
@@ -365,7 +365,7 @@ impl Webhook {
     }
 }
 
-#[async_trait]
+#[boxed_async]
 impl Remote for Webhook {
     async fn invoke_after(
         &self,

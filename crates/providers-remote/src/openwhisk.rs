@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use boxed_async::boxed_async;
 use bytes::Bytes;
 use config::settings::{CloudSettings, HttpSettings};
 use protocol::function::{OpenWhiskProvider, Provider};
@@ -153,7 +153,7 @@ impl OpenWhisk {
     }
 }
 
-#[async_trait]
+#[boxed_async]
 impl Remote for OpenWhisk {
     async fn invoke_after(
         &self,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 use std::{fmt, io};
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
 use protocol::{DiskId, Function, Volume};
@@ -44,7 +44,7 @@ pub struct DiskSnapshot {
 }
 
 /// Keeps disks. It knows no store, and removes a complete disk only when it is told to.
-#[async_trait]
+#[boxed_async]
 pub trait Disks: Send + Sync + fmt::Debug + 'static {
     /// Creates a disk with the content and owner that the function's image has at the mount's path. Succeeds if it exists.
     ///

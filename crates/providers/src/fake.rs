@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use bytes::Bytes;
 use futures_util::stream;
 use parking_lot::Mutex;
@@ -320,7 +320,7 @@ impl Drop for Starting {
     }
 }
 
-#[async_trait]
+#[boxed_async]
 impl Launch for FakeProvider {
     async fn start(&self, spec: LaunchSpec) -> Result<Launched, Error> {
         let starting = Starting::begin(self);
@@ -527,7 +527,7 @@ impl Drop for InFlight<'_> {
     }
 }
 
-#[async_trait]
+#[boxed_async]
 impl Invoke for FakeInstance {
     async fn invoke(&self, function: &Function, invocation: &Invocation) -> Result<Reply, Error> {
         if self.death.is_cancelled() {
@@ -550,7 +550,7 @@ impl Invoke for FakeInstance {
     }
 }
 
-#[async_trait]
+#[boxed_async]
 impl Remote for FakeProvider {
     async fn invoke_after(
         &self,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 use std::{fmt, io};
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
@@ -90,7 +90,7 @@ pub enum ProviderEvent {
 }
 
 /// Starts and stops instances of one pooled type.
-#[async_trait]
+#[boxed_async]
 pub trait Launch: Send + Sync + fmt::Debug + 'static {
     /// Starts an instance of an `http` or `lambda` contract and waits until it takes invocations. If the start fails or the
     /// future is dropped, the instance is removed.
@@ -281,7 +281,7 @@ pub fn import_failure(code: ErrorCode, why: impl fmt::Display) -> Failure {
 pub const FINISH_GRACE: Duration = Duration::from_millis(500);
 
 /// A running instance.
-#[async_trait]
+#[boxed_async]
 pub trait Invoke: Send + Sync + fmt::Debug + 'static {
     /// Sends one invocation and waits for the whole answer, within the function's `timeoutMs` and the deadline. If the call may
     /// stream, this may return with the head of the answer; the body then follows within the same time.
@@ -333,7 +333,7 @@ pub trait Invoke: Send + Sync + fmt::Debug + 'static {
 pub type Start<'a> = BoxFuture<'a, Result<(), Error>>;
 
 /// A remote provider: it has no instances to start.
-#[async_trait]
+#[boxed_async]
 pub trait Remote: Send + Sync + fmt::Debug + 'static {
     /// Calls the function. Awaits `start` first, as soon as the call has its place among the function's calls in flight.
     /// If the call may stream, the answer's body may follow after this returns.

@@ -2,14 +2,14 @@
 
 use std::fmt;
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use protocol::{FunctionId, Space};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// Knows the workers that have a port, and relays connections to them.
-#[async_trait]
+#[boxed_async]
 pub trait PrivateNames: Send + Sync + fmt::Debug + 'static {
     /// The workers of a space that have a port in any version.
     fn workers(&self, space: &Space) -> Vec<FunctionId>;

@@ -5,7 +5,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use bytes::Bytes;
 use config::Revision;
 use config::store::Transaction;
@@ -249,7 +249,7 @@ pub struct Stats {
 
 /// The deliveries that a node accepted. Every backend passes the same conformance suite. Backends differ in how much survives the
 /// process, and in whether a delivery is leased again when its lease was lost: see [`DeliveryGuarantee`].
-#[async_trait]
+#[boxed_async]
 pub trait Queue: Send + Sync + fmt::Debug + 'static {
     /// What it guarantees for each delivery.
     fn guarantee(&self) -> DeliveryGuarantee;

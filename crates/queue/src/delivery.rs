@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use protocol::{Effect, Failure};
 use support::Backoff;
 use tokio::sync::{Notify, watch};
@@ -52,7 +52,7 @@ pub enum FunctionState {
 }
 
 /// Hands an event, or an invocation, to a function.
-#[async_trait]
+#[boxed_async]
 pub trait Deliver: Send + Sync + fmt::Debug + 'static {
     /// Makes one attempt and waits for its end. Must call [`Attempt::start`] before the function.
     ///

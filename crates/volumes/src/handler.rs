@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use actors::queries::QueryHandler;
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use protocol::api::VolumeOperation;
@@ -13,7 +13,7 @@ use protocol::{Space, VolumeName};
 use crate::peers::{FAILED, PREFIX, Report, Request, SUCCEEDED, Task};
 use crate::{Error, Volumes};
 
-#[async_trait]
+#[boxed_async]
 impl QueryHandler for Volumes {
     async fn answer(&self, query: Bytes) -> Option<Bytes> {
         let request = serde_json::from_slice(query.strip_prefix(PREFIX)?).ok()?;

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use blob_store::{Error, Packages, Peers};
+use boxed_async::boxed_async;
 use bytes::Bytes;
 use cluster::PeerClient;
 use cluster::membership::Members;
@@ -64,7 +64,7 @@ struct ClusterPeers {
     client: Arc<dyn PeerClient>,
 }
 
-#[async_trait]
+#[boxed_async]
 impl Peers for ClusterPeers {
     fn live(&self) -> Vec<NodeId> {
         let members = self.members.borrow();

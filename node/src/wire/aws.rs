@@ -4,9 +4,9 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use backups::{Pieces, Storage};
 use blob_store::{Error, ObjectStore};
+use boxed_async::boxed_async;
 use bytes::Bytes;
 use config::Settings;
 use config::settings::AuthMode;
@@ -31,7 +31,7 @@ pub(crate) fn aws_client(settings: &Settings) -> Result<AwsClient, StartError> {
 #[derive(Debug)]
 pub(crate) struct Sqs(pub(crate) AwsClient);
 
-#[async_trait]
+#[boxed_async]
 impl SqsApi for Sqs {
     async fn call(
         &self,
@@ -57,7 +57,7 @@ impl SqsApi for Sqs {
 #[derive(Debug)]
 pub(crate) struct Messages(pub(crate) AwsClient);
 
-#[async_trait]
+#[boxed_async]
 impl SendMessage for Messages {
     async fn send(
         &self,
@@ -88,7 +88,7 @@ pub(super) fn object_store(client: &AwsClient) -> Arc<dyn ObjectStore> {
 #[derive(Debug)]
 struct S3Objects(S3);
 
-#[async_trait]
+#[boxed_async]
 impl ObjectStore for S3Objects {
     async fn get(
         &self,
@@ -130,7 +130,7 @@ pub(super) fn backup_storage(client: &AwsClient) -> Arc<dyn Storage> {
 #[derive(Debug)]
 struct S3Storage(S3);
 
-#[async_trait]
+#[boxed_async]
 impl Storage for S3Storage {
     async fn list(&self, path: &str) -> io::Result<Vec<(String, Option<u64>)>> {
         let path = format!("{path}/");

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use config::Settings;
 use events::{Destinations, SendMessage, WebhookRequest};
 use protocol::Failure;
@@ -15,7 +15,7 @@ use crate::node::StartError;
 #[derive(Debug)]
 struct UrlPoster(Poster);
 
-#[async_trait]
+#[boxed_async]
 impl events::Post for UrlPoster {
     async fn post(&self, url: &str, request: WebhookRequest) -> Result<(), Failure> {
         let notification = Notification {

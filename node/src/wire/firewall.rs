@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use cluster::Membership;
 use cluster::membership::Members;
 use config::Settings;
@@ -66,7 +66,7 @@ pub(crate) async fn blocked_destinations(
     })
 }
 
-#[async_trait]
+#[boxed_async]
 impl ClusterEndpoints for Cluster {
     async fn look_up(&self) -> Vec<SocketAddr> {
         let mut servers: BTreeSet<_> = self.configured.iter().cloned().collect();

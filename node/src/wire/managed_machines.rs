@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use machines::Agent;
 use protocol::Failure;
 use protocol::api::{AdminToken, ClusterAuthority, JoinToken, JoinTokens, Machines};
@@ -11,7 +11,7 @@ use protocol::api::{AdminToken, ClusterAuthority, JoinToken, JoinTokens, Machine
 #[derive(Debug)]
 pub(crate) struct ManagedMachines(pub(crate) Arc<Agent>);
 
-#[async_trait]
+#[boxed_async]
 impl gateway::Machines for ManagedMachines {
     async fn list(&self) -> Machines {
         self.0.machines().await

@@ -4,9 +4,9 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use backups::{Pieces, Storage};
 use blob_store::{Error, ObjectStore};
+use boxed_async::boxed_async;
 use bytes::Bytes;
 use config::Settings;
 use events::SendMessage;
@@ -28,7 +28,7 @@ pub(crate) fn aws_client(_: &Settings) -> Result<AwsClient, StartError> {
 #[derive(Debug)]
 pub(crate) struct Sqs(pub(crate) AwsClient);
 
-#[async_trait]
+#[boxed_async]
 impl SqsApi for Sqs {
     async fn call(
         &self,
@@ -45,7 +45,7 @@ impl SqsApi for Sqs {
 #[derive(Debug)]
 pub(crate) struct Messages(pub(crate) AwsClient);
 
-#[async_trait]
+#[boxed_async]
 impl SendMessage for Messages {
     async fn send(
         &self,
@@ -67,7 +67,7 @@ pub(super) fn object_store(client: &AwsClient) -> Arc<dyn ObjectStore> {
     Arc::new(client.clone())
 }
 
-#[async_trait]
+#[boxed_async]
 impl ObjectStore for AwsClient {
     async fn get(
         &self,
@@ -93,7 +93,7 @@ pub(super) fn backup_storage(client: &AwsClient) -> Arc<dyn Storage> {
     Arc::new(client.clone())
 }
 
-#[async_trait]
+#[boxed_async]
 impl Storage for AwsClient {
     async fn list(&self, _: &str) -> io::Result<Vec<(String, Option<u64>)>> {
         Err(io::Error::other(MISSING))

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use config::Settings;
 use events::{Destinations, SendMessage, WebhookRequest};
 use protocol::{Component, Effect, ErrorCode, Failure};
@@ -25,7 +25,7 @@ pub(crate) fn destinations(
 #[derive(Debug)]
 struct NoPoster;
 
-#[async_trait]
+#[boxed_async]
 impl events::Post for NoPoster {
     async fn post(&self, _: &str, _: WebhookRequest) -> Result<(), Failure> {
         let message = "no URL can be notified: this hearth was built without the feature http";

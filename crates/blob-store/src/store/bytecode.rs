@@ -7,7 +7,7 @@ use std::io::{BufReader, Cursor};
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use protocol::package::Archive;
@@ -31,7 +31,7 @@ pub enum Tree {
 }
 
 /// Compiles the files of one function in a sandbox.
-#[async_trait]
+#[boxed_async]
 pub trait Compiler: Send + Sync + 'static {
     /// Returns zip archives with the bytecode that a tree lacks, within a limit of time and size. They are checked like any upload.
     ///

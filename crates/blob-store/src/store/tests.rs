@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use bytes::Bytes;
 use bytesize::ByteSize;
 use config::store::{EmbeddedStore, History, MemoryStore};
@@ -29,7 +29,7 @@ struct Network {
     delay: Mutex<Option<Duration>>,
 }
 
-#[async_trait]
+#[boxed_async]
 impl Peers for Network {
     fn live(&self) -> Vec<NodeId> {
         self.peers.lock().keys().cloned().collect()
@@ -46,7 +46,7 @@ impl Peers for Network {
     }
 }
 
-#[async_trait]
+#[boxed_async]
 impl ObjectStore for Network {
     async fn get(
         &self,
@@ -327,7 +327,7 @@ async fn archives_outlast_a_wiped_store_until_the_operator_ends_that() {
 #[derive(Clone)]
 struct FakeCompiler(Bytes, Arc<Mutex<u32>>);
 
-#[async_trait]
+#[boxed_async]
 impl Compiler for FakeCompiler {
     async fn compile(&self, _: Tree) -> Result<Vec<Bytes>, String> {
         *self.1.lock() += 1;

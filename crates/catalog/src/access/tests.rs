@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 
 use accounts::UserId;
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use bytes::Bytes;
 use config::Store;
 use config::store::MemoryStore;
@@ -25,7 +25,7 @@ fn digests_if(image: &str, prefixes: &[&str]) -> Vec<String> {
     Vec::from_iter(is_there.then(|| format!("digest-of-{image}")))
 }
 
-#[async_trait]
+#[boxed_async]
 impl Capabilities for Images {
     async fn resolve_image(&self, image: &str) -> Result<String, Failure> {
         Ok(match image {

@@ -60,7 +60,7 @@ struct Images {
     lacks_user_namespaces: AtomicBool,
 }
 
-#[async_trait::async_trait]
+#[boxed_async::boxed_async]
 impl Capabilities for Images {
     async fn resolve_image(&self, _: &str) -> Result<String, Failure> {
         if self.is_closed.load(Ordering::SeqCst) {

@@ -1,8 +1,8 @@
 use std::sync::Arc;
 
 use accounts::Caller;
-use async_trait::async_trait;
 use blob_store::{Args, ObjectStore, Peers};
+use boxed_async::boxed_async;
 use bytes::Bytes;
 use config::settings::{AuthMode, PackagesSettings};
 use config::store::MemoryStore;
@@ -23,7 +23,7 @@ use crate::testing::TestCatalog;
 #[derive(Debug)]
 struct Alone;
 
-#[async_trait]
+#[boxed_async]
 impl Capabilities for Alone {
     async fn resolve_image(&self, _: &str) -> Result<String, Failure> {
         Err(refused(ErrorCode::ImageNotFound, "no registry has it"))
@@ -42,7 +42,7 @@ fn absent<T>() -> Result<T, blob_store::Error> {
     Err(blob_store::Error::Unavailable("there is none".into()))
 }
 
-#[async_trait]
+#[boxed_async]
 impl Peers for Alone {
     fn live(&self) -> Vec<NodeId> {
         Vec::new()
@@ -53,7 +53,7 @@ impl Peers for Alone {
     }
 }
 
-#[async_trait]
+#[boxed_async]
 impl ObjectStore for Alone {
     async fn get(
         &self,

@@ -9,7 +9,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use bytes::Bytes;
 use config::settings::ClusterSettings;
 use futures_util::future::{Either, join, select};
@@ -145,7 +145,7 @@ impl HttpPeerClient {
     }
 }
 
-#[async_trait]
+#[boxed_async]
 impl PeerClient for HttpPeerClient {
     async fn invoke(
         &self,

@@ -6,7 +6,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
@@ -199,7 +199,7 @@ fn refused(peer: &Peer, is_answer: bool) -> Error {
     }
 }
 
-#[async_trait]
+#[boxed_async]
 impl PeerClient for ScriptedPeer {
     async fn invoke(
         &self,

@@ -1,6 +1,6 @@
 //! Queues the events of schedules.
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use protocol::event::{self, Payload};
 use protocol::{Effect, Event, Failure, FunctionId, ScheduleRecord, SubscriptionId};
 use queue::{Delivery, DeliveryId, Origin};
@@ -13,7 +13,7 @@ use crate::scheduler::{Fire, Slot, SlotOutcome, overlap};
 /// The path of schedules' events, which subscriptions can match.
 const PATH: &str = "/";
 
-#[async_trait]
+#[boxed_async]
 impl Fire for Emitter {
     /// Queues the event of a slot: for the function of its schedule, or for subscribers like a client's event.
     async fn fire(&self, slot: &Slot) -> Result<SlotOutcome, Failure> {

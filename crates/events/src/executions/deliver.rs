@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use actors::calls::Trigger;
 use actors::invoker::{Completed, Failed, Request, StartGate};
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use protocol::execution::Status;
 use protocol::{
     Component, Effect, ErrorCode, ExecutionId, Failure, Function, Qualifier, Reply, api,
@@ -29,7 +29,7 @@ struct RunGate<'a> {
     run: &'a Run,
 }
 
-#[async_trait]
+#[boxed_async]
 impl StartGate for RunGate<'_> {
     fn trigger(&self) -> Trigger<'static> {
         Trigger::Execution

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use protocol::destination::QueuedNotification;
 use protocol::{Execution, ExecutionId, Space};
 
@@ -13,7 +13,7 @@ use super::{Error, Executions, Record};
 pub struct PendingNotification(pub Execution);
 
 /// Sends notifications that the execution's own node did not send.
-#[async_trait]
+#[boxed_async]
 pub trait CompletionNotifier: Send + Sync + fmt::Debug + 'static {
     /// Queues the notification; true when it is in a queue or nothing is to be notified. The notifier logs its failures.
     async fn notify(&self, notification: PendingNotification) -> bool;

@@ -28,7 +28,7 @@ const WAIT_MAX: Duration = Duration::from_secs(20);
 #[derive(Debug)]
 struct NullNotifier;
 
-#[async_trait::async_trait]
+#[boxed_async::boxed_async]
 impl CompletionNotifier for NullNotifier {
     async fn notify(&self, _: PendingNotification) -> bool {
         true

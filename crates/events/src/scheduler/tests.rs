@@ -46,7 +46,7 @@ struct RecordingFire {
     refuses: bool,
 }
 
-#[async_trait]
+#[boxed_async]
 impl Fire for RecordingFire {
     async fn fire(&self, slot: &Slot) -> Result<SlotOutcome, Failure> {
         if self.refuses {
@@ -228,7 +228,7 @@ async fn stopped_scheduler_leaves_no_claim() {
 #[derive(Debug)]
 struct EditDuringFire(Arc<MemoryStore>);
 
-#[async_trait]
+#[boxed_async]
 impl Fire for EditDuringFire {
     async fn fire(&self, slot: &Slot) -> Result<SlotOutcome, Failure> {
         let mut edited = ScheduleRecord::clone(&slot.schedule);
@@ -288,7 +288,7 @@ async fn queued_slot_is_recorded_although_schedule_changed() {
 #[derive(Debug, Default)]
 struct SkippingFire(Mutex<Vec<u64>>);
 
-#[async_trait]
+#[boxed_async]
 impl Fire for SkippingFire {
     async fn fire(&self, slot: &Slot) -> Result<SlotOutcome, Failure> {
         self.0.lock().push(slot.slot_ms);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use actors::calls::Trigger;
 use actors::invoker::StartGate;
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use futures_util::{StreamExt, future, stream};
 use protocol::{Effect, ErrorCode, Failure};
 use support::Backoff;
@@ -244,7 +244,7 @@ impl Batch {
 /// The gate of a batch, which has no attempts in a queue of the node and has not waited for limits.
 struct BatchGate;
 
-#[async_trait]
+#[boxed_async]
 impl StartGate for BatchGate {
     async fn start(&self) -> Result<(), Failure> {
         Ok(())

@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use bytes::Bytes;
 use protocol::{QueueArn, Space};
 use serde_json::{Value, json};
@@ -24,7 +24,7 @@ const TIMEOUT: Duration = Duration::from_secs(25);
 const DELETE_PAUSES: [Duration; 2] = [Duration::from_millis(200), Duration::from_secs(1)];
 
 /// Sends requests to SQS with the node's credentials.
-#[async_trait]
+#[boxed_async]
 pub trait SqsApi: Send + Sync + fmt::Debug + 'static {
     /// Calls an operation of the JSON protocol for a space, and returns the body of the response.
     ///

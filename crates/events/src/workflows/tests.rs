@@ -31,7 +31,7 @@ struct Scripted {
     status: Mutex<&'static str>,
 }
 
-#[async_trait]
+#[boxed_async]
 impl Node for Scripted {
     fn registry(&self) -> Arc<Registry> {
         self.registry.get()

@@ -6,7 +6,7 @@
 use std::fmt;
 use std::net::IpAddr;
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use catalog::Registry;
 use gateway_core::{Error, Shape, headers, invoke};
 use http::{HeaderMap, HeaderValue, Method, header};
@@ -17,7 +17,7 @@ use tokio::net::TcpStream;
 use super::guard::token;
 
 /// Authenticates the instances of this node.
-#[async_trait]
+#[boxed_async]
 pub trait Callers: Send + Sync + fmt::Debug + 'static {
     /// Finds the instance that has this token and this address, and attributes a request with this `traceparent` to its calls.
     ///

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use config::settings::AuthMode;
 use gateway::{Callers, CallingInstance, UnknownCaller};
 use protocol::invocation::Chain;
@@ -16,7 +16,7 @@ use crate::support::{Answer, Call, PATIENCE, Sandbox};
 #[derive(Debug)]
 pub(crate) struct ScriptedCallers;
 
-#[async_trait]
+#[boxed_async]
 impl Callers for ScriptedCallers {
     async fn identify(
         &self,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use bytes::Bytes;
 use bytesize::ByteSize;
 use config::settings::{PluginSettings, PluginsSettings};
@@ -66,7 +66,7 @@ impl Scripted {
     }
 }
 
-#[async_trait]
+#[boxed_async]
 impl Hooks for Scripted {
     fn any(&self, stage: Stage, mode: Mode) -> bool {
         mode == Mode::Async || stage.allows_sync()

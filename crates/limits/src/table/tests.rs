@@ -127,7 +127,7 @@ impl Silent {
     }
 }
 
-#[async_trait::async_trait]
+#[boxed_async::boxed_async]
 impl Store for Silent {
     async fn get(&self, _: &str) -> Result<Option<Entry>, config::store::Error> {
         Self::fail(Duration::from_secs(3)).await

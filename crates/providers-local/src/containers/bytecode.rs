@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use blob_store::{Compiler, Tree};
+use boxed_async::boxed_async;
 use bytes::Bytes;
 use protocol::function::{Contract, LAMBDA_USER, LimitsSpec, Provider, SandboxSpec};
 use protocol::invocation::TraceContext;
@@ -54,7 +54,7 @@ pub(crate) fn compile_in_background(
     }
 }
 
-#[async_trait]
+#[boxed_async]
 impl<L: Launch> Compiler for SandboxedCompiler<L> {
     async fn compile(&self, tree: Tree) -> Result<Vec<Bytes>, String> {
         let root = match tree {

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use bytesize::ByteSize;
 use futures_util::future::join_all;
 use support::Disk;
@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::contract::exit::out_of_disk;
 
 /// A container that may write files.
-#[async_trait]
+#[boxed_async]
 pub(crate) trait DiskUser: Send + Sync {
     /// Its id, for the node's log.
     fn id(&self) -> &str;
@@ -166,7 +166,7 @@ mod tests {
     #[derive(Clone, Default)]
     struct Fake(Option<u32>, u64, Arc<Mutex<Option<String>>>);
 
-    #[async_trait]
+    #[boxed_async]
     impl DiskUser for Fake {
         fn id(&self) -> &str {
             "fake"

@@ -7,7 +7,7 @@ pub(crate) mod stream;
 use std::io::{self, ErrorKind};
 use std::time::Duration;
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use protocol::{DiskId, Function, Volume};
 use providers::{DiskArchive, DiskSnapshot, DiskStatus, Disks, VolumeMount};
 use tokio::time::{Instant, sleep};
@@ -18,7 +18,7 @@ use crate::contract::ready::ready_until;
 use crate::{Error, LaunchSpec};
 
 /// How a runtime keeps the content of disks.
-#[async_trait]
+#[boxed_async]
 pub(crate) trait Storage: Clone + std::fmt::Debug + Send + Sync + 'static {
     fn store(&self) -> &DiskStore;
 
@@ -186,7 +186,7 @@ impl<S: Storage> NodeDisks<S> {
     }
 }
 
-#[async_trait]
+#[boxed_async]
 impl<S: Storage> Disks for NodeDisks<S> {
     async fn create(&self, mount: &VolumeMount, function: &Function) -> Result<(), Error> {
         let content = Content::Image(Box::new(function.clone()), mount.path.clone());

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use http1::{AnswerOptions, Bounds, Content, Exchanged, Pool, write_content_length};
 use protocol::invocation::{AnswerRule, Body, RequestStream, StreamKind};
 use protocol::{Function, Invocation, Reply};
@@ -156,7 +156,7 @@ impl Shared {
     }
 }
 
-#[async_trait]
+#[boxed_async]
 impl Invoke for HttpInstance {
     fn is_listening(&self) -> bool {
         !self.shared.is_down.load(Ordering::Relaxed) && self.shared.end.why().is_none()

@@ -27,7 +27,7 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use config::settings::LambdaSettings;
 use http1::Output;
 use protocol::invocation::{AnswerRule, Body};
@@ -319,7 +319,7 @@ impl Instance {
     }
 }
 
-#[async_trait]
+#[boxed_async]
 impl Invoke for LambdaInstance {
     async fn invoke(&self, function: &Function, invocation: &Invocation) -> Result<Reply, Error> {
         let deadline = Instant::from_std(invocation.deadline.instant());

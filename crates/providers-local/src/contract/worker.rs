@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use protocol::{Function, Invocation, Reply};
 use tokio::time::{Instant, timeout_at};
 
@@ -114,7 +114,7 @@ pub(crate) async fn wait_until_steady<E>(
     exit.ok().map_or(Ok(()), Err)
 }
 
-#[async_trait]
+#[boxed_async]
 impl Invoke for WorkerInstance {
     fn private_address(&self) -> Option<SocketAddr> {
         self.port

@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
-use async_trait::async_trait;
 use bollard::models::ContainerInspectResponse;
 use bollard::query_parameters::{InspectContainerOptionsBuilder, KillContainerOptions};
+use boxed_async::boxed_async;
 use container::Cgroup;
 use container::disk_usage::{deleted_bytes, tree_bytes};
 use protocol::InstanceId;
@@ -44,7 +44,7 @@ pub(super) async fn enforce(docker: Docker) {
     .await;
 }
 
-#[async_trait]
+#[boxed_async]
 impl DiskUser for DiskUse {
     fn id(&self) -> &str {
         self.id.as_str()

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use protocol::InstanceId;
 
 use super::engine::CallError;
@@ -25,7 +25,7 @@ pub(super) fn extra_host(entry: &HostEntry) -> String {
     format!("{}:{}", entry.name, entry.address)
 }
 
-#[async_trait]
+#[boxed_async]
 impl NameRuntime for Docker {
     async fn bridge(&self) -> Result<String, String> {
         match reach::network(self, true).await {

@@ -10,7 +10,7 @@ mod usage;
 use std::io;
 use std::path::Path;
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use protocol::function::Contract;
 use protocol::{DiskId, Function, InstanceId};
 use providers::DiskSnapshot;
@@ -113,7 +113,7 @@ async fn prepare(
         .await
 }
 
-#[async_trait]
+#[boxed_async]
 impl Storage for Docker {
     fn store(&self) -> &DiskStore {
         &self.shared.disks

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock, Weak};
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use container::disk_usage::{deleted_bytes, tree_bytes};
 use container::{Cgroup, Container};
 use parking_lot::Mutex;
@@ -76,7 +76,7 @@ pub(super) async fn enforce(native: Native) {
     shared.setup.stop.run_until_cancelled(enforcing).await;
 }
 
-#[async_trait]
+#[boxed_async]
 impl DiskUser for Arc<DiskUse> {
     fn id(&self) -> &str {
         &self.id

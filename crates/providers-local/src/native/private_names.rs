@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use container::Container;
 use protocol::InstanceId;
 
@@ -32,7 +32,7 @@ pub(super) async fn set_up(
     Ok(())
 }
 
-#[async_trait]
+#[boxed_async]
 impl NameRuntime for Native {
     async fn bridge(&self) -> Result<String, String> {
         let bridge = self.0.networks.bridge(Network::Open).await;

@@ -7,7 +7,7 @@ use std::fs::{self, Permissions};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{PermissionsExt, chown};
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use container::init::resolve_owner;
 use container::volume::{FileSystem, Owners, Tree, unpack};
 use container::{Cgroup, Sandbox};
@@ -56,7 +56,7 @@ pub(super) async fn give_to(
     Ok(numbers)
 }
 
-#[async_trait]
+#[boxed_async]
 impl Storage for Native {
     fn store(&self) -> &DiskStore {
         &self.0.volumes.store

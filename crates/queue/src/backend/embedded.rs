@@ -14,7 +14,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use metrics::{Counter, Gauge};
 use protocol::Space;
 use tokio::sync::Semaphore;
@@ -205,7 +205,7 @@ impl EmbeddedQueue {
     }
 }
 
-#[async_trait]
+#[boxed_async]
 impl Queue for EmbeddedQueue {
     fn guarantee(&self) -> DeliveryGuarantee {
         DeliveryGuarantee::AtLeastOnce

@@ -14,7 +14,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use config::Revision;
 use config::etcd::Members;
 use config::settings::EtcdSettings;
@@ -184,7 +184,7 @@ async fn run(shared: &Shared, failure_detector: &dyn FailureDetector) {
     }
 }
 
-#[async_trait]
+#[boxed_async]
 impl Queue for EtcdQueue {
     fn guarantee(&self) -> DeliveryGuarantee {
         DeliveryGuarantee::AtLeastOnce

@@ -15,7 +15,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use config::settings::JetStreamSettings;
 use metrics::{Counter, Gauge};
 use parking_lot::Mutex;
@@ -251,7 +251,7 @@ impl JetStreamQueue {
     }
 }
 
-#[async_trait]
+#[boxed_async]
 impl Queue for JetStreamQueue {
     fn guarantee(&self) -> DeliveryGuarantee {
         DeliveryGuarantee::AtLeastOnce

@@ -4,7 +4,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use metrics::{Counter, Gauge};
 use parking_lot::Mutex;
 use protocol::Space;
@@ -89,7 +89,7 @@ impl MemoryQueue {
     }
 }
 
-#[async_trait]
+#[boxed_async]
 impl Queue for MemoryQueue {
     fn guarantee(&self) -> DeliveryGuarantee {
         DeliveryGuarantee::AtMostOnce

@@ -31,7 +31,7 @@ impl fmt::Debug for Scripted {
     }
 }
 
-#[async_trait]
+#[boxed_async]
 impl Deliver for Scripted {
     async fn deliver(&self, attempt: &Attempt<'_>) -> Result<Completion, Failure> {
         let delivery = &attempt.leased.delivery;

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use config::etcd::testing::settings;
 use config::settings::JetStreamSettings;
 use parking_lot::Mutex;
@@ -88,7 +88,7 @@ impl History {
     }
 }
 
-#[async_trait]
+#[boxed_async]
 impl Deliver for Functions {
     async fn deliver(&self, attempt: &crate::Attempt<'_>) -> Result<Completion, Failure> {
         attempt.start().await?;

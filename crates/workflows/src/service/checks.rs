@@ -3,7 +3,7 @@
 //! Work that is lost here is brought back by the execution's timer, like any other.
 
 use actors::invoker::{Completed, Invoker, Request, StartGate};
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use futures_util::{StreamExt, stream};
 use protocol::{ExecutionId, Failure, Space};
 use queue::{Delivery, Origin};
@@ -38,7 +38,7 @@ impl CheckQueue {
     }
 }
 
-#[async_trait]
+#[boxed_async]
 impl Call for Invoker {
     async fn call(&self, request: Request, gate: &dyn StartGate) -> Result<Completed, Failure> {
         let outcome = self.invoke_job(request, gate).await;

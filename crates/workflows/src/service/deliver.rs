@@ -6,7 +6,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use actors::calls::Trigger;
 use actors::invoker::{Completed, Request, StartGate};
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use config::store::Error as StoreError;
 use config::store::retry::OUTAGE_BACKOFF;
 use protocol::invocation::{AnswerRule, Call as HttpCall, TraceContext};
@@ -39,7 +39,7 @@ const UNCHANGED_FOR: Duration = Duration::from_millis(250);
 const FUNCTION_ERROR: &str = "x-amz-function-error";
 
 /// Calls functions for a delivery.
-#[async_trait]
+#[boxed_async]
 pub trait Call: Send + Sync {
     /// Runs a job within the limits of its function and its space, once the gate lets it start.
     ///
@@ -468,7 +468,7 @@ impl Run<'_> {
     }
 }
 
-#[async_trait]
+#[boxed_async]
 impl StartGate for Gate<'_> {
     async fn start(&self) -> Result<(), Failure> {
         let Run {

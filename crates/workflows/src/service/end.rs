@@ -6,7 +6,7 @@
 use std::fmt;
 use std::sync::{Arc, Weak};
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use protocol::destination::QueuedNotification;
 use protocol::invocation::TraceContext;
 use protocol::{Component, Effect, ErrorCode, ExecutionId, Failure, Feature, Space};
@@ -17,7 +17,7 @@ use super::storage::Read;
 use crate::{Error, Head, Outcome, State, Status};
 
 /// What follows the end of a workflow, whatever its status. Calls of plain functions and the checks of releases have no hook.
-#[async_trait]
+#[boxed_async]
 pub trait EndHook: Send + Sync + fmt::Debug + 'static {
     /// Whether an end needs the hook, which costs a delivery and two commits. Runs before the end is stored.
     fn is_needed(&self, head: &Head) -> bool;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use actors::invoker::{Completed, Request, WorkflowRunner};
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use bytes::Bytes;
 use catalog::Registry;
 use config::store::{Error as StoreError, Transaction};
@@ -268,7 +268,7 @@ impl Workflows {
     }
 }
 
-#[async_trait]
+#[boxed_async]
 impl WorkflowRunner for Workflows {
     async fn run(&self, request: Request) -> Result<Completed, Failure> {
         let caller = request.trace.chain.as_deref();

@@ -1,5 +1,5 @@
 use actors::invoker::{Completed, Request, StartGate};
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use catalog::testing::TestCatalog;
 use config::store::{FaultyStore, MemoryStore, Transaction, Write};
 use protocol::invocation::TraceContext;
@@ -138,7 +138,7 @@ impl Node {
 }
 
 /// `plain` echoes. `f` starts the operation that its input describes, and returns the result of that.
-#[async_trait]
+#[boxed_async]
 impl Call for Node {
     async fn call(&self, request: Request, gate: &dyn StartGate) -> Result<Completed, Failure> {
         gate.start().await?;

@@ -4,7 +4,7 @@ use std::io::{self, Cursor, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use bytes::Bytes;
 use bytesize::ByteSize;
 use config::settings::PackagesSettings;
@@ -174,7 +174,7 @@ async fn copies_are_restored_after_a_node_is_lost() {
 #[derive(Debug)]
 struct Engine(Packages);
 
-#[async_trait]
+#[boxed_async]
 impl ImageRuntime for Engine {
     async fn export(&self, sha256: Digest) -> Result<StoredImage, Error> {
         let config = if sha256 == digest("used") {
@@ -230,7 +230,7 @@ async fn image_that_only_a_runtime_has_reaches_its_peers() {
 #[derive(Debug)]
 struct Cache(Packages, Duration);
 
-#[async_trait]
+#[boxed_async]
 impl ImageRuntime for Cache {
     async fn export(&self, _: Digest) -> Result<StoredImage, Error> {
         sleep(self.1).await;

@@ -48,7 +48,7 @@ impl Drop for Running<'_> {
     }
 }
 
-#[async_trait]
+#[boxed_async]
 impl PeerHandler for Scenario {
     async fn invoke(&self, head: InvokeHead, payload: Bytes) -> (ReplyHead, Body) {
         if let Some(call) = head.call.as_deref().filter(|call| call.stream.is_some()) {

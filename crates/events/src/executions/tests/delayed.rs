@@ -22,7 +22,7 @@ const PERMITS: Permits = Permits { free: 9, total: 9 };
 #[derive(Debug)]
 struct UpgradedNode(Arc<Registry>);
 
-#[async_trait::async_trait]
+#[boxed_async::boxed_async]
 impl Node for UpgradedNode {
     fn registry(&self) -> Arc<Registry> {
         Arc::clone(&self.0)

@@ -9,7 +9,7 @@ struct RecordingNotifier {
     fails: bool,
 }
 
-#[async_trait::async_trait]
+#[boxed_async::boxed_async]
 impl CompletionNotifier for RecordingNotifier {
     async fn notify(&self, PendingNotification(execution): PendingNotification) -> bool {
         let ended = (execution.id, execution.status);

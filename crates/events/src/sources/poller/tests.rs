@@ -1,7 +1,7 @@
 use std::collections::VecDeque;
 
 use actors::invoker::{Completed, Failed, Request, StartGate};
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use bytes::Bytes;
 use catalog::{Quotas, Registry, Versioned};
 use parking_lot::Mutex;
@@ -42,7 +42,7 @@ struct State {
     jobs: Vec<bool>,
 }
 
-#[async_trait]
+#[boxed_async]
 impl SqsApi for Fake {
     async fn call(
         &self,
@@ -86,7 +86,7 @@ impl SqsApi for Fake {
     }
 }
 
-#[async_trait]
+#[boxed_async]
 impl Node for Fake {
     fn registry(&self) -> Arc<Registry> {
         Arc::clone(&self.registry)

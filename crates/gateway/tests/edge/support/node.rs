@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 use actors::invoker::{Completed, Failed, Request};
 use actors::output::Output;
 use actors::view::Readiness;
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use bytes::Bytes;
 use catalog::testing::TestCatalog;
 use catalog::{Backup, Capabilities, Catalog, Quotas, Registry};
@@ -107,7 +107,7 @@ impl ScriptedNode {
 #[derive(Debug)]
 struct NoProcesses;
 
-#[async_trait]
+#[boxed_async]
 impl Capabilities for NoProcesses {
     async fn resolve_image(&self, image: &str) -> Result<String, Failure> {
         let code = match image {
@@ -178,7 +178,7 @@ impl Drop for CountDrop<'_> {
     }
 }
 
-#[async_trait]
+#[boxed_async]
 impl events::Node for ScriptedNode {
     fn registry(&self) -> Arc<Registry> {
         Arc::clone(&self.0.registry.lock())
@@ -198,7 +198,7 @@ impl events::Node for ScriptedNode {
     }
 }
 
-#[async_trait]
+#[boxed_async]
 impl Node for ScriptedNode {
     fn name(&self) -> &Arc<str> {
         &self.0.name

@@ -8,7 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use boxed_async::boxed_async;
 use config::settings::FirewallException;
 use tokio::time::Instant;
 
@@ -24,7 +24,7 @@ pub struct BlockedDestinations {
 }
 
 /// Finds the addresses and ports that only nodes may use.
-#[async_trait]
+#[boxed_async]
 pub trait ClusterEndpoints: fmt::Debug + Send + Sync {
     /// Returns those that can be found within a few seconds.
     async fn look_up(&self) -> Vec<SocketAddr>;

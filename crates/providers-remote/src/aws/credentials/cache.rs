@@ -5,8 +5,8 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use async_trait::async_trait;
 use aws_credential_types::Credentials;
+use boxed_async::boxed_async;
 use futures_util::FutureExt;
 use support::failure_log::FailureLog;
 use tokio::sync::watch;
@@ -29,7 +29,7 @@ const LOAD_PAUSE: Duration = Duration::from_secs(1);
 const TEMPORARY_RELOAD_PAUSE: Duration = Duration::from_secs(30);
 
 /// A source of credentials.
-#[async_trait]
+#[boxed_async]
 pub(super) trait Load: Send + Sync + fmt::Debug + 'static {
     /// Returns credentials, or why there are none.
     async fn load(&self) -> Result<Credentials, String>;
@@ -184,7 +184,7 @@ mod tests {
         is_down: AtomicBool,
     }
 
-    #[async_trait]
+    #[boxed_async]
     impl Load for Issuer {
         async fn load(&self) -> Result<Credentials, String> {
             let id = (self.loads.fetch_add(1, SeqCst) + 1).to_string();

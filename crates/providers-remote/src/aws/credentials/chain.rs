@@ -7,7 +7,6 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use aws_config::ecs::EcsCredentialsProvider;
 use aws_config::imds::credentials::ImdsCredentialsProvider;
 use aws_config::meta::credentials::CredentialsProviderChain;
@@ -20,6 +19,7 @@ use aws_config::{BehaviorVersion, Region};
 use aws_credential_types::Credentials;
 use aws_credential_types::provider::ProvideCredentials;
 use aws_credential_types::provider::error::CredentialsError;
+use boxed_async::boxed_async;
 use config::settings::AwsSettings;
 
 use super::cache::Load;
@@ -49,7 +49,7 @@ pub(in crate::aws) async fn region(settings: &AwsSettings) -> Option<String> {
         .map(|region| region.to_string())
 }
 
-#[async_trait]
+#[boxed_async]
 impl Load for Chain {
     async fn load(&self) -> Result<Credentials, String> {
         let settings = &*self.settings;

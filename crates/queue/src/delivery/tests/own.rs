@@ -15,7 +15,7 @@ struct Failing {
     dead_letters: AtomicUsize,
 }
 
-#[async_trait]
+#[boxed_async]
 impl Deliver for Failing {
     async fn ready(&self) -> Result<(), Failure> {
         self.is_ready.store(true, Ordering::Relaxed);

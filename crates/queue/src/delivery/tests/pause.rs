@@ -12,7 +12,7 @@ struct Pausable {
     calls: Mutex<Vec<(u32, u32)>>,
 }
 
-#[async_trait]
+#[boxed_async]
 impl Deliver for Pausable {
     fn function_state(&self, _: &Delivery) -> FunctionState {
         self.lookups.fetch_add(1, Ordering::Relaxed);

@@ -15,7 +15,7 @@ use super::*;
 #[derive(Debug, Default)]
 struct Hook(Mutex<Vec<(Status, u32, bool)>>);
 
-#[async_trait]
+#[boxed_async]
 impl EndHook for Hook {
     fn is_needed(&self, head: &Head) -> bool {
         head.status != Status::Succeeded
@@ -105,7 +105,7 @@ struct HeldHook {
     released: tokio::sync::Notify,
 }
 
-#[async_trait]
+#[boxed_async]
 impl EndHook for HeldHook {
     fn is_needed(&self, _: &Head) -> bool {
         true

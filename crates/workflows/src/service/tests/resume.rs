@@ -108,7 +108,7 @@ impl Shop {
     }
 }
 
-#[async_trait]
+#[boxed_async]
 impl Call for Shop {
     async fn call(&self, request: Request, gate: &dyn StartGate) -> Result<Completed, Failure> {
         gate.start().await?;

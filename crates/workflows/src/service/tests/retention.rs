@@ -74,7 +74,7 @@ fn echo(result: &str) -> Value {
 #[derive(Debug)]
 pub(super) struct Mixed(pub(super) AtomicBool);
 
-#[async_trait]
+#[boxed_async]
 impl Capabilities for Mixed {
     async fn resolve_image(&self, image: &str) -> Result<String, Failure> {
         Ok(image.to_owned())

@@ -9,14 +9,13 @@ use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
 use axum::routing::any;
 use axum::{Extension, Router, middleware};
-use gateway_core::{Error, Shared, body, headers};
+use gateway_core::{Error, Shared, body, headers, routes};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, header};
 use protocol::json::Sent;
 use protocol::{CorsRecord, Domain, EventTypeRecord, ScheduleRecord, Subscription};
 use serde::de::DeserializeOwned;
 use serde::{Deserializer, Serialize};
 use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 mod access;
 mod activity;

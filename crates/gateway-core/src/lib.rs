@@ -12,6 +12,7 @@ pub mod client;
 mod error;
 pub mod executions;
 mod extract;
+pub mod handlers;
 pub mod headers;
 pub mod invoke;
 mod machines;

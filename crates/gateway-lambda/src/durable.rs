@@ -7,7 +7,7 @@ use actors::invoker::Request;
 use axum::Json;
 use axum::body::{Body, Bytes};
 use axum::response::Response;
-use gateway_core::{AwsKind, Error, Query, Segments, Shared, headers};
+use gateway_core::{AwsKind, Error, Query, Segments, Shared, headers, routes};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use protocol::version::LATEST;
 use protocol::{ExecutionId, Qualifier};
@@ -15,7 +15,6 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 use workflows::{CallbackAction, Checkpoint, Notify, Refusal, Start, Status, execution_id_of};
 
 use crate::answer_headers::{EXECUTED_VERSION, FUNCTION_ERROR};

@@ -7,12 +7,11 @@ use accounts::Scope;
 use axum::Json;
 use axum::body::Bytes;
 use catalog::Versioned;
-use gateway_core::{AwsKind, Error, Segments, Shared};
+use gateway_core::{AwsKind, Error, Segments, Shared, routes};
 use http::StatusCode;
 use protocol::package::LayerVersion;
 use serde_json::{Value, json};
 use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use crate::code::{self, Code, CodeReference};
 use crate::context::Context;

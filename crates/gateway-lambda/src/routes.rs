@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use axum::extract::DefaultBodyLimit;
 use gateway_core::Shared;
+use gateway_core::routes;
 use utoipa::ToSchema;
 use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use crate::{
     account, aliases, concurrency, controls, deploy, download, durable, event_invoke, invoke,

@@ -6,12 +6,11 @@ use std::sync::Arc;
 use accounts::{Caller, Role, Scope, UserId};
 use axum::Extension;
 use axum::extract::State;
-use gateway_core::{Error, Segments, Shared};
+use gateway_core::{Error, Segments, Shared, routes};
 use protocol::Space;
 use serde::Serialize;
 use utoipa::ToSchema;
 use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::JsonLine;
 

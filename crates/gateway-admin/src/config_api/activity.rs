@@ -10,7 +10,7 @@ use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use futures_util::{StreamExt, stream};
 use gateway_core::shares::Holder;
-use gateway_core::{Error, Query, Segments, Shared, headers};
+use gateway_core::{Error, Query, Segments, Shared, headers, routes};
 use http::header;
 use monitor::Scope;
 use monitor::api::{Activity, CallHistory, HistoryRange};
@@ -18,7 +18,6 @@ use protocol::{FunctionId, Space};
 use serde::Deserialize;
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 #[derive(Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]

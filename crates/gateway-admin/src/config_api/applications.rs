@@ -8,7 +8,7 @@ use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use catalog::applications::{ReleaseMode, ReleaseRequest, ReleaseSource};
 use futures_util::FutureExt;
-use gateway_core::{Error, Query, Segments, Shared};
+use gateway_core::{Error, Query, Segments, Shared, routes};
 use http::StatusCode;
 use protocol::api::Errors;
 use protocol::application::{
@@ -18,7 +18,6 @@ use protocol::{ApplicationName, Space};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::{JsonLine, gone, read_body, read_json};
 

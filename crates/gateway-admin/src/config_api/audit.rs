@@ -4,12 +4,11 @@ use std::sync::Arc;
 
 use accounts::audit::{AuditFilter, AuditPage};
 use axum::extract::State;
-use gateway_core::{Error, Query, Segments, Shared};
+use gateway_core::{Error, Query, Segments, Shared, routes};
 use protocol::Space;
 use serde::Deserialize;
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::JsonLine;
 

@@ -6,7 +6,7 @@ use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use futures_util::future::{FutureExt, TryFutureExt};
-use gateway_core::{Error, Segments, Shared};
+use gateway_core::{Error, Segments, Shared, routes};
 use http::header;
 use protocol::api::Errors;
 use protocol::image::Blob;
@@ -15,7 +15,6 @@ use protocol::{Feature, Space};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::images::{body_channel, feed};
 use super::stored_images::parse_space;

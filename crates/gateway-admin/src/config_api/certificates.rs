@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::extract::{Request, State};
 use axum::response::Response;
 use certificates::Service;
-use gateway_core::{Error, Segments, Shared};
+use gateway_core::{Error, Segments, Shared, routes};
 use http::StatusCode;
 use protocol::api::Errors;
 use protocol::certificate::{AcmeReport, AcmeSettings, CertificateList, CertificateStatus};
@@ -13,7 +13,6 @@ use protocol::{Feature, Space};
 use serde::Deserialize;
 use utoipa::ToSchema;
 use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 use vault::Plaintext;
 
 use super::stored_images::parse_space;

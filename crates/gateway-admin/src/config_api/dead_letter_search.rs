@@ -3,14 +3,13 @@
 use std::sync::Arc;
 
 use axum::extract::{Request, State};
-use gateway_core::{AuditNote, Error, Query, Segments, Shared};
+use gateway_core::{AuditNote, Error, Query, Segments, Shared, routes};
 use monitor::api::{DeadLetterFilter, DeadLetterSearch, DeadLettersChanged};
 use monitor::dead_letters::{Change, Selection};
 use protocol::{FunctionId, Space};
 use serde::Deserialize;
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::dead_letters::{PAGE_LEN, PAGE_LEN_MAX, parse};
 use super::{JsonLine, read_json};

@@ -3,13 +3,12 @@
 use std::sync::Arc;
 
 use axum::extract::{Request, State};
-use gateway_core::{Error, Query, Segments, Shared};
+use gateway_core::{Error, Query, Segments, Shared, routes};
 use monitor::api::{EventMatches, EventProbe, EventSteps};
 use protocol::Space;
 use serde::Deserialize;
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::{JsonLine, read_json};
 

@@ -7,7 +7,7 @@ use axum::body::{Body, Bytes};
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use futures_util::StreamExt;
-use gateway_core::{Error, Query, Segments, Shared};
+use gateway_core::{Error, Query, Segments, Shared, routes};
 use http::{HeaderValue, header};
 use monitor::api::CallList;
 use monitor::{Filter, StatusFilter};
@@ -17,7 +17,6 @@ use protocol::{Function, FunctionId, Space};
 use serde::Deserialize;
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::JsonLine;
 

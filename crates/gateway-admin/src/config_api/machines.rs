@@ -6,13 +6,12 @@ use std::time::Duration;
 use accounts::Caller;
 use axum::Extension;
 use axum::extract::State;
-use gateway_core::{Error, Query, Segments, Shared};
+use gateway_core::{Error, Query, Segments, Shared, routes};
 use http::StatusCode;
 use protocol::api::{AdminToken, ClusterAuthority, Errors, JoinToken, JoinTokens, Machines};
 use serde::Deserialize;
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::JsonLine;
 use super::drain::{code_only_on, conflict, delete_drain_mark, volumes_on};

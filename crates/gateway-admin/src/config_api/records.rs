@@ -9,6 +9,7 @@ use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get};
 use catalog::{Catalog, Rules, Versioned};
+use gateway_core::handlers::BoxedHandler;
 use gateway_core::{Error, Segments, Shared};
 use http::{HeaderMap, StatusCode};
 use protocol::Space;
@@ -88,7 +89,7 @@ pub(super) fn routes<R: ApiRecord>() -> OpenApiRouter<Arc<Shared>> {
                 (HttpMethod::Get, describe_list::<R>()),
                 (HttpMethod::Post, describe_create::<R>()),
             ],
-            get(list::<R>).post(create::<R>),
+            get(BoxedHandler::new(list::<R>)).post(BoxedHandler::new(create::<R>)),
         ))
         .routes(described::<R>(
             &one,
@@ -97,7 +98,9 @@ pub(super) fn routes<R: ApiRecord>() -> OpenApiRouter<Arc<Shared>> {
                 (HttpMethod::Put, describe_replace::<R>()),
                 (HttpMethod::Delete, describe_delete::<R>()),
             ],
-            get(read::<R>).put(replace::<R>).delete(delete::<R>),
+            get(BoxedHandler::new(read::<R>))
+                .put(BoxedHandler::new(replace::<R>))
+                .delete(BoxedHandler::new(delete::<R>)),
         ))
 }
 

@@ -4,12 +4,11 @@ use std::sync::Arc;
 
 use axum::extract::{Request, State};
 use axum::response::Response;
-use gateway_core::{Error, Shared};
+use gateway_core::{Error, Shared, routes};
 use http::StatusCode;
 use protocol::Feature;
 use protocol::api::{BackupReport, BackupSchedule, Errors};
 use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::{JsonLine, read_json, removed};
 

@@ -4,12 +4,11 @@ use std::sync::Arc;
 
 use axum::extract::State;
 use axum::response::Response;
-use gateway_core::{Error, Query, Shared};
+use gateway_core::{Error, Query, Shared, routes};
 use protocol::api::Errors;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::{JsonLine, gone};
 

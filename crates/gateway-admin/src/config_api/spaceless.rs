@@ -9,14 +9,13 @@ use accounts::Caller;
 use axum::Extension;
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
-use gateway_core::{Error, Segments, Shared};
+use gateway_core::{Error, Segments, Shared, routes};
 use http::{HeaderMap, Uri};
 use protocol::subscription::{self, escape_segment};
 use protocol::{Function, Subscription};
 use serde_json::{Map, Value, json};
 use utoipa::ToSchema;
 use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::filter::MetadataFilter;
 use super::{JsonLine, gone, read_body, tags, with_warning};

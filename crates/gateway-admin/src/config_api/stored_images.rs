@@ -7,14 +7,13 @@ use axum::Extension;
 use axum::extract::{Request, State};
 use axum::response::Response;
 use catalog::ListedImage;
-use gateway_core::{Error, Query, Segments, Shared};
+use gateway_core::{Error, Query, Segments, Shared, routes};
 use protocol::api::Errors;
 use protocol::image::{format_digest, parse_digest};
 use protocol::{Feature, Space};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::{JsonLine, gone, read_json};
 

@@ -7,7 +7,7 @@ use accounts::audit::AuditOutcome;
 use axum::Extension;
 use axum::extract::{Request, State};
 use axum::response::Response;
-use gateway_core::{AuditNote, Error, Query, Segments, Shared};
+use gateway_core::{AuditNote, Error, Query, Segments, Shared, routes};
 use http::StatusCode;
 use protocol::api::{
     Errors, VolumeBackups, VolumeList, VolumeMove, VolumeOperation, VolumeRestore,
@@ -16,7 +16,6 @@ use protocol::{Space, VolumeName};
 use serde::Deserialize;
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::{JsonLine, gone, read_json};
 

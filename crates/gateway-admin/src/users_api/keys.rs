@@ -6,13 +6,12 @@ use accounts::{Caller, Key, NewKey};
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
-use gateway_core::{AuditNote, Error, Segments, Shared};
+use gateway_core::{AuditNote, Error, Segments, Shared, routes};
 use http::{HeaderValue, StatusCode, header};
 use protocol::api::InvokeError;
 use serde::Serialize;
 use utoipa::ToSchema;
 use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::users::Message;
 use crate::config_api::read_json;

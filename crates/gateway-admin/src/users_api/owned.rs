@@ -7,14 +7,13 @@ use accounts::{Caller, Scope};
 use axum::Json;
 use axum::extract::{FromRequestParts, Request, State};
 use axum::response::{IntoResponse, Response};
-use gateway_core::{Error, Query, Segments, Shared, access, body};
+use gateway_core::{Error, Query, Segments, Shared, access, body, routes};
 use http::StatusCode;
 use http::request::Parts;
 use protocol::api::InvokeError;
 use protocol::function::Provider;
 use protocol::{Function, FunctionId, Space, api};
 use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::{run, sent};
 use crate::config_api::{self, read_body};

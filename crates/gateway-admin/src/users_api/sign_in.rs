@@ -7,7 +7,7 @@ use axum::Json;
 use axum::extract::{RawQuery, Request, State};
 use axum::response::{Redirect, Response};
 use config::settings::Secret;
-use gateway_core::{AuditNote, Error, Shared};
+use gateway_core::{AuditNote, Error, Shared, routes};
 use http::StatusCode;
 use oidc::{Attempt, SignIn};
 use protocol::Feature;
@@ -16,7 +16,6 @@ use serde::{Deserialize, Serialize};
 use url::{Url, form_urlencoded};
 use utoipa::ToSchema;
 use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::users::{Given, tokens_response};
 use crate::config_api::read_json;

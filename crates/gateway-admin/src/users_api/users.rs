@@ -10,13 +10,12 @@ use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use config::settings::Secret;
 use gateway_core::client::Client;
-use gateway_core::{AuditNote, Error, Shared};
+use gateway_core::{AuditNote, Error, Shared, routes};
 use http::{HeaderValue, StatusCode, header};
 use protocol::api::InvokeError;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use crate::config_api::read_json;
 use crate::deletion::begin_delete;

@@ -1,0 +1,76 @@
+//! Registers handlers together with their OpenAPI descriptions.
+//!
+//! axum wraps each handler in several generic adapters. Here all handlers get the same type first, so that the adapters are compiled
+//! once instead of once for each route.
+
+use std::fmt;
+use std::sync::Arc;
+
+use axum::extract::Request;
+use axum::handler::Handler;
+use axum::response::Response;
+use futures_util::future::BoxFuture;
+use utoipa::openapi::path::{HttpMethod, Operation};
+use utoipa_axum::PathItemExt;
+use utoipa_axum::router::UtoipaMethodRouter;
+
+use crate::Shared;
+
+/// Like `utoipa_axum::routes!`: takes the handlers of one path, and returns the argument for `OpenApiRouter::routes`.
+#[macro_export]
+macro_rules! routes {
+    ($($handler:path),+ $(,)?) => {{
+        let mut routes = $crate::handlers::Routes::default();
+        $(
+            let (path, operation, methods) = utoipa_axum::routes!(@resolve_types $handler : (routes.0));
+            $crate::handlers::BoxedHandler::new($handler).add_to(&mut routes, &path, methods, operation);
+        )+
+        routes
+    }};
+}
+
+/// The schemas, descriptions and handlers of one path.
+pub type Routes = UtoipaMethodRouter<Arc<Shared>>;
+
+type ResponseFuture = BoxFuture<'static, Response>;
+
+/// A handler whose type does not depend on its function.
+#[derive(Clone)]
+pub struct BoxedHandler(Arc<dyn Fn(Request, Arc<Shared>) -> ResponseFuture + Send + Sync>);
+
+impl BoxedHandler {
+    /// Wraps an async function that axum accepts as a handler.
+    pub fn new<T>(handler: impl Handler<T, Arc<Shared>, Future = ResponseFuture>) -> Self {
+        Self(Arc::new(move |request, shared| {
+            handler.clone().call(request, shared)
+        }))
+    }
+
+    /// Registers the handler for these methods.
+    pub fn add_to(
+        self,
+        (_, paths, router): &mut Routes,
+        path: &str,
+        methods: Vec<HttpMethod>,
+        operation: Operation,
+    ) {
+        for method in &methods {
+            *router = std::mem::take(router).on(method.to_method_filter(), self.clone());
+        }
+        paths.add_path_operation(path, methods, operation);
+    }
+}
+
+impl Handler<(), Arc<Shared>> for BoxedHandler {
+    type Future = ResponseFuture;
+
+    fn call(self, request: Request, shared: Arc<Shared>) -> ResponseFuture {
+        (self.0)(request, shared)
+    }
+}
+
+impl fmt::Debug for BoxedHandler {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("BoxedHandler")
+    }
+}

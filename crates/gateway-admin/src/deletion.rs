@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use accounts::{Accounts, UserId};
+use boxed_async::boxed_async;
 use catalog::{Catalog, Rules};
 use gateway_core::{Error, Shared};
 use protocol::{
@@ -28,6 +29,7 @@ enum Unfinished {
 }
 
 /// Removes records of deleted users until dropped. Sends no request to the store while there are none.
+#[boxed_async]
 pub async fn sweep(shared: &Shared, accounts: &Accounts, interval: Duration) {
     let mut failing = FailureLog::default();
     loop {

@@ -3,10 +3,12 @@
 use std::sync::Arc;
 
 use accounts::{Accounts, Denied, Role};
+use boxed_async::boxed_async;
 use gateway_core::Shared;
 use gateway_core::revocation::CHECK_INTERVAL;
 
 /// Runs until dropped. Sends no request to the store while all creators are admins.
+#[boxed_async]
 pub async fn sweep(shared: Arc<Shared>) {
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;

@@ -6,6 +6,7 @@ mod verify;
 use std::sync::Arc;
 use std::time::Duration;
 
+use boxed_async::boxed_async;
 use catalog::Catalog;
 use catalog::applications::{Deploy, ReleaseRequest};
 use futures_util::FutureExt;
@@ -23,6 +24,7 @@ const RETAINED_EVERY: u32 = 10;
 
 /// Ends releases and deletions whose lease has expired, and deletes the functions of earlier releases that are no longer needed,
 /// until dropped. Sends no request to the store while there are none of either.
+#[boxed_async]
 pub async fn sweep(shared: Arc<Shared>) {
     let mut open = OpenReleases::default();
     for round in (0..RETAINED_EVERY).cycle() {

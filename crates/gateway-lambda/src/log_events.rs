@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use accounts::Scope;
+use boxed_async::boxed_async;
 use gateway_core::{AnswerBody, AwsKind, Error, Shared};
 use http::request::Parts;
 use http::{HeaderValue, Method, Response, header};
@@ -58,6 +59,7 @@ pub fn is_logs_call(parts: &Parts) -> bool {
 ///
 /// # Errors
 /// When the request is invalid, the caller's space has no such function, or a node that is up gives no complete answer.
+#[boxed_async]
 pub async fn filter_log_events(
     shared: &Arc<Shared>,
     id: &InvocationId,

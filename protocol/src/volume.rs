@@ -29,6 +29,10 @@ pub struct Volume {
     pub generation: u64,
     /// Whether the disk was created. From then on a missing disk is an error.
     pub is_initialized: bool,
+    /// Whether the function that named it last had privileges that only admins grant. While no function names the volume, this
+    /// keeps members from changing files that such a function may mount again.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_privileged: bool,
     /// When it was created, in milliseconds since 1970.
     pub created_at_ms: u64,
 }

@@ -5,8 +5,10 @@ mod audit;
 #[cfg(test)]
 mod fields;
 mod images;
+mod member_fields;
 #[cfg(test)]
 mod tests;
+mod volumes;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,11 +18,12 @@ use accounts::Caller;
 use config::Settings;
 use config::settings::AuthMode;
 use protocol::function::Provider;
-use protocol::{Function, FunctionId, SecretName, Space, Subscription};
+use protocol::{Function, FunctionId, SecretName, Space, Subscription, VolumeName};
 
 pub(crate) use self::audit::ImageChecks;
 pub use self::audit::{Audit, Finding};
 pub(crate) use self::images::IMAGES_PREFIX;
+use self::member_fields::changed_admin_field;
 use crate::domains::DomainRules;
 use crate::{Catalog, Error, Rules};
 
@@ -49,7 +52,7 @@ pub enum Privilege {
     Process,
     /// A capability that is not in `containers.member_capabilities`.
     #[error(
-        "sandbox.capabilities has \"{name}\", expected only [{allowed}] (containers.member_capabilities): only admins grant others, or change the provider or sandbox of a function that has them"
+        "sandbox.capabilities has \"{name}\", expected only [{allowed}] (containers.member_capabilities): only admins grant others"
     )]
     Capability {
         /// The capability.
@@ -58,10 +61,23 @@ pub enum Privilege {
         allowed: String,
     },
     /// Root in the container is root on the machine.
-    #[error(
-        "sandbox.userNamespace is false, expected true: only admins switch it off, or change the provider or sandbox of a function that has it off"
-    )]
+    #[error("sandbox.userNamespace is false, expected true: only admins switch it off")]
     NoUserNamespace,
+    /// A field of a privileged function that is not on the allow-list for members.
+    #[error(
+        "{field} differs from the stored function, expected no change: only admins change it while {reason}"
+    )]
+    Field {
+        /// The path of the field. Its value is left out, because it may be a credential.
+        field: String,
+        /// What makes the function privileged.
+        reason: String,
+    },
+    /// The files in a volume can be code or configuration.
+    #[error(
+        "volume \"{0}\" holds files of a privileged function, so only admins restore it, delete it or change which code mounts it"
+    )]
+    Volume(VolumeName),
     /// A start or stop timeout above the bound for members.
     #[error("{field} is {seconds}, expected at most {max}: only admins set longer ones")]
     Timeout {
@@ -103,23 +119,34 @@ impl AccessRules {
         }
     }
 
-    /// The privilege that a function gains, or that other code gains in its place.
+    /// The privilege that a function gains, or the change to a privileged function that only admins may make.
     pub(crate) fn granted_by_function(
         &self,
         function: &Function,
         previous: Option<&Function>,
     ) -> Option<Privilege> {
+        let privilege = self.privilege_of(function)?;
+        let Some(previous) = previous.filter(|previous| self.is_privileged(previous)) else {
+            return Some(privilege);
+        };
+        let reason = match &privilege {
+            Privilege::Capability { name, .. } => format!("sandbox.capabilities has \"{name}\""),
+            Privilege::NoUserNamespace => "sandbox.userNamespace is false".to_owned(),
+            // Members change no field of a process.
+            _ => return Some(privilege),
+        };
+        let field = changed_admin_field(function, previous)?;
+        Some(Privilege::Field { field, reason })
+    }
+
+    /// Whether a function has a privilege that only admins grant.
+    pub(crate) fn is_privileged(&self, function: &Function) -> bool {
+        self.privilege_of(function).is_some()
+    }
+
+    fn privilege_of(&self, function: &Function) -> Option<Privilege> {
         if matches!(function.provider, Provider::Process(_)) {
             return Some(Privilege::Process);
-        }
-        let runs_same_code = previous.is_some_and(|previous| {
-            previous.provider == function.provider
-                && previous.sandbox() == function.sandbox()
-                && previous.user() == function.user()
-                && previous.disables_user_namespace() == function.disables_user_namespace()
-        });
-        if runs_same_code {
-            return None;
         }
         if function.disables_user_namespace() {
             return Some(Privilege::NoUserNamespace);
@@ -208,6 +235,11 @@ impl Catalog {
         record: &R,
         previous: Option<&R>,
     ) -> Result<(), Error> {
+        // Compare the record that would be stored: a field that the client left out may keep its value.
+        let mut record = record.clone();
+        if !self.is_staged {
+            record.fill_unstaged_defaults(previous, self);
+        }
         self.require_admin_for(record.grants(previous, &self.access))?;
         self.require_admin_for(record.exceeds_member_limit(previous))
     }
@@ -218,7 +250,7 @@ impl Catalog {
         let mut users = registry.functions.naming(space.as_str(), name.as_str());
         users.extend(registry.versions.naming(space.as_str(), name.as_str()));
         let mut functions = users.into_iter().map(|found| &*found.function);
-        let privileged = functions.find(|function| function.grants(None, &self.access).is_some());
+        let privileged = functions.find(|function| self.access.is_privileged(function));
         self.require_admin_for(privileged.map(|function| Privilege::Secret {
             name: name.clone(),
             function: function.function_id.clone(),

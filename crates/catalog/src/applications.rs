@@ -22,7 +22,7 @@ use protocol::{Component, Effect, ErrorCode, Failure, FunctionId, Record, Versio
 pub use self::begin::{ReleaseMode, ReleaseRequest, ReleaseSource};
 pub use self::deploy::Deploy;
 pub(crate) use self::lease::lost_lease;
-pub(crate) use self::plan::record_change;
+pub(crate) use self::plan::{changed_fields, record_change};
 pub use self::verify::{Candidate, Rejection, Verifier};
 use crate::registry::{Indexed, Registry};
 use crate::versions::keys_of;

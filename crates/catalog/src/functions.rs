@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use crate::access::{AccessRules, Privilege};
 use crate::registry::Registry;
-use crate::{Catalog, Change, Error, Guarded, Index, Previous, Rules, guards};
+use crate::{Catalog, Change, Error, Guarded, Index, Previous, Rules, Versioned, guards};
 
 impl Guarded for Function {
     fn guards(&self) -> Vec<String> {
@@ -34,7 +34,7 @@ impl Rules for Function {
         if catalog.is_staged {
             return Ok(());
         }
-        let is_privileged = self.grants(None, &catalog.access).is_some();
+        let is_privileged = catalog.access.is_privileged(self);
         if let Provider::Container(container) = &mut self.provider {
             let digest = catalog.resolve_image(&self.space, &container.image, is_privileged);
             container.digest = Some(digest.await?);
@@ -182,7 +182,9 @@ impl Rules for Function {
             guards::fires(space, id),
         ];
         let [uses, authorizes, fires] = &keys;
-        let (uses, authorizes, fires) = tokio::try_join!(
+        let own_key = Self::key_of(space, id);
+        let (own, uses, authorizes, fires) = tokio::try_join!(
+            catalog.store.get(&own_key),
             catalog.store.get(uses),
             catalog.store.get(authorizes),
             catalog.store.get(fires),
@@ -218,6 +220,12 @@ impl Rules for Function {
             change.delete(key);
         }
         catalog.require_no_domain((space, id), None, change).await?;
+        if let Some(stored) = own.as_ref().and_then(Versioned::<Self>::read) {
+            catalog
+                .mark_dropped_volumes(&stored.record, None, change)
+                .boxed()
+                .await?;
+        }
         change.delete(FunctionUrl::key_of(space, id));
         catalog.delete_mappings_with(space, id, change).await?;
         catalog.delete_versions_with(space, id, change).await

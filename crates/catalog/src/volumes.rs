@@ -73,9 +73,19 @@ impl Catalog {
     /// # Errors
     /// When the store does not answer.
     pub async fn user_of_volume(&self, volume: &Volume) -> Result<Option<FunctionId>, Error> {
-        let (space, Some(id)) = (volume.space.as_str(), &volume.function_id) else {
-            return Ok(None);
+        let mut records = self.records_with_volume(volume).await?;
+        Ok(records.pop().map(|record| record.function_id))
+    }
+
+    /// The records of [`Catalog::user_of_volume`] that name the volume.
+    pub(crate) async fn records_with_volume(
+        &self,
+        volume: &Volume,
+    ) -> Result<Vec<Function>, Error> {
+        let Some(id) = &volume.function_id else {
+            return Ok(Vec::new());
         };
+        let space = volume.space.as_str();
         let mut records = Vec::new();
         // Releases come first, since a switch moves the name from a release to the current record.
         for application in self.list_stored::<Application>(space).await? {
@@ -86,10 +96,8 @@ impl Catalog {
             }
         }
         records.extend(self.read::<Function>(space, id.as_str()).await?);
-        let is_named = records
-            .iter()
-            .any(|it| it.volumes.contains_key(&volume.name));
-        Ok(is_named.then(|| id.clone()))
+        records.retain(|record| record.volumes.contains_key(&volume.name));
+        Ok(records)
     }
 
     /// The preconditions and guards with which these new or changed volumes of a space stay within its quota.
@@ -142,13 +150,18 @@ impl Catalog {
         Ok(())
     }
 
-    /// Checks the volumes of a record that is stored outside a release, and adds their records to the change.
+    /// Checks the volumes of a record that is stored outside a release, and adds their records to the change. Within a release,
+    /// it only marks the volumes that the record drops.
     pub(crate) async fn check_volumes(
         &self,
         function: &Function,
         before: Option<&Function>,
         change: &mut Change,
     ) -> Result<(), Error> {
+        if let Some(before) = before {
+            self.mark_dropped_volumes(before, Some(function), change)
+                .await?;
+        }
         if self.is_staged || !(function.has_volumes() || before.is_some_and(Function::has_volumes))
         {
             return Ok(());

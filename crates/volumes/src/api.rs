@@ -1,9 +1,7 @@
 //! Passes the requests of clients to the node that carries them out: the volume's, if that answers.
 
-use std::sync::Arc;
-
 use protocol::api::{VolumeBackup, VolumeOperation, VolumeRestore};
-use protocol::{Function, NodeId, Space, Volume, VolumeName};
+use protocol::{NodeId, Space, Volume, VolumeName};
 
 use crate::operations::node_of;
 use crate::peers::{Request, Task};
@@ -129,17 +127,6 @@ impl Volumes {
             .filter(is_there)
             .map(|it| format!("{}/{}", it.space, it.name))
             .collect())
-    }
-
-    /// The function that has a volume.
-    pub fn function(&self, space: &Space, name: &VolumeName) -> Option<Arc<Function>> {
-        let registry = self.args.control.registry.get();
-        self.function_of(
-            &registry
-                .table::<Volume>()
-                .get(space.as_str(), name.as_str())?
-                .record,
-        )
     }
 
     /// The ID of the live node with this name. A dead one may have had the same name.

@@ -147,6 +147,7 @@ mod tests {
             disk: DiskId::random(),
             generation,
             is_initialized,
+            is_privileged: false,
             created_at_ms,
         }
     }

@@ -30,6 +30,12 @@ impl Volumes {
         is_admin: bool,
     ) -> Result<(), Error> {
         let (records, space) = (self.detach_unused(operation).await?, &operation.space);
+        if !is_admin {
+            // The function may have become privileged while this operation was queued. If that happens from now on, the volume's
+            // record changes and the switch fails.
+            let catalog = &self.args.control.catalog;
+            Box::pin(catalog.authorize_volume(space, &operation.name)).await?;
+        }
         let group = match (&wanted.new_name, records.find(space, &operation.name)) {
             (Some(name), _) if records.find(space, name).is_some() => {
                 return Err(Error::Conflict(format!(
@@ -45,6 +51,10 @@ impl Volumes {
         let (mut switch, sources) =
             Box::pin(self.plan_restore(operation, wanted, group, is_away)).await?;
         switch.checks_quota = !is_admin;
+        // A member's copy belongs to members, even if the backup is from a time when the volume was privileged.
+        for volume in &mut switch.after {
+            volume.is_privileged &= is_admin;
+        }
         self.args
             .control
             .catalog

@@ -1,5 +1,6 @@
 //! The decision about each field of each record. The test reads the records' sources, so a new field, type of provider or kind of
-//! record fails it until it is listed here.
+//! record fails it until it is listed here. What members may change on a privileged function is a separate list, in
+//! `member_fields.rs`.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -20,6 +21,7 @@ const CAPABILITIES: Decision = Checked("`sandbox.capabilities`");
 const USER_NAMESPACE: Decision = Checked("`sandbox.userNamespace`");
 const TIMEOUTS: Decision = Checked("`limits.startTimeoutSeconds`");
 const SECRET: Decision = Checked("the value of a secret");
+const VOLUMES: Decision = Checked("`volumes`");
 const IMAGE: Decision = Checked("`provider.image`");
 const ARCHIVE: Decision = Checked("`provider.package`");
 const SYSTEM_EVENTS: Decision = Checked("`event` of a subscription");
@@ -69,7 +71,8 @@ const DECISIONS: &[(&str, Decision, &str)] = &[
     ("function::ContainerProvider", ARCHIVE, "package"),
     ("function::ContainerProvider", Harmless, "contract port entrypoint command working_directory env secrets"),
     ("function::Function", Harmless, "space function_id version provider limits scaling delivery sandbox placement event_format metadata"),
-    ("function::Function", Harmless, "durable worker health health_host affinity volumes needs paused_at_ms resumed_at_ms"),
+    ("function::Function", Harmless, "durable worker health health_host affinity needs paused_at_ms resumed_at_ms"),
+    ("function::Function", VOLUMES, "volumes"),
     ("function::HttpProvider", URL, "url headers"),
     ("function::ProcessProvider", PROCESS, "command contract env secrets"),
     ("function::Provider", PROCESS, "Process"),
@@ -129,7 +132,9 @@ const DECISIONS: &[(&str, Decision, &str)] = &[
     ("version::Qualifier", Harmless, "Version Alias"),
     ("version::Target", Harmless, "version weights canary"),
     ("volume::Volume", Harmless, "space name function_id size_mb node_id node_name disk generation is_initialized created_at_ms"),
-    ("volumes::VolumeSpec", Harmless, "path size_mb"),
+    ("volume::Volume", VOLUMES, "is_privileged"),
+    ("volumes::VolumeSpec", VOLUMES, "path"),
+    ("volumes::VolumeSpec", Harmless, "size_mb"),
 ];
 
 /// The records that are not a `protocol::Record`, and that requests can write.

@@ -220,6 +220,59 @@ async fn members_cannot_change_what_a_privileged_function_runs() {
     check_refused(member.update(moving, None).await, "SYS_ADMIN");
 }
 
+#[test]
+fn members_change_only_listed_fields_of_a_privileged_function() {
+    let limits = json!({
+        "memoryMb": 64, "cpus": 2, "diskMb": 9, "threads": 9, "timeoutMs": 9, "startTimeoutSeconds": 9,
+        "stopTimeoutSeconds": 9, "concurrency": 9, "bodyBytes": 9, "rate": {"perSecond": 9}, "concurrent": 9,
+    });
+    let delivery = json!({
+        "idempotent": true, "attempts": 2, "maxAgeSeconds": 60, "retryOn": [404], "retryInWorkflows": true,
+        "backoff": {"maxSeconds": 9}, "hopsMax": 9, "concurrentPerGroup": 2,
+        "onSuccess": {"function": "g"}, "onFailure": {"function": "g"},
+    });
+    #[rustfmt::skip]
+    let cases = [
+        ("limits", limits, None),
+        ("limits", json!({}), None),
+        ("delivery", delivery, None),
+        ("scaling", json!({"min": 1, "max": 2, "idleSeconds": 9, "freeze": true}), None),
+        ("durable", json!({"executionTimeoutSeconds": 9, "retentionDays": 9}), None),
+        ("eventFormat", json!("envelope"), None),
+        ("health", json!("/up"), None),
+        ("healthHost", json!("a.example"), None),
+        ("affinity", json!("cookie"), None),
+        ("needs", json!(["db"]), None),
+        ("metadata", json!({"team": "a"}), None),
+        ("pausedAtMs", json!(1), None),
+        ("resumedAtMs", json!(1), None),
+        ("sandbox", json!({"userNamespace": false, "network": true, "capabilities": []}), None),
+        ("sandbox", json!({"userNamespace": false, "network": false}), Some("sandbox.network")),
+        ("provider", json!({"image": "app", "port": 22}), Some("provider.port")),
+        ("volumes", json!({"mine": {"path": "/app", "sizeMb": 16}}), Some("volumes.mine")),
+        ("placement", json!({"role": "store"}), Some("placement.role")),
+        ("worker", json!(true), Some("worker")),
+    ];
+    let stored = json!({
+        "space": "team", "functionId": "f", "type": "container",
+        "provider": {"image": "app"}, "sandbox": {"userNamespace": false},
+    });
+    let original: Function = serde_json::from_value(stored.clone()).unwrap();
+    let rules = AccessRules::default();
+    for (name, value, rejected) in cases {
+        let mut changed = stored.clone();
+        changed[name] = value;
+        let changed: Function = serde_json::from_value(changed).unwrap();
+        let expected = rejected.map(|field| Privilege::Field {
+            field: field.to_owned(),
+            reason: "sandbox.userNamespace is false".to_owned(),
+        });
+        assert_ne!(changed, original, "{name}");
+        assert_eq!(changed.grants(Some(&original), &rules), expected, "{name}");
+        assert_eq!(original.grants(Some(&changed), &rules), expected, "{name}");
+    }
+}
+
 #[tokio::test]
 async fn members_cannot_set_secrets_of_privileged_functions() {
     let Scene { admin, member, .. } = &Scene::start(|_| {});

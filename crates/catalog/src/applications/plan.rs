@@ -464,7 +464,7 @@ pub(crate) fn record_change(
 }
 
 /// The paths of the fields in which two records differ, two levels deep.
-fn changed_fields<R: Serialize>(before: &R, after: &R) -> BTreeSet<String> {
+pub(crate) fn changed_fields<R: Serialize>(before: &R, after: &R) -> BTreeSet<String> {
     let (before, after) = (json!(before), json!(after));
     let mut fields = BTreeSet::new();
     for outer in changed_keys(&before, &after) {

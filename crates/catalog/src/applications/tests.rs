@@ -11,6 +11,7 @@ use super::*;
 use crate::testing::TestCatalog;
 use crate::{Backup, Capabilities, Expected};
 
+mod privileges;
 mod retention;
 mod rollback;
 mod scheduled_jobs;

@@ -46,6 +46,8 @@ impl Catalog {
         let mut own = of_space.clone();
         own.retain(|it| function.volumes.contains_key(&it.name));
         self.require_unshared(function, &own).await?;
+        self.authorize_mounts(function, before, &own).await?;
+        let is_privileged = self.access.is_privileged(function);
         let size_mb = |volume: &Volume| match resize {
             Resize::Exact => function.volumes[&volume.name].size_mb,
             Resize::Never => volume.size_mb,
@@ -74,6 +76,7 @@ impl Catalog {
                 Some(stored) => Volume {
                     function_id: Some(id.clone()),
                     size_mb: size_mb(stored),
+                    is_privileged,
                     ..stored.clone()
                 },
                 None => Volume {
@@ -86,12 +89,13 @@ impl Catalog {
                     disk: DiskId::random(),
                     generation: 1,
                     is_initialized: false,
+                    is_privileged,
                     created_at_ms: now_ms(),
                 },
             };
             let was_named = before.is_some_and(|it| it.volumes.contains_key(name));
-            if let Some(difference) = difference(stored, &volume, was_named) {
-                changes.push(difference);
+            if !was_named || stored != Some(&volume) {
+                changes.extend(difference(stored, &volume, was_named));
                 change.replace(entries.iter().find(|it| it.key == volume.key()), &volume);
                 written.push(volume);
             }

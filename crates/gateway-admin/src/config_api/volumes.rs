@@ -102,6 +102,8 @@ async fn delete(
     if force {
         require_admin(&caller)?;
     }
+    let catalog = shared.catalog().on_behalf_of(&caller);
+    catalog.authorize_volume(&space, &name).await?;
     shared.volumes()?.delete(&space, &name, force).await?;
     Ok(gone())
 }
@@ -186,14 +188,9 @@ async fn restore(
     if wanted.node.is_some() || wanted.node_is_off.is_some() {
         require_admin(&caller)?;
     }
+    let catalog = shared.catalog().on_behalf_of(&caller);
+    catalog.authorize_volume(&space, &name).await?;
     let volumes = shared.volumes()?;
-    // Files can decide what a privileged function does, as a command can.
-    if let Some(function) = volumes.function(&space, &name) {
-        shared
-            .catalog()
-            .on_behalf_of(&caller)
-            .authorize_command(&function)?;
-    }
     Ok(accepted(
         &shared,
         space.clone(),

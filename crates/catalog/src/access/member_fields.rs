@@ -1,0 +1,75 @@
+//! The fields that a member may change on a privileged function. All others, including any that are added later, are for admins.
+
+use protocol::Function;
+
+use crate::applications::changed_fields;
+
+/// These fields decide when a function is called and how many resources it gets. A field does not belong here if it affects the
+/// code or files of an instance, the machines that it runs on (`placement`), or whether it accepts calls at all (`worker`).
+const MEMBER_FIELDS: &[&str] = &[
+    "affinity",
+    "delivery.attempts",
+    "delivery.backoff",
+    "delivery.concurrentPerGroup",
+    "delivery.hopsMax",
+    "delivery.idempotent",
+    "delivery.maxAgeSeconds",
+    "delivery.onFailure",
+    "delivery.onSuccess",
+    "delivery.retryInWorkflows",
+    "delivery.retryOn",
+    "durable.executionTimeoutSeconds",
+    "durable.retentionDays",
+    "eventFormat",
+    "health",
+    "healthHost",
+    "limits.bodyBytes",
+    "limits.concurrency",
+    "limits.concurrent",
+    "limits.cpus",
+    "limits.diskMb",
+    "limits.memoryMb",
+    "limits.rate",
+    "limits.startTimeoutSeconds",
+    "limits.stopTimeoutSeconds",
+    "limits.threads",
+    "limits.timeoutMs",
+    "needs",
+    "scaling.freeze",
+    "scaling.idleSeconds",
+    "scaling.max",
+    "scaling.min",
+];
+
+/// Returns the path of the first field that differs from the previous record and that only admins may change.
+pub(super) fn changed_admin_field(function: &Function, previous: &Function) -> Option<String> {
+    let mut before = comparable(previous);
+    // A record that predates user namespaces only loses rights when it gets one.
+    if previous.user_namespace().is_none() && function.has_user_namespace() {
+        before.sandbox.get_or_insert_default().user_namespace = Some(true);
+    }
+    changed_fields(&before, &comparable(function))
+        .into_iter()
+        .find(|field| !MEMBER_FIELDS.contains(&field.as_str()))
+}
+
+/// Spells out defaults, and clears the fields that the node sets. Also clears metadata and volume sizes, which members may change
+/// but which have no fixed path.
+fn comparable(function: &Function) -> Function {
+    let mut record = function.clone().without_pause();
+    record.version = None;
+    record.metadata = None;
+    for volume in record.volumes.values_mut() {
+        volume.size_mb = 0;
+    }
+    record.delivery.get_or_insert_default();
+    record.durable.get_or_insert_default();
+    record.limits.get_or_insert_default();
+    record.scaling.get_or_insert_default();
+    let effective = function.sandbox();
+    let sandbox = record.sandbox.get_or_insert_default();
+    sandbox.capabilities = Some(effective.capabilities);
+    sandbox.network = Some(effective.network);
+    sandbox.read_only_root = Some(effective.read_only_root);
+    record
+}

@@ -30,7 +30,7 @@ pub(crate) async fn watch(plugin: Arc<Plugin>, mut loaded: FileStamp, interval: 
         let outcome = plugin.reload().await;
         match &outcome {
             Ok(()) => {
-                tracing::info!(target: "plugins::wasm::reload", plugin = name, %path, "plugin reloaded: its file changed")
+                tracing::info!(target: "plugins::wasm::reload", plugin = name, %path, "plugin reloaded: its file changed");
             }
             Err(error) => tracing::error!(
                 target: "plugins::wasm::reload",

@@ -178,7 +178,7 @@ fn nodes(cluster: &Cluster) -> String {
         "ADDRESS",
         "IN FLIGHT",
         "INSTANCES",
-        "MEMORY",
+        "RESERVED MEMORY",
         "VERSION",
         "PROCESSORS",
         "PRESSURE",

@@ -18,7 +18,7 @@ fn it_prints_a_line_for_each_node() {
         outcome.out,
         "\
 cluster demo, as seen by n1: 1 of 2 nodes alive, config store reachable, revision 42
-NODE      STATE   ADDRESS         IN FLIGHT  INSTANCES  MEMORY           VERSION  PROCESSORS  PRESSURE  ZONE  LABELS
+NODE      STATE   ADDRESS         IN FLIGHT  INSTANCES  RESERVED MEMORY  VERSION  PROCESSORS  PRESSURE  ZONE  LABELS
 n1        alive   127.0.0.1:7400  2          1          128 of 4096 MiB  0.1.0    1.5 of 4    35%       a     disk=ssd,gpu=1
 node-two  silent  127.0.0.1:7401  0          0          0 of 4096 MiB    0.1.0    -           -         -     -
 "

@@ -2,7 +2,8 @@
 
 use clap::{Args, Subcommand};
 use protocol::domain::DomainView;
-use protocol::{AliasName, DomainName, FunctionId};
+use protocol::function::{Contract, Provider};
+use protocol::{AliasName, DomainName, Function, FunctionId};
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -88,12 +89,44 @@ async fn add(options: &Options, args: &AddArgs, console: &mut Console<'_>) -> Re
     let path = all(options);
     let call = Call::new(Method::POST, &path, Some(record.to_string().into_bytes()));
     let answer = Api::config(options)?.call(call).await?.accept()?;
+    warn_of_default_format(options, function_id).await;
     if options.json {
         return Ok(console.json(&answer.text())?);
     }
     let added: DomainView = answer.json()?;
     let (space, urls) = (&options.space, added.urls.join(" "));
     Ok(console.text(&format!("added {name} to space {space}: {urls}"))?)
+}
+
+/// A manifest with `domains` sets the function's event format, but this command changes no function.
+async fn warn_of_default_format(options: &Options, id: &FunctionId) {
+    let space = options.space.as_str();
+    let path = ["v1", "spaces", space, "functions", id.as_str()];
+    let read = async { Api::config(options)?.get(&path).await?.json::<Function>() };
+    // The domain exists by now, so a failed lookup must not fail the command.
+    let Ok(
+        function @ Function {
+            event_format: None, ..
+        },
+    ) = read.await
+    else {
+        return;
+    };
+    let (effect, program, format) = match (function.contract(), &function.provider) {
+        (Some(Contract::Http), _) | (_, Provider::Http(_)) => {
+            ("as an event in a POST, even a GET", "a web server", "raw")
+        }
+        (Some(Contract::Lambda), _) => (
+            "in the Event Gateway's envelope",
+            "a handler for API Gateway",
+            "apigateway-v2",
+        ),
+        _ => return,
+    };
+    options.warnings.add(&format!(
+        "function {id} gets every request {effect}; if it is {program}, repeat `hearth function register` with \
+         `--update --event-format {format}`, or set `eventFormat = \"{format}\"` in its hearth.toml"
+    ));
 }
 
 async fn list(options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {
@@ -143,7 +176,7 @@ mod tests {
             &outcome,
             "added a.example/api to space default: https://a.example/api\n",
         );
-        let sent: Value = serde_json::from_str(&server.request().body).unwrap();
+        let sent: Value = serde_json::from_str(&server.requests()[0].body).unwrap();
         let expected = json!({"name": "a.example/api", "functionId": "web", "alias": "live", "authorizerId": "gate"});
         assert_eq!(sent, expected);
     }
@@ -162,5 +195,29 @@ mod tests {
         assert_eq!(server.run("domain remove a.example/api").code, 0);
         let line = "DELETE /v1/spaces/default/domains/a.example%2Fapi";
         assert_eq!(server.request().line, line);
+    }
+
+    #[test]
+    fn add_suggests_a_format_unless_the_function_has_one() {
+        for (contract, format, expected) in [
+            ("http", None, Some("--event-format raw")),
+            ("lambda", None, Some("--event-format apigateway-v2")),
+            ("http", Some("raw"), None),
+            ("http", Some("envelope"), None),
+            ("stdio", None, None),
+        ] {
+            let provider = json!({"image": "i", "contract": contract});
+            let function = json!({"space": "default", "functionId": "web", "type": "container", "provider": provider, "eventFormat": format});
+            let server = Server::new(&[
+                ("201 Created", &[], RECORD),
+                ("200 OK", &[], &function.to_string()),
+            ]);
+            let outcome = server.run("domain add a.example/api web");
+            assert_eq!(outcome.code, 0, "{outcome:?}");
+            match expected {
+                Some(text) => assert!(outcome.err.contains(text), "{outcome:?}"),
+                None => assert_eq!(outcome.err, ""),
+            }
+        }
     }
 }

@@ -13,6 +13,7 @@ use crate::failure::{Exit, Failure};
 use crate::options::Options;
 use crate::password::{PasswordArgs, read_secret};
 use crate::records::text;
+use crate::replaced::Previous;
 use crate::space::{LimitArgs, shown};
 use crate::table::table;
 use crate::user::print_message;
@@ -179,7 +180,9 @@ pub(crate) async fn run(
             let id = user_id(options, &args.user).await?;
             let path = ["v1", "users", &id];
             let body = json!({ "limits": limits });
+            let previous = Previous::read(options, &path).await?;
             let answer = send(options, Method::PATCH, &path, Some(&body)).await?;
+            previous.report(options, &format!("user {}", args.user), &answer, console)?;
             let limits = shown(&answer.json::<Value>()?["limits"]);
             let done = format!("limits of {}: {limits}", args.user);
             show(options, &answer, &done, console)
@@ -188,6 +191,10 @@ pub(crate) async fn run(
             let id = user_id(options, &args.user).await?;
             let path = ["v1", "users", &id];
             let answer = send(options, Method::DELETE, &path, None).await?;
+            writeln!(
+                console.err,
+                "everything in the user's space u-{id} is deleted too"
+            )?;
             show(options, &answer, &format!("deleted {}", args.user), console)
         }
         AdminCommand::Join(args) => {
@@ -408,7 +415,9 @@ mod tests {
             let line = format!("admin {line}").replace("USER", "ada@Example.com");
             let outcome = run_against(&server.url, &line, "password123", false);
             assert_eq!(outcome.code, 0, "{line}: {}", outcome.err);
-            assert_eq!(server.requests()[2].line, expected);
+            let mut requests = server.requests();
+            requests.retain(|request| !request.line.starts_with("GET"));
+            assert_eq!(requests[0].line, expected);
         }
     }
 

@@ -15,6 +15,7 @@ use crate::console::Console;
 use crate::failure::Failure;
 use crate::function::function_id;
 use crate::options::Options;
+use crate::replaced::Previous;
 use crate::table::table;
 use crate::version::number;
 
@@ -26,7 +27,8 @@ Examples:
   # Route all invocations of hello:prod to version 3.
   hearth alias set hello prod --version 3
   # Route one in ten to version 4, and each one with the header x-canary: 1.
-  hearth alias set hello prod --version 3 --weight 4=0.1 --canary-header x-canary=1:4
+  hearth alias set hello prod --version 3 --weight 4=0.1 \\
+    --canary-header x-canary=1:4
   # Route all to version 4, then back to version 3.
   hearth alias set hello prod --version 4
   hearth rollback hello prod
@@ -176,7 +178,14 @@ async fn set(options: &Options, args: &SetArgs, console: &mut Console<'_>) -> Re
     let body = set_request(args)?.to_string().into_bytes();
     let path = one(options, &args.alias);
     let call = Call::new(Method::PUT, &path, Some(body));
+    options
+        .warnings
+        .add_repeated_keys("--weight", &args.weights);
+    let previous = Previous::read(options, &path).await?;
     let answer = Api::config(options)?.call(call).await?.accept()?;
+    let AliasArgs { function, name } = &args.alias;
+    let subject = format!("alias {function}:{name} in space {}", options.space);
+    previous.report(options, &subject, &answer, console)?;
     if options.json {
         return Ok(console.json(&answer.text())?);
     }

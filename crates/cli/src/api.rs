@@ -14,7 +14,8 @@ use url::Url;
 
 use crate::credentials::Session;
 use crate::failure::{Exit, Failure};
-use crate::options::{CONFIG_PORT, EVENTS_PORT, FUNCTIONS_PORT, Options, Warnings};
+use crate::options::{CONFIG_PORT, EVENTS_PORT, FUNCTIONS_PORT, Options};
+use crate::warnings::Warnings;
 
 mod address;
 mod answer;

@@ -10,13 +10,11 @@ use serde_json::{Value, json};
 
 use crate::alias::{self, AliasArgs};
 use crate::api::{Api, Call};
-use crate::command::Command;
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::function::function_id;
 use crate::manifest::Project;
 use crate::options::Options;
-use crate::secret::SecretCommand;
 use crate::table::table;
 
 pub(crate) mod release;
@@ -26,8 +24,9 @@ Examples:
   # The application of ./hearth.toml, to the release before the live one.
   hearth rollback
   hearth rollback --environment staging
-  hearth rollback --app shop --to 12
-  # The alias prod of the function hello, to its previous version; repeat to undo.
+  hearth rollback shop --to 12 --dry-run
+  # The alias prod of the function hello, to its previous version; repeat to
+  # undo.
   hearth rollback hello prod
 
 Exit codes:
@@ -71,12 +70,12 @@ pub struct ReleasesArgs {
 #[derive(Debug, Clone, Args)]
 #[command(after_help = ROLLBACK_EXAMPLES)]
 pub struct RollbackArgs {
-    /// ID of a function, to roll back one of its aliases and not an application
-    #[arg(value_name = "FUNCTION", value_parser = function_id)]
+    /// Name of an application or, with ALIAS, ID of a function [default: the application of ./hearth.toml]
+    #[arg(value_name = "APP|FUNCTION", value_parser = function_id, conflicts_with_all = ["app", "environment"])]
     function: Option<FunctionId>,
 
     /// Name of the alias
-    #[arg(value_name = "ALIAS", conflicts_with_all = ["app", "environment", "to"])]
+    #[arg(value_name = "ALIAS", conflicts_with_all = ["app", "environment", "to", "dry_run"])]
     alias: Option<AliasName>,
 
     /// Name of the application [default: the one of ./hearth.toml]
@@ -90,6 +89,41 @@ pub struct RollbackArgs {
     /// Number of the release to restore [default: the one before the live one]
     #[arg(long, value_name = "RELEASE", value_parser = clap::value_parser!(u64).range(1..))]
     to: Option<u64>,
+
+    /// Print what the rollback of the application would change and invoke, and change nothing
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+}
+
+impl ReleasesArgs {
+    /// Whether the application and its space come from `./hearth.toml`.
+    pub(crate) fn reads_manifest(&self) -> bool {
+        self.app.is_none() && self.app_option.is_none()
+    }
+}
+
+impl RollbackArgs {
+    /// Whether the application and its space come from `./hearth.toml`.
+    pub(crate) fn reads_manifest(&self) -> bool {
+        self.app.is_none() && self.function.is_none()
+    }
+
+    /// The application that the command line names.
+    fn application(&self) -> Result<Option<ApplicationName>, Failure> {
+        let Some(name) = self.function.as_ref().map(FunctionId::as_str) else {
+            return Ok(self.app.clone());
+        };
+        let expected = if name.parse::<u64>().is_ok() {
+            format!("`hearth rollback --to {name}` for a release")
+        } else if let Ok(app) = name.parse() {
+            return Ok(Some(app));
+        } else {
+            "the name of an application".to_owned()
+        };
+        Err(Failure::usage(format!(
+            "expected {expected}, or `hearth rollback {name} ALIAS` for a function"
+        )))
+    }
 }
 
 #[derive(Deserialize)]
@@ -197,26 +231,24 @@ pub(crate) async fn roll_back(
     args: &RollbackArgs,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    if let Some(function) = args.function.clone() {
-        let Some(name) = args.alias.clone() else {
-            let expected = if function.as_str().parse::<u64>().is_ok() {
-                format!("`hearth rollback --to {function}` for a release")
-            } else {
-                format!("`hearth rollback --app {function}` for an application")
-            };
-            return Err(Failure::usage(format!(
-                "expected {expected}, or `hearth rollback {function} ALIAS` for a function"
-            )));
-        };
+    if let (Some(function), Some(name)) = (args.function.clone(), args.alias.clone()) {
         return alias::roll_back(options, &AliasArgs { function, name }, console).await;
     }
-    let (app, environment) = (args.app.as_ref(), args.environment.as_deref());
-    let (options, name) = select(options, app, environment, console)?;
+    let app = args.application()?;
+    let (options, name) = select(options, app.as_ref(), args.environment.as_deref(), console)?;
     let body = args.to.map(|to| json!({ "release": to }).to_string());
     let body = body.unwrap_or_default().into_bytes();
-    let plan = release::post(&options, &name, "rollback", None, body).await;
-    let plan = plan.map_err(|failure| name_space(options.space.as_str(), failure))?;
-    release::finish(&options, &name, plan, console).await
+    let query = args.dry_run.then_some("dryRun=true");
+    let plan = release::post(&options, &name, "rollback", query, body).await;
+    let plan = plan.map_err(|mut failure| {
+        if args.function.is_some() && failure.message.starts_with("Application \"") {
+            failure = failure.hint(format!(
+                "for a function, use `hearth rollback {name} ALIAS`"
+            ));
+        }
+        name_space(options.space.as_str(), failure)
+    })?;
+    release::finish(&options, &name, plan, args.dry_run, console).await
 }
 
 /// The options with the space of an environment of `./hearth.toml`, if one is named.
@@ -235,35 +267,6 @@ pub(crate) fn select_environment(
         Ok((options, _)) => Ok(options),
         Err(failure) => Err(Failure::usage(failure.message)
             .hint("--environment reads ./hearth.toml; or name the space with --space alone")),
-    }
-}
-
-/// The options with the space of the application in a directory, for the commands that use it unless a space is selected.
-///
-/// # Errors
-/// When the file is not valid, and the command changes or runs something.
-pub(crate) fn default_to_project_space(
-    options: Options,
-    command: &Command,
-    dir: &Path,
-    console: &mut Console<'_>,
-) -> Result<Options, Failure> {
-    let needs_valid_file = match command {
-        // These must work while the file is being edited.
-        Command::Logs(_) | Command::Calls(_) | Command::Secret(SecretCommand::List) => false,
-        Command::Secret(_) => true,
-        // With an environment, it reads the file itself.
-        Command::Run(args) => args.environment.is_none(),
-        _ => return Ok(options),
-    };
-    if options.selected_space.is_some() || !dir.join(crate::manifest::FILE).is_file() {
-        return Ok(options);
-    }
-    match Project::read(dir, None, console) {
-        Ok(Project::Application(application)) => application.select_space(&options),
-        Err(failure) if needs_valid_file => Err(failure
-            .hint("hearth.toml selects the space: correct it, or name the space with --space")),
-        _ => Ok(options),
     }
 }
 
@@ -342,7 +345,6 @@ fn release_row(release: ReleaseView) -> [String; 6] {
 
 #[cfg(test)]
 mod tests {
-    use super::{Console, default_to_project_space};
     use crate::testing::{Server, check_ok, parse};
 
     const SHOP: &str = "/v1/spaces/default/applications/shop";
@@ -371,53 +373,22 @@ mod tests {
 
     #[test]
     fn rollback_takes_an_alias_or_an_application() {
-        for line in ["f live --to 1", "--app shop --environment e", "--to 0"] {
+        for line in [
+            "f live --to 1",
+            "f live --dry-run",
+            "shop --app blog",
+            "--app shop --environment e",
+            "--to 0",
+        ] {
             assert!(parse(&format!("rollback {line}")).is_err(), "{line}");
         }
         let server = Server::new(&[("200 OK", &[], "{}")]);
         let outcome = server.run("rollback");
         assert_eq!(outcome.code, 64, "{}", outcome.err);
         assert!(outcome.err.contains("--app APP"), "{}", outcome.err);
-        for line in ["rollback shop", "rollback shop --to 1"] {
-            let outcome = server.run(line);
-            assert_eq!(outcome.code, 64, "{}", outcome.err);
-            assert!(outcome.err.contains("--app shop"), "{}", outcome.err);
-        }
         let err = server.run("rollback 3").err;
         assert!(err.contains("`hearth rollback --to 3`"), "{err}");
         assert!(server.requests().is_empty());
-    }
-
-    #[test]
-    fn broken_manifest_refuses_commands_that_change_or_run_something() {
-        let dir = tempfile::tempdir().unwrap();
-        let text = "app = \"shop\"\nspace = \"team\"\n[functions.web\n";
-        std::fs::write(dir.path().join("hearth.toml"), text).unwrap();
-        for (line, is_refused) in [
-            ("run web -- ls", true),
-            ("secret set db", true),
-            ("secret import .env", true),
-            ("secret delete db", true),
-            ("secret delete db --space team", false),
-            ("secret list", false),
-            ("logs web", false),
-        ] {
-            let parsed = parse(line).unwrap();
-            let mut console = Console {
-                out: &mut std::io::sink(),
-                err: &mut std::io::sink(),
-                input: &mut std::io::empty(),
-                is_terminal: false,
-                is_watched: false,
-            };
-            let selected =
-                default_to_project_space(parsed.options, &parsed.command, dir.path(), &mut console);
-            assert_eq!(selected.is_err(), is_refused, "{line}");
-            if let Err(failure) = selected {
-                assert!(failure.message.contains("hearth.toml"), "{failure}");
-                assert!(failure.to_string().contains("--space"), "{failure}");
-            }
-        }
     }
 
     #[test]
@@ -480,5 +451,24 @@ mod tests {
         assert!(deleted.err.starts_with("volume own stays"), "{deleted:?}");
         assert_eq!(deleted.err.lines().count(), 1);
         assert_eq!(server.requests()[4].line, format!("DELETE {SHOP}"));
+    }
+
+    #[test]
+    fn dry_run_of_a_rollback_lists_invocations_and_claims_no_effect() {
+        let plan = r#"{"changes":[{"action":"cancel","kind":"release","name":"3"}],"invokes":["api","web"]}"#;
+        let server = Server::new(&[("200 OK", &[], plan)]);
+        let outcome = server.run("rollback shop --dry-run");
+        check_ok(
+            &outcome,
+            "cancel release 3\ndry run: shop in space default stays as it is\n",
+        );
+        assert_eq!(
+            outcome.err,
+            "the release would invoke these functions to check them: api, web\n"
+        );
+        assert_eq!(
+            server.request().line,
+            format!("POST {SHOP}/rollback?dryRun=true")
+        );
     }
 }

@@ -21,7 +21,7 @@ const PAGE_LEN: usize = 1000;
 pub struct AuditArgs {
     /// List the changes of all spaces, of users and of the cluster; for admins
     #[arg(long)]
-    all: bool,
+    pub(crate) all: bool,
 
     /// List only changes from this time on: an age such as `30s` or `2h`, or a time in UTC such as `2027-01-31T03:00:00Z`
     #[arg(long, value_name = "TIME", value_parser = time_ms)]
@@ -92,6 +92,11 @@ async fn read(options: &Options, args: &AuditArgs) -> Result<Vec<Value>, Failure
         let page: Page = answer.json()?;
         entries.extend(page.entries);
         let Some(next) = page.next else { break };
+        if entries.len() >= args.limit {
+            options
+                .warnings
+                .add("there may be older changes: raise --limit, or continue with --until");
+        }
         after = format!("&after={next}");
     }
     Ok(entries)

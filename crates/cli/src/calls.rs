@@ -43,7 +43,7 @@ pub struct CallsArgs {
 
     /// Environment of ./hearth.toml, whose space is read
     #[arg(long, value_name = "NAME")]
-    environment: Option<String>,
+    pub(crate) environment: Option<String>,
 }
 
 #[derive(Deserialize)]

@@ -13,6 +13,7 @@ use crate::console::{Console, shown};
 use crate::failure::Failure;
 use crate::options::Options;
 use crate::records::{self, List, text};
+use crate::replaced::Previous;
 
 const ACME_PATH: &[&str] = &["v1", "cluster", "acme"];
 
@@ -100,6 +101,10 @@ pub(crate) async fn run(
             let body = json!({"chain": chain, "key": key}).to_string();
             let path = ["v1", "spaces", space, "certificates", host.as_str()];
             let call = Call::new(Method::PUT, &path, Some(body.into_bytes()));
+            writeln!(
+                console.err,
+                "setting the certificate of {host} in space {space}; it replaces any earlier upload"
+            )?;
             let describe = |status: &Value| {
                 let end = time(&status["expiresAtMs"]);
                 format!("uploaded the certificate of {host}; it expires at {end}")
@@ -136,6 +141,7 @@ async fn acme(
     command: &AcmeCommand,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
+    let mut previous = None;
     let call = match command {
         AcmeCommand::Show => Call::get(ACME_PATH),
         AcmeCommand::Disable => Call::delete(ACME_PATH),
@@ -149,10 +155,14 @@ async fn acme(
                     .transpose()?,
             };
             let body = json!(settings).to_string().into_bytes();
+            previous = Some(Previous::read(options, ACME_PATH).await?);
             Call::new(Method::PUT, ACME_PATH, Some(body))
         }
     };
     let answer = Api::config(options)?.call(call).await?.accept()?;
+    if let Some(previous) = previous {
+        previous.report(options, "the cluster", &answer, console)?;
+    }
     if answer.is_unchanged() {
         writeln!(console.err, "nothing changed: ACME was not enabled")?;
     }

@@ -41,6 +41,7 @@ use crate::new::{self, NewArgs};
 use crate::open_console::{self, ConsoleArgs};
 use crate::options::Options;
 use crate::output::{OutputFormat, YamlWriter};
+use crate::project_space;
 use crate::ready::{self, ReadyArgs};
 use crate::run::RunArgs;
 use crate::schedule::{self, ScheduleCommand};
@@ -119,9 +120,13 @@ pub enum Command {
     /// Emit an event to the functions that subscribe to it
     Emit(EmitArgs),
 
-    /// Manage versions, which are immutable copies of functions
-    #[command(subcommand, after_help = EXIT_CODES)]
-    Version(VersionCommand),
+    /// Print Hearth's version, or manage versions of functions; these are immutable copies
+    #[command(after_help = EXIT_CODES)]
+    Version {
+        /// Without one, the version of this program is printed.
+        #[command(subcommand)]
+        command: Option<VersionCommand>,
+    },
 
     /// Manage aliases, which route invocations to versions
     #[command(subcommand, after_help = EXIT_CODES)]
@@ -235,7 +240,8 @@ pub enum Command {
 ///
 /// # Cancel safety
 /// Dropping the future cancels the request in flight; the node may still carry it out.
-pub async fn run(options: Options, command: Command) -> ExitCode {
+pub async fn run(mut options: Options, command: Command) -> ExitCode {
+    options.has_piped_input = Some(support::terminal::has_piped_input);
     let code =
         with_process_streams(async |mut console| execute(&options, &command, &mut console).await)
             .await;
@@ -281,16 +287,18 @@ pub(crate) async fn execute(options: &Options, command: &Command, console: &mut 
 
 /// Runs a subcommand, which prints text or JSON.
 async fn execute_as_text(options: &Options, command: &Command, console: &mut Console<'_>) -> u8 {
+    if options.explicit.is_space_ignored {
+        options
+            .warnings
+            .add("--space has no effect on this command");
+    }
     let outcome = match command {
         Command::Cluster(args) if args.is_setup() => {
             Box::pin(cluster::run(options, args, console)).await
         }
         _ => Box::pin(perform_in_cluster(options, command, console)).await,
     };
-    for warning in options.warnings.take() {
-        // If the stream is closed, nobody can read the warning.
-        let _ = writeln!(console.err, "warning: {warning}");
-    }
+    options.warnings.print(console);
     match outcome {
         Ok(()) => 0,
         Err(failure) => report(options, &failure, console),
@@ -316,6 +324,7 @@ async fn select_cluster(options: &Options, command: &Command) -> Result<Options,
         Command::New(_)
             | Command::Init(_)
             | Command::Schema
+            | Command::Version { command: None }
             | Command::Build(_)
             | Command::Context(_)
             | Command::Simulate(_)
@@ -391,7 +400,8 @@ async fn perform_as_user(
         }
         outcome => outcome?,
     };
-    options = app::default_to_project_space(options, command, std::path::Path::new("."), console)?;
+    options = project_space::select(options, command, std::path::Path::new("."), console)?;
+    options.warnings.print(console);
     let outcome = Box::pin(perform(&options, command, console)).await;
     if outcome
         .as_ref()
@@ -442,7 +452,10 @@ async fn perform(
         Command::Calls(args) => Box::pin(calls::run(options, args, console)).await,
         Command::Delete(args) => function::delete(options, args, console).await,
         Command::Emit(args) => emit::run(options, args, console).await,
-        Command::Version(command) => version::run(options, command, console).await,
+        Command::Version { command: None } => version::print_own(options, console),
+        Command::Version {
+            command: Some(command),
+        } => version::run(options, command, console).await,
         Command::Alias(command) => alias::run(options, command, console).await,
         Command::Rollback(args) => Box::pin(app::roll_back(options, args, console)).await,
         Command::Subscription(command) => subscription::run(options, command, console).await,

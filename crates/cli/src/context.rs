@@ -10,6 +10,7 @@ use crate::console::Console;
 use crate::credentials;
 use crate::failure::Failure;
 use crate::options::Options;
+use crate::replaced::FieldChanges;
 use crate::table::table;
 
 mod authority;
@@ -26,8 +27,10 @@ const NAME_CHARS_MAX: usize = 64;
 
 const EXAMPLES: &str = "\
 Examples:
-  # One address is enough: the context learns the other APIs and nodes from the cluster.
-  hearth context add staging --api https://staging.example.com:4001 --ca-file ca.pem --space team
+  # One address is enough: the context learns the other APIs and nodes from
+  # the cluster.
+  hearth context add staging --api https://staging.example.com:4001 \\
+    --ca-file ca.pem --space team
   hearth context use staging
   hearth login ada@example.com
   # Another context for one command.
@@ -168,8 +171,14 @@ async fn add(options: &Options, args: &AddArgs, console: &mut Console<'_>) -> Re
     }
     let verb = if args.update { "updated" } else { "added" };
     let is_current = held.contexts.current.as_ref() == Some(name);
-    held.contexts.contexts.insert(name.clone(), context);
+    let optional_fields = |context: &Context| serde_json::json!({"space": context.space, "authority": context.authority});
+    let after = optional_fields(&context);
+    let replaced = held.contexts.contexts.insert(name.clone(), context);
     held.save()?;
+    if let Some(before) = &replaced {
+        FieldChanges::between(&optional_fields(before), &after)
+            .warn_of_removed(options, &format!("context {name}"));
+    }
     if options.json {
         return print_json(&shown(options, &held.contexts, name)?, console);
     }

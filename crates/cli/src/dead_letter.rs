@@ -39,7 +39,7 @@ pub enum DeadLetterCommand {
 pub struct SpacesArgs {
     /// Include all spaces, although HEARTH_SPACE or the context selects one
     #[arg(long)]
-    all_spaces: bool,
+    pub(crate) all_spaces: bool,
 }
 
 /// Arguments of `hearth dead-letter show`.
@@ -65,7 +65,7 @@ pub struct ChosenArgs {
     all: bool,
 
     #[command(flatten)]
-    spaces: SpacesArgs,
+    pub(crate) spaces: SpacesArgs,
 }
 
 impl SpacesArgs {

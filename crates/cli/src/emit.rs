@@ -36,6 +36,7 @@ pub struct EmitArgs {
     /// Data of the event, any JSON
     #[arg(
         long,
+        visible_alias = "payload",
         value_name = "JSON",
         conflicts_with = "data_file",
         allow_hyphen_values = true
@@ -43,7 +44,7 @@ pub struct EmitArgs {
     data: Option<String>,
 
     /// File with the data, any JSON; `-` for standard input
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, visible_alias = "payload-file", value_name = "FILE")]
     data_file: Option<PathBuf>,
 
     /// Group of the event, such as a customer; it becomes its `partitionkey`
@@ -79,6 +80,9 @@ pub(crate) async fn run(
         call = call.header("ce-partitionkey", group);
     }
     let answer = Api::events(options)?.call(call).await?.accept()?;
+    if args.data.is_none() && args.data_file.is_none() {
+        options.warn_of_piped_input("--data-file");
+    }
     let id = answer.headers.get("x-hearth-invocation");
     let id = id.and_then(|id| id.to_str().ok()).unwrap_or_default();
     match options.json {

@@ -83,6 +83,9 @@ async fn create(
     if let Some(authorizer) = &args.authorizer {
         record.insert("authorizerId".to_owned(), authorizer.as_str().into());
     }
+    options
+        .warnings
+        .add_repeated_keys("--metadata", &args.metadata);
     if !args.metadata.is_empty() {
         let metadata = args.metadata.iter().cloned();
         let metadata: Map<String, Value> =

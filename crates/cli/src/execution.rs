@@ -285,6 +285,11 @@ async fn list(
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     let found = all(api, options, args).await?;
+    if found.len() >= args.limit {
+        options
+            .warnings
+            .add("there may be older executions: raise --limit");
+    }
     if found.is_empty() && !options.json {
         let is_filtered = args.function.is_some()
             || args.group.is_some()

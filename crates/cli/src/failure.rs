@@ -1,7 +1,7 @@
 //! The failure of a command: a message for people and an exit code for scripts.
 
 use std::fmt;
-use std::io;
+use std::io::{self, Write};
 use std::process::ExitCode;
 
 /// The exit codes, for the help.
@@ -110,7 +110,10 @@ impl From<io::Error> for Failure {
 /// Prints clap's message and returns the exit code: 0 for help and version, 64 for errors.
 pub fn usage_error(error: &clap::Error) -> ExitCode {
     // If the reader has closed the stream, nobody can read the message.
-    let _ = error.print();
+    let _ = match crate::suggestions::for_unknown_command(error) {
+        Some(failure) => writeln!(io::stderr(), "{failure}"),
+        None => error.print(),
+    };
     usage_exit(error.kind()).into()
 }
 

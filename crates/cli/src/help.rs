@@ -91,4 +91,22 @@ mod tests {
         assert!(page.contains("[env: HEARTH_API]"), "{page}");
         assert_eq!(page.matches("--functions-api <URL>").count(), 1, "{page}");
     }
+
+    /// clap wraps longer lines without a backslash or `#`, and the result cannot be pasted.
+    #[test]
+    fn examples_fit_a_terminal_of_80_columns() {
+        let mut commands = vec![Hearth::command()];
+        while let Some(command) = commands.pop() {
+            commands.extend(command.get_subcommands().cloned());
+            let help = command
+                .get_after_help()
+                .cloned()
+                .unwrap_or_default()
+                .to_string();
+            let examples = help.lines().skip_while(|line| !line.starts_with("Example"));
+            for line in examples.take_while(|line| !line.is_empty()) {
+                assert!(line.chars().count() <= 80, "{line}");
+            }
+        }
+    }
 }

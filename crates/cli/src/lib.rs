@@ -46,8 +46,10 @@ mod output;
 mod password;
 mod placement;
 mod program;
+mod project_space;
 mod ready;
 mod records;
+mod replaced;
 mod run;
 mod schedule;
 mod scope;
@@ -57,6 +59,7 @@ mod simulate;
 mod sources;
 mod space;
 mod subscription;
+mod suggestions;
 mod table;
 mod template;
 #[cfg(test)]
@@ -67,6 +70,7 @@ mod user;
 mod user_file;
 mod version;
 mod volume;
+mod warnings;
 
 pub use cluster::setup::{MachineArgs, SetUpMachine, SetupCommand, SetupError};
 pub use command::{Command, run};

@@ -246,6 +246,20 @@ impl File {
         !matches!(self.durable, None | Some(Value::Bool(false)))
     }
 
+    /// Whether schedules are the only triggers.
+    fn is_scheduled_job(&self) -> bool {
+        !self.schedules.is_empty()
+            && self.domains.is_empty()
+            && self.routes.is_empty()
+            && self.events.is_empty()
+    }
+
+    /// Whether the program gets a health check as a plain `GET`, and not as an event.
+    fn takes_requests(&self) -> bool {
+        let format = self.event_format.as_deref().unwrap_or_default();
+        self.is_http() && !format.starts_with("apigateway") && !format.starts_with("alb")
+    }
+
     /// A durable function can have only one contract, so the file need not name it.
     fn fill_contract(&mut self) {
         if self.is_durable() {
@@ -335,11 +349,34 @@ impl Manifest {
         self.file.is_durable()
     }
 
+    /// Whether a trial would run the function's handler, although the file does not ask for that.
+    pub(crate) fn has_default_trial(&self) -> bool {
+        let file = &self.file;
+        let has_health_endpoint = file.health.is_some() && file.takes_requests();
+        file.trial.is_none() && file.payload.is_none() && !has_health_endpoint
+    }
+
+    /// A warning if the file asks for a check that a deploy does not run.
+    pub(crate) fn ignored_check_field(&self) -> Option<String> {
+        let file = &self.file;
+        let message = match self.version_check() {
+            Some(VersionCheck::Health(path) | VersionCheck::Responds(path)) if file.payload.is_some() => {
+                format!("payload is ignored, because the function is checked with GET {path}")
+            }
+            None if file.trial == Some(true) => "trial is ignored, because a workflow is only tried with a `payload`".to_owned(),
+            None if file.trial.is_none() && file.health.is_some() => {
+                "health is ignored, because the check would run this scheduled job; `trial = true` allows that".to_owned()
+            }
+            _ => return None,
+        };
+        Some(self.wrong(&message).message)
+    }
+
     /// How a new version is tried, unless the file switches that off.
     pub(crate) fn version_check(&self) -> Option<VersionCheck> {
         let file = &self.file;
         let is_raw = file.event_format.as_deref() == Some("raw") && file.is_http();
-        if file.trial == Some(false) {
+        if file.trial == Some(false) || (file.is_scheduled_job() && self.has_default_trial()) {
             None
         } else if let Some(path) = &file.health {
             Some(VersionCheck::Health(path.clone()))
@@ -506,6 +543,22 @@ pub fn outside_function_dirs(dir: &Path) -> Vec<PathBuf> {
     outside.sort();
     outside.dedup();
     outside
+}
+
+/// The `space` of the manifest in a directory. The other fields are not checked.
+///
+/// # Errors
+/// When the file cannot be read as TOML.
+pub(crate) fn named_space(
+    dir: &Path,
+    console: &mut Console<'_>,
+) -> Result<Option<String>, Failure> {
+    let path = dir.join(FILE);
+    let (_, values) = document::parse(path.display().to_string(), &console.read_text(&path)?)?;
+    Ok(values
+        .get("space")
+        .and_then(Value::as_str)
+        .map(str::to_owned))
 }
 
 /// The values of a manifest, unchecked; `None` if it cannot be read as TOML.

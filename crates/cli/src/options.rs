@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use parking_lot::Mutex;
 use protocol::id::InvalidId;
 use protocol::{AliasName, FunctionId, Space};
 use url::Url;
@@ -20,6 +19,7 @@ use crate::failure::Failure;
 use crate::local::LocalSettings;
 use crate::output::OutputFormat;
 use crate::scope::{self, ExplicitOptions};
+use crate::warnings::Warnings;
 
 /// Set on each option, not on the struct: clap would apply a struct's heading to later options of the binary as well.
 const HEADING: &str = "Options for API requests";
@@ -206,7 +206,15 @@ pub struct Options {
     #[arg(skip)]
     pub(crate) ci_job: Option<Arc<CiJob>>,
 
-    /// Warnings from response headers
+    /// Whether `selected_space` is only the default of the context
+    #[arg(skip)]
+    pub(crate) is_space_from_context: bool,
+
+    /// Checks standard input for unread data, if it is that of the process
+    #[arg(skip)]
+    pub(crate) has_piped_input: Option<fn() -> bool>,
+
+    /// Warnings of the command and from response headers
     #[arg(skip)]
     pub(crate) warnings: Warnings,
 }
@@ -244,6 +252,31 @@ impl Options {
         self.selected_space
             .as_ref()
             .filter(|_| self.explicit.has(scope::SPACE))
+    }
+
+    /// The space of `--space` or `HEARTH_SPACE`.
+    pub(crate) fn chosen_space(&self) -> Option<&Space> {
+        self.selected_space
+            .as_ref()
+            .filter(|_| !self.is_space_from_context)
+    }
+
+    /// The options for API requests on the command line, except `--space`. Commands that send no requests ignore them.
+    pub fn request_flags(&self) -> Vec<String> {
+        let all = Self::augment_args(clap::Command::default());
+        all.get_arguments()
+            .filter(|arg| arg.get_id() != scope::SPACE && self.explicit.has(arg.get_id().as_str()))
+            .filter_map(|arg| Some(format!("--{}", arg.get_long()?)))
+            .collect()
+    }
+
+    /// Warns if data was piped into a command that reads it only with `flag`. Call it late, so that the writer has had time.
+    pub(crate) fn warn_of_piped_input(&self, flag: &str) {
+        if self.has_piped_input.is_some_and(|has_input| has_input()) {
+            self.warnings.add(&format!(
+                "standard input was ignored; to send it, add `{flag} -`"
+            ));
+        }
     }
 
     /// Returns the options with the addresses of the requests: the selected ones, those of the context, or the defaults. The context also
@@ -304,6 +337,7 @@ impl Options {
         self.nodes = Nodes::new(record.nodes_in_order());
         if self.selected_space.is_none() {
             self.selected_space.clone_from(&record.space);
+            self.is_space_from_context = true;
         }
         if self.ca_file.is_none() {
             match record.current_authority() {
@@ -343,25 +377,6 @@ impl Options {
                 self.assumed = vec![Endpoint::Functions, Endpoint::Events];
             }
         }
-    }
-}
-
-/// Warnings of the APIs during one run of the command, which prints them at the end.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Warnings(Arc<Mutex<Vec<String>>>);
-
-impl Warnings {
-    /// Adds a warning, unless it is there already.
-    pub(crate) fn add(&self, text: &str) {
-        let mut kept = self.0.lock();
-        if !kept.iter().any(|kept| kept == text) {
-            kept.push(text.to_owned());
-        }
-    }
-
-    /// Removes and returns all warnings.
-    pub(crate) fn take(&self) -> Vec<String> {
-        std::mem::take(&mut *self.0.lock())
     }
 }
 

@@ -5,7 +5,7 @@ use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Command, FromArgMatches};
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 /// The id of `--space`.
 pub(crate) const SPACE: &str = "selected_space";
@@ -59,18 +59,22 @@ const COMMANDS: [(SpaceUse, &[&str]); 4] = [
     ]),
     (SpaceUse::Unrelated, &[
         "settings", "new", "build", "simulate", "completions", "man", "ready", "login", "logout",
-        "init", "schema",
+        "init", "schema", "version",
         "user sign-up", "user me", "user password", "context use", "context list", "context show", "context delete",
     ]),
 ];
 
 /// The ids of the global options that stand on the command line, as opposed to those from variables.
 #[derive(Debug, Clone)]
-pub(crate) struct ExplicitOptions(Vec<String>);
+pub(crate) struct ExplicitOptions {
+    ids: Vec<String>,
+    /// Whether `--space` is among them, although the command has no use for it.
+    pub(crate) is_space_ignored: bool,
+}
 
 impl ExplicitOptions {
     pub(crate) fn has(&self, id: &str) -> bool {
-        self.0.iter().any(|explicit| explicit == id)
+        self.ids.iter().any(|explicit| explicit == id)
     }
 }
 
@@ -79,15 +83,19 @@ impl FromArgMatches for ExplicitOptions {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
         let ids = matches.ids().map(clap::Id::as_str);
         let ids = ids.filter(|id| matches.value_source(id) == Some(ValueSource::CommandLine));
-        let explicit = Self(ids.map(str::to_owned).collect());
+        let ids: Vec<_> = ids.map(str::to_owned).collect();
+        let has_space = ids.iter().any(|id| id == SPACE);
         let path = std::iter::successors(matches.subcommand(), |(_, below)| below.subcommand());
         let command = path.map(|(name, _)| name).collect::<Vec<_>>().join(" ");
-        if explicit.has(SPACE) && matches!(space_use(&command), None | Some(SpaceUse::Refused)) {
+        if has_space && matches!(space_use(&command), None | Some(SpaceUse::Refused)) {
             let message =
                 format!("`hearth {command}` cannot be limited to one space: remove --space");
             return Err(clap::Error::raw(ErrorKind::ArgumentConflict, message));
         }
-        Ok(explicit)
+        Ok(Self {
+            ids,
+            is_space_ignored: has_space && space_use(&command) == Some(SpaceUse::Unrelated),
+        })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {

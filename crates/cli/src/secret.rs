@@ -45,8 +45,10 @@ Examples:
   # The value has all bytes of the input, including a final line break.
   printf %s \"$PASSWORD\" | hearth secret set db-password --file -
   hearth secret set tls-key --file tls.key
-  # Pass both to a function: one as a variable, the other as the file $HEARTH_SECRETS/tls-key.
-  hearth function register api --image api:2 --secret db-password=env:DB_PASSWORD --secret tls-key
+  # Pass both to a function: one as a variable, the other as the file
+  # $HEARTH_SECRETS/tls-key.
+  hearth function register api --image api:2 \\
+    --secret db-password=env:DB_PASSWORD --secret tls-key
 
 Exit codes:
   0 success, 1 refused, 64 invalid usage or value, 69 no response, 77 not authorised";

@@ -10,6 +10,7 @@ use crate::console::Console;
 use crate::failure::Failure;
 use crate::options::Options;
 use crate::records;
+use crate::replaced::Previous;
 
 /// Subcommands of `hearth space`.
 #[derive(Debug, Clone, Subcommand)]
@@ -171,7 +172,14 @@ async fn set(options: &Options, args: &SetArgs, console: &mut Console<'_>) -> Re
     let body = Value::from(body).to_string().into_bytes();
     let path = one(options);
     let call = Call::new(Method::PATCH, &path, Some(body));
+    let previous = Previous::read(options, &path).await?;
     let answer = Api::config(options)?.call(call).await?.accept()?;
+    previous.report(
+        options,
+        &format!("space {}", options.space),
+        &answer,
+        console,
+    )?;
     if options.json {
         return Ok(console.json(&answer.text())?);
     }

@@ -185,6 +185,19 @@ impl Server {
         self.requests.lock().clone()
     }
 
+    /// The last request, after any that only read.
+    pub(crate) fn last_request(&self) -> Request {
+        let mut requests = self.requests();
+        let last = requests.pop().expect("a request");
+        assert!(
+            requests
+                .iter()
+                .all(|request| request.line.starts_with("GET ")),
+            "{requests:?}"
+        );
+        last
+    }
+
     /// The only request.
     pub(crate) fn request(&self) -> Request {
         let requests = self.requests();

@@ -23,6 +23,7 @@ use crate::image::progress::Progress;
 use crate::image::send;
 use crate::manifest::{Manifest, Project, Runs, is_ours};
 use crate::options::Options;
+use crate::replaced::FieldChanges;
 use crate::{placement, program};
 
 mod application;
@@ -44,7 +45,8 @@ Examples:
   # For a remote cluster, which is sent the layers that it lacks.
   hearth up --api https://node1.example.com:4001
   # The nodes pull the image from a registry instead.
-  hearth up --push registry.example.com/team/hello --api https://node1.example.com:4001 --no-invoke
+  hearth up --push registry.example.com/team/hello \\
+    --api https://node1.example.com:4001 --no-invoke
 
 An application switches to a new release after all its new versions have passed their checks. The release goes on if the command is stopped.
 
@@ -89,7 +91,7 @@ pub struct UpArgs {
     #[arg(long, value_name = "NAME")]
     environment: Option<String>,
 
-    /// Print what a deploy of the application would change, and change nothing in the cluster
+    /// Print what a deploy of the application would change and invoke, and change nothing in the cluster
     #[arg(long)]
     dry_run: bool,
 
@@ -135,13 +137,27 @@ pub(crate) async fn run(
     } else {
         manifest.check_build_secrets()?;
     }
-    let trial = match &args.payload {
+    let mut trial = match &args.payload {
         Some(text) => Some(Trial::Invoke(invoke::json(text, "the payload")?)),
         None if args.no_invoke => None,
         None => manifest.version_check().map(Trial::from),
     };
     // If the node does not respond or refuses access, the command should fail before the build.
     let before = existing(options, &manifest, args.replace).await?;
+    if args.payload.is_none() && trial.is_some() {
+        if let Some(warning) = manifest.ignored_check_field() {
+            options.warnings.add(&warning);
+        }
+        let id = manifest.id();
+        if before.is_some() && manifest.has_default_trial() && is_scheduled_job(options, id).await?
+        {
+            writeln!(
+                console.err,
+                "{id} is not invoked, because schedules are its only triggers; `trial = true` in hearth.toml changes that"
+            )?;
+            trial = None;
+        }
+    }
     let trial = trial.map(|trial| match trial {
         Trial::Invoke(payload) if manifest.is_durable() => Trial::Workflow {
             payload,
@@ -195,6 +211,25 @@ pub(crate) async fn run(
     outcome
 }
 
+/// Whether schedules are the only triggers of a single function. Its manifest cannot list triggers, so the cluster is asked.
+async fn is_scheduled_job(options: &Options, id: &FunctionId) -> Result<bool, Failure> {
+    let api = Api::config(options)?;
+    let has = async |kind: &'static str| -> Result<bool, Failure> {
+        let answer = api
+            .call(Call::get(&["v1", "spaces", options.space.as_str(), kind]))
+            .await?;
+        // A node of an earlier version may not have this kind of record.
+        if answer.status == StatusCode::NOT_FOUND {
+            return Ok(false);
+        }
+        let records = answer.accept()?.list(kind)?;
+        Ok(records
+            .iter()
+            .any(|record| record["functionId"] == id.as_str()))
+    };
+    Ok(has("schedules").await? && !has("subscriptions").await? && !has("domains").await?)
+}
+
 /// A function that is built.
 #[derive(Clone, Copy)]
 struct Deployment<'a> {
@@ -240,13 +275,12 @@ async fn deploy(
         is_process,
     } = deployment;
     let (id, space) = (manifest.id(), &options.space);
-    let revision = before.map(|before| &before.revision);
     let is_update = before.is_some_and(|before| !before.is_same(space, record));
     let tried = match trial.filter(|_| is_update) {
         Some(trial) => Some(candidate::invoke(options, id, record, trial, console).await?),
         None => None,
     };
-    let revision = register(options, id, revision, record.to_vec()).await?;
+    let revision = register(options, id, before, record.to_vec()).await?;
     let verb = if before.is_none() {
         "registered"
     } else {
@@ -359,24 +393,28 @@ async fn compile(
     )?)
 }
 
-/// Registers the function, or replaces the record if it still has the revision `before`. Returns the new revision.
+/// Registers the function, or replaces the record if it still has the revision of `before`. Returns the new revision.
 async fn register(
     options: &Options,
     id: &FunctionId,
-    before: Option<&HeaderValue>,
+    before: Option<&Existing>,
     record: Vec<u8>,
 ) -> Result<HeaderValue, Failure> {
     let space = options.space.as_str();
     let functions = ["v1", "spaces", space, "functions"];
     let function = ["v1", "spaces", space, "functions", id.as_str()];
     let call = match before {
-        Some(revision) => {
+        Some(Existing { revision, .. }) => {
             Call::new(Method::PUT, &function, Some(record)).header("if-match", revision)
         }
         None => Call::new(Method::POST, &functions, Some(record)),
     };
     let answer = Api::config(options)?.call(call).await?;
     if answer.status.is_success() {
+        if let (Some(before), Ok(stored)) = (before, answer.json::<Value>()) {
+            FieldChanges::between(&before.record, &stored)
+                .warn_of_removed(options, &format!("function {id} in space {space}"));
+        }
         return Ok(revision(&answer.headers));
     }
     let failure = answer.failure();

@@ -18,7 +18,8 @@ const EXAMPLES: &str = "\
 Examples:
   hearth version publish hello --description 'greets politely'
   hearth function invoke hello:3 --payload '{\"name\": \"Ada\"}'
-  # An alias for the version, which can later select another version or be rolled back.
+  # An alias for the version, which can later select another version or be
+  # rolled back.
   hearth alias set hello prod --version 3
 
 Exit codes:
@@ -90,6 +91,18 @@ pub(crate) async fn run(
     }
 }
 
+/// Prints the version of this program, like `--version`.
+///
+/// # Errors
+/// When the write fails.
+pub(crate) fn print_own(options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {
+    let version = env!("CARGO_PKG_VERSION");
+    if options.json {
+        return Ok(console.json(&json!({ "version": version }).to_string())?);
+    }
+    Ok(console.text(&format!("hearth {version}"))?)
+}
+
 async fn publish(
     options: &Options,
     args: &PublishArgs,
@@ -103,10 +116,15 @@ async fn publish(
     let path = all(options, id);
     let call = Call::new(Method::POST, &path, Some(body.to_string().into_bytes()));
     let answer = Api::config(options)?.call(call).await?.accept()?;
+    let is_new = answer.status == StatusCode::CREATED;
+    if !is_new && args.description.is_some() {
+        options
+            .warnings
+            .add("--description was ignored, because no new version was published");
+    }
     if options.json {
         return Ok(console.json(&answer.text())?);
     }
-    let is_new = answer.status == StatusCode::CREATED;
     let said: Value = answer.json()?;
     let (version, space) = (&said["version"], &options.space);
     let told = match is_new {
@@ -232,5 +250,13 @@ mod tests {
         check_ok(&server.run("version delete hello 3"), told);
         let line = "DELETE /v1/spaces/default/functions/hello/versions/3";
         assert_eq!(server.request().line, line);
+    }
+
+    #[test]
+    fn version_alone_prints_that_of_the_program_without_a_request() {
+        let server = Server::new(&[("200 OK", &[], "{}")]);
+        let expected = concat!("hearth ", env!("CARGO_PKG_VERSION"), "\n");
+        check_ok(&server.run("version"), expected);
+        assert_eq!(server.requests(), []);
     }
 }

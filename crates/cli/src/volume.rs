@@ -81,13 +81,13 @@ pub struct RestoreArgs {
     name: Option<VolumeName>,
     /// Restore every volume of the node that is off, in all spaces unless --space names one
     #[arg(long, requires = "node_is_off", conflicts_with_all = ["name", "backup", "new_name"])]
-    all: bool,
+    pub(crate) all: bool,
     /// Number of the backup, as `hearth volume backups` shows it [default: the newest]
     #[arg(long, value_name = "N")]
     backup: Option<u64>,
     /// Restore into a new volume of this name, and leave the volume itself as it is
     #[arg(long = "as", value_name = "NAME", conflicts_with = "node_is_off")]
-    new_name: Option<VolumeName>,
+    pub(crate) new_name: Option<VolumeName>,
     /// Node that gets the data [default: that of the volume, or else the one with the most room]
     #[arg(long)]
     node: Option<String>,
@@ -114,6 +114,10 @@ pub(crate) async fn run(
         }
         VolumeCommand::Restore(args) => restore(options, args, console).await,
         VolumeCommand::Move { name, node } => {
+            writeln!(
+                console.err,
+                "moving volume {name} in space {space} to node {node}"
+            )?;
             operation::run(
                 options,
                 (space, name),
@@ -167,6 +171,17 @@ async fn restore(
         node_is_off
     }));
     if let Some(name) = &name {
+        let space = &options.space;
+        match &args.new_name {
+            Some(copy) => writeln!(
+                console.err,
+                "restoring volume {name} in space {space} as {copy}"
+            )?,
+            None => writeln!(
+                console.err,
+                "restoring volume {name} in space {space}, with any other volumes of its function"
+            )?,
+        }
         return operation::run(options, (&options.space, name), "restore", body, console).await;
     }
     let node = args.node_is_off.as_deref().unwrap_or_default();

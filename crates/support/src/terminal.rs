@@ -152,6 +152,13 @@ fn resize(master: impl std::os::fd::AsFd, size: TerminalSize) -> io::Result<()> 
     Ok(tcsetwinsize(master, size)?)
 }
 
+/// Whether standard input is a pipe or a file with unread data. It reads nothing and does not block.
+pub fn has_piped_input() -> bool {
+    let input = io::stdin();
+    !rustix::termios::isatty(&input)
+        && rustix::io::ioctl_fionread(&input).is_ok_and(|bytes| bytes > 0)
+}
+
 /// The size of the terminal at standard input; `None` if that is no terminal.
 pub fn own_size() -> Option<TerminalSize> {
     let size = tcgetwinsize(io::stdin()).ok()?;

@@ -14,7 +14,7 @@ fn an_alias_is_set() {
         &outcome,
         "created hello:prod in space default: routes to version 3, 10 % to 4, x-canary: 1 to 4\n",
     );
-    let request = server.request();
+    let request = server.last_request();
     let line = "PUT /v1/spaces/default/functions/hello/aliases/prod";
     assert_eq!(request.line, line);
     let body: Value = serde_json::from_str(&request.body).unwrap();
@@ -32,7 +32,7 @@ fn alias_can_point_to_latest() {
         &server.run("alias set hello dev --version $LATEST"),
         "set hello:dev in space default: routes to $LATEST\n",
     );
-    let body: Value = serde_json::from_str(&server.request().body).unwrap();
+    let body: Value = serde_json::from_str(&server.last_request().body).unwrap();
     assert_eq!(body["version"], "$LATEST");
 }
 

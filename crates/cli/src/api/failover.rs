@@ -126,9 +126,8 @@ impl Api {
             self.warnings.add(&format!("{message}; using {base}"));
         }
         for warning in response.headers().get_all(WARNING) {
-            if let Ok(text) = warning.to_str() {
-                self.warnings.add(text);
-            }
+            self.warnings
+                .add(&String::from_utf8_lossy(warning.as_bytes()));
         }
     }
 }

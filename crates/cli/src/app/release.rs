@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use protocol::ApplicationName;
 use protocol::application::{RecordChange, ReleasePlan, ReleaseStatus, ReleaseView};
+use protocol::{ApplicationName, FunctionId};
 use reqwest::{Method, StatusCode};
 use tokio::time::{Instant, sleep};
 
@@ -58,6 +58,7 @@ pub(crate) async fn finish(
     options: &Options,
     name: &ApplicationName,
     mut plan: ReleasePlan,
+    is_dry_run: bool,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     let space = &options.space;
@@ -76,6 +77,14 @@ pub(crate) async fn finish(
                 change.kind, change.name
             )?;
         }
+    }
+    if !plan.invokes.is_empty() && !options.json {
+        let ids: Vec<_> = plan.invokes.iter().map(FunctionId::as_str).collect();
+        writeln!(
+            console.err,
+            "the release would invoke these functions to check them: {}",
+            ids.join(", ")
+        )?;
     }
     if let Some(begun) = plan.release.take() {
         plan.release = Some(follow(options, name, begun, console).await?);
@@ -99,7 +108,7 @@ pub(crate) async fn finish(
             "release {} of {name} is live in space {space}",
             release.number
         ),
-        None if is_cancelled => {
+        None if is_cancelled && !is_dry_run => {
             format!("the deploy of {name} in space {space} is cancelled; what is live stays")
         }
         None if plan.changes.is_empty() => format!("nothing changed for {name} in space {space}"),

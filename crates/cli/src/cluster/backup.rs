@@ -20,6 +20,7 @@ const SCHEDULE: [&str; 4] = ["v1", "cluster", "backups", "schedule"];
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
+const KEEP_DEFAULT: u32 = 7;
 const NOT_SCHEDULED: &str = "no backups are scheduled";
 
 /// Arguments of `hearth cluster backup`.
@@ -40,9 +41,9 @@ enum BackupCommand {
         #[arg(long, value_name = "DURATION", default_value = "6h", value_parser = interval)]
         every: Duration,
 
-        /// Number of backups to keep
-        #[arg(long, value_name = "N", default_value_t = 7, value_parser = clap::value_parser!(u32).range(1..=1000))]
-        keep: u32,
+        /// Number of backups to keep [default: 7, or the current number if that is higher]
+        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1000))]
+        keep: Option<u32>,
     },
     /// Stop taking backups, and leave the existing ones
     Unschedule,
@@ -71,14 +72,27 @@ pub(super) async fn run(
             every,
             keep,
         }) => {
+            let previous = api.get(&BACKUPS).await?.json::<BackupReport>()?.status;
+            // A lower default would delete backups that nobody asked to delete.
+            let keep_default = previous
+                .as_ref()
+                .map_or(KEEP_DEFAULT, |status| status.keep.max(KEEP_DEFAULT));
             let schedule = BackupSchedule {
                 destination: destination.clone(),
                 every_ms: Some(duration_ms(*every)),
-                keep: Some(*keep),
+                keep: Some(keep.unwrap_or(keep_default)),
             };
             let body = serde_json::to_vec(&schedule).expect("a schedule has string keys only");
             let call = Call::new(Method::PUT, &SCHEDULE, Some(body));
-            api.call(call).await?.accept()?
+            let answer = api.call(call).await?.accept()?;
+            if let Some(previous) = &previous {
+                writeln!(
+                    console.err,
+                    "replaced the schedule: {}",
+                    describe_schedule(previous)
+                )?;
+            }
+            answer
         }
         Some(BackupCommand::Unschedule) => {
             let answer = api.call(Call::delete(&SCHEDULE)).await?.accept()?;
@@ -130,12 +144,14 @@ async fn back_up(api: &Api, wait: Duration, console: &mut Console<'_>) -> Result
     }
 }
 
-fn describe(status: &BackupStatus) -> String {
+fn describe_schedule(status: &BackupStatus) -> String {
     let every = humantime::format_duration(Duration::from_millis(status.every_ms));
     let (destination, keep) = (&status.destination, status.keep);
-    let mut lines = vec![format!(
-        "schedule:    every {every} to {destination}, keeping {keep}"
-    )];
+    format!("every {every} to {destination}, keeping {keep}")
+}
+
+fn describe(status: &BackupStatus) -> String {
+    let mut lines = vec![format!("schedule:    {}", describe_schedule(status))];
     if let (Some(at), Some(node), Some(location)) =
         (status.last_success_at, &status.node, &status.location)
     {
@@ -184,7 +200,7 @@ mod tests {
             &server.run("cluster backup schedule /b"),
             "schedule:    every 6h to /b, keeping 7\nlast backup: none yet\n",
         );
-        let request = server.request();
+        let request = server.last_request();
         assert_eq!(request.line, "PUT /v1/cluster/backups/schedule");
         assert_eq!(
             request.body,
@@ -214,6 +230,21 @@ mod tests {
             assert_eq!(outcome.code, code, "{outcome:?}");
             let printed = format!("{}{}", outcome.out, outcome.err);
             assert!(printed.contains(expected), "{printed}");
+        }
+    }
+
+    #[test]
+    fn default_does_not_shorten_the_retention() {
+        let server = Server::new(&[(
+            "200 OK",
+            &[],
+            r#"{"status":{"destination":"/b","keep":30}}"#,
+        )]);
+        for (option, expected) in [("--every 1h", r#""keep":30"#), ("--keep 7", r#""keep":7"#)] {
+            let outcome = server.run(&format!("cluster backup schedule /b {option}"));
+            assert!(outcome.err.contains("keeping 30"), "{outcome:?}");
+            let sent = server.requests().pop().unwrap().body;
+            assert!(sent.contains(expected), "{sent}");
         }
     }
 }

@@ -19,6 +19,7 @@ pub(super) fn uses_login(command: &Command) -> bool {
             | Command::New(_)
             | Command::Init(_)
             | Command::Schema
+            | Command::Version { command: None }
             | Command::Build(_)
             | Command::Ready(_)
             | Command::Console(_)

@@ -11,7 +11,8 @@ use super::authority;
 use super::store::{Context, LockedContexts, Node, SelectedContext};
 use crate::api::{self, Api, Call, Endpoint, may_replace};
 use crate::failure::Failure;
-use crate::options::{Options, Warnings};
+use crate::options::Options;
+use crate::warnings::Warnings;
 
 /// How long a context is used without asking the cluster for changes, in milliseconds.
 const REFRESH_INTERVAL_MS: u64 = 60_000;

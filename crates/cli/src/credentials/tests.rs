@@ -239,7 +239,7 @@ fn keys_and_users_are_seen_to() {
     let check = |line: &str, answer: (&str, &str), out: &str, request: &str, body: &str| {
         let server = Server::new(&[(answer.0, &[], answer.1)]);
         check_ok(&home.run(&server, line), out);
-        let sent = server.request();
+        let sent = server.last_request();
         assert_eq!((sent.line.as_str(), sent.body.as_str()), (request, body));
     };
     check(

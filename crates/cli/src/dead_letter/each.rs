@@ -1,5 +1,7 @@
 //! Redrives or purges dead letters, several at once. It stops when all are done, one fails, or the user presses Ctrl-C.
 
+use std::collections::BTreeSet;
+
 use indicatif::ProgressBar;
 use protocol::Space;
 use reqwest::{Method, StatusCode};
@@ -36,7 +38,10 @@ pub(super) async fn run(
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     let api = Api::config(options)?;
-    let ids = chosen(&api, args, args.spaces.only(options)?).await?;
+    let (ids, spaces) = chosen(&api, args, args.spaces.only(options)?).await?;
+    for space in &spaces {
+        what.announce(space.as_str(), console)?;
+    }
     let bar = bulk::progress_bar(what.name(), ids.len(), console.is_watched);
     let tally = process_all(&api, what, &ids, args.all, &bar, bulk::ctrl_c()).await;
     bar.finish_and_clear();
@@ -51,23 +56,26 @@ pub(super) async fn run(
 }
 
 /// The given IDs, or those of the node's dead letters in the space. They are listed before the first redrive, because a redriven one may fail again.
+/// Also returns their spaces, as far as these are known.
 async fn chosen(
     api: &Api,
     args: &ChosenArgs,
     space: Option<&Space>,
-) -> Result<Vec<String>, Failure> {
+) -> Result<(Vec<String>, BTreeSet<Space>), Failure> {
     if !args.all {
         for id in &args.ids {
             require_space(api, id, space).await?;
         }
-        return Ok(args.ids.clone());
+        return Ok((args.ids.clone(), space.into_iter().cloned().collect()));
     }
     let mut ids = Vec::new();
+    let mut spaces = BTreeSet::new();
     pages(api, space, |page| {
+        spaces.extend(page.iter().map(|letter| letter.space.clone()));
         ids.extend(page.into_iter().map(|letter| letter.id));
     })
     .await?;
-    Ok(ids)
+    Ok((ids, spaces))
 }
 
 /// Sends a request for each ID, in order, until `stop` resolves. An outcome is false for a dead letter that expired, or that
@@ -117,6 +125,14 @@ pub(super) fn print_summary(
 }
 
 impl Action {
+    /// Names a space that is about to lose dead letters.
+    pub(super) fn announce(self, space: &str, console: &mut Console<'_>) -> std::io::Result<()> {
+        match self {
+            Self::Redrive => Ok(()),
+            Self::Purge => writeln!(console.err, "purging dead letters in space {space}"),
+        }
+    }
+
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Redrive => "redriven",

@@ -122,6 +122,7 @@ impl SpaceLetters<'_> {
         args: &ChosenArgs,
         console: &mut Console<'_>,
     ) -> Result<(), Failure> {
+        what.announce(self.space, console)?;
         let work = async {
             if args.all {
                 self.change_all(what).await

@@ -88,6 +88,9 @@ pub(super) async fn complete(
     };
     let body = ("text/plain; charset=utf-8", result);
     let id = send(api, options, &args.callback, "succeed", Some(body)).await?;
+    if args.result.is_none() && args.result_file.is_none() {
+        options.warn_of_piped_input("--result-file");
+    }
     report(options, "completed", &id, console)
 }
 

@@ -39,6 +39,12 @@ pub struct CancelArgs {
     yes: bool,
 }
 
+impl CancelArgs {
+    pub(crate) fn is_dry_run(&self) -> bool {
+        self.filter.dry_run
+    }
+}
+
 /// Cancels the executions that the arguments select.
 ///
 /// # Errors
@@ -51,6 +57,11 @@ pub(super) async fn run(
 ) -> Result<(), Failure> {
     if let Some(named) = &args.named {
         let id = named.resolve(api, options).await?;
+        writeln!(
+            console.err,
+            "cancelling execution {id} in space {}",
+            options.space
+        )?;
         let answer = one(api, options, Method::DELETE, id).await?;
         if options.json {
             return Ok(console.json(&answer.text())?);
@@ -69,6 +80,12 @@ pub(super) async fn run(
         let hint = "list them with --dry-run, and confirm with --yes";
         return Err(Failure::new(Exit::Failed, message).hint(hint));
     }
+    writeln!(
+        console.err,
+        "executions to cancel in space {}: {}",
+        options.space,
+        found.len()
+    )?;
     // Newest first: otherwise each cancellation would let the next selected execution start.
     let ids: Vec<_> = found.into_iter().rev().map(|it| it.id).collect();
     let request = move |id| cancel(api, &options.space, id);

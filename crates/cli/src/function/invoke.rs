@@ -45,11 +45,13 @@ Examples:
   hearth function invoke wordcount --payload '\"to be or not to be\"'
   # Read the payload from a pipe; -v prints details to standard error.
   jq -c .order request.json | hearth function invoke price --payload-file - -v
-  # Queue the invocation and print the execution's ID, for `hearth execution wait` on any node.
+  # Queue the invocation and print the execution's ID, for
+  # `hearth execution wait` on any node.
   hearth function invoke report --async --idempotency-key 2026-11 --delay 10m
   # Post the result of the execution to a URL.
   hearth function invoke report --async --callback https://example.com/ended
-  # Queue up to 1,000 invocations, with lines such as {\"payload\": 7, \"idempotency_key\": \"order-7\"}.
+  # Queue up to 1,000 invocations, with lines such as
+  # {\"payload\": 7, \"idempotency_key\": \"order-7\"}.
   hearth function invoke report --async --batch orders.jsonl
 
 A string result is printed without quotes, any other result as JSON.
@@ -71,6 +73,7 @@ pub struct InvokeArgs {
     /// Payload, any JSON
     #[arg(
         long,
+        visible_alias = "data",
         value_name = "JSON",
         conflicts_with = "payload_file",
         allow_hyphen_values = true
@@ -78,7 +81,7 @@ pub struct InvokeArgs {
     payload: Option<String>,
 
     /// File with the payload, any JSON; `-` for standard input
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, visible_alias = "data-file", value_name = "FILE")]
     payload_file: Option<PathBuf>,
 
     /// Print details to standard error: the node, warm or cold start, and the time of each step
@@ -186,6 +189,9 @@ pub(crate) async fn run(
         answer = Box::pin(api.call(call)) => answer?,
         never = Box::pin(notice_workflow(options, &args.function.id, console)), if !args.is_async => match never {},
     };
+    if args.payload.is_none() && args.payload_file.is_none() {
+        options.warn_of_piped_input("--payload-file");
+    }
     if args.verbose {
         show_details(&answer, console)?;
     }

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use bytes::BytesMut;
 use clap::Args;
 use protocol::time::{duration_ms, unix_ms};
-use protocol::{FunctionId, InvocationId};
+use protocol::{ApplicationName, FunctionId, InvocationId};
 use reqwest::Response;
 use serde::Deserialize;
 use url::form_urlencoded;
@@ -17,6 +17,7 @@ use crate::failure::{Exit, Failure};
 use crate::options::{Options, duration};
 use crate::table::short_id;
 
+mod merged;
 mod tail;
 
 /// The node splits longer lines of a function, so more data without a line break is not a log.
@@ -27,12 +28,16 @@ const DATE_MS_MAX: u64 = 253_402_300_799_999;
 /// Arguments of `hearth function logs`.
 #[derive(Debug, Clone, Default, Args)]
 pub struct LogsArgs {
-    /// ID of the function; without it, all functions of the space are searched
+    /// ID of the function; without it, all functions of the space are searched or followed
     #[arg(value_name = "ID", value_parser = super::function_id)]
     id: Option<FunctionId>,
 
-    /// Continue to print new lines, until interrupted
-    #[arg(long, short, requires = "id")]
+    /// Print the output of all functions of this application
+    #[arg(long, value_name = "APP", conflicts_with = "id")]
+    app: Option<ApplicationName>,
+
+    /// Continue to print new lines, until interrupted; functions that are created later are not included
+    #[arg(long, short)]
     follow: bool,
 
     /// Print only the last N stored lines; with `--follow`, continue with new ones
@@ -57,7 +62,7 @@ pub struct LogsArgs {
 
     /// Environment of ./hearth.toml, whose space is read
     #[arg(long, value_name = "NAME")]
-    environment: Option<String>,
+    pub(crate) environment: Option<String>,
 }
 
 /// One line of output, in the format of the API.
@@ -108,10 +113,14 @@ pub(crate) async fn run(
     check_period(args.since, args.until)?;
     let options = &select_environment(options, args.environment.as_deref(), console)?;
     let api = Api::config(options)?;
+    if args.app.is_some() || (args.follow && args.id.is_none()) {
+        return Box::pin(merged::run(&api, options, args, console)).await;
+    }
     let opened = LineReader::open(&api, options, args, &args.query()).await;
     let mut lines = opened.map_err(|failure| explain_missing(failure, args.follow))?;
     let warnings = std::mem::take(&mut lines.warnings);
     if args.follow {
+        options.warnings.print(console);
         warn(&warnings, console)?;
     }
     if let Some(len_max) = args.tail {
@@ -176,7 +185,7 @@ fn explain_missing(failure: Failure, follows: bool) -> Failure {
         return failure;
     }
     let failure = failure.hint(
-        "for an application, name one of its functions, which `hearth app list` shows; `hearth logs` alone searches the whole space",
+        "for an application, use `hearth logs --app NAME`; `hearth logs` alone searches the whole space",
     );
     failure.hint(if follows {
         "if a release has removed the function, read its logs without --follow"

@@ -14,12 +14,14 @@ use crate::console::Console;
 use crate::failure::Failure;
 use crate::options::{Options, function_and_alias, pair};
 use crate::placement;
+use crate::replaced::Previous;
 
 const EXAMPLES: &str = "\
 Examples:
   # A container that listens on $PORT and answers POST /.
   hearth function register hello --image hello:latest
-  # A container that runs once per invocation: payload on stdin, result on stdout.
+  # A container that runs once per invocation: payload on stdin, result on
+  # stdout.
   hearth function register wordcount --image wordcount:latest --contract stdio
   # 1 to 4 instances, with up to 16 concurrent invocations each.
   hearth function register api --image api:2 --concurrency 16 --min 1 --max 4
@@ -28,7 +30,8 @@ Examples:
   # A webhook.
   hearth function register hook --url https://example.com/hook
   # Report failed deliveries to another function, and successes to a URL.
-  hearth function register pay --image pay:3 --on-failure function:alarm --on-success https://example.com/paid
+  hearth function register pay --image pay:3 --on-failure function:alarm \\
+    --on-success https://example.com/paid
   # Edit a record and replace it.
   hearth function get hello > hello.json
   hearth function register --file hello.json --update
@@ -81,9 +84,9 @@ pub struct RegisterArgs {
     ])]
     pub(super) file: Option<PathBuf>,
 
-    /// Replace the record of an existing function
+    /// Replace the whole record of an existing function; settings that are not given again are removed
     #[arg(long)]
-    pub(super) update: bool,
+    pub(crate) update: bool,
 
     /// Interface between the node and the code [default: http]
     #[arg(long, value_enum, help_heading = CODE)]
@@ -279,9 +282,11 @@ pub(super) async fn run(
     let space = options.space.as_str();
     let functions = ["v1", "spaces", space, "functions"];
     let function = ["v1", "spaces", space, "functions", record.id.as_str()];
-    if args.update && args.file.is_none() {
-        let stored = Api::config(options)?.call(Call::get(&function)).await?;
-        if stored.status.is_success() && super::has_volumes(&stored.json()?) {
+    warn_of_ignored_options(options, args);
+    let mut previous = None;
+    if args.update {
+        let stored = previous.insert(Previous::read(options, &function).await?);
+        if args.file.is_none() && super::has_volumes(&stored.0) {
             let id = &record.id;
             let message = format!(
                 "function {id} has volumes, and a record from options would run it without them"
@@ -311,6 +316,10 @@ pub(super) async fn run(
             _ => failure,
         });
     }
+    if let Some(previous) = previous {
+        let subject = format!("function {} in space {space}", record.id);
+        previous.report(options, &subject, &answer, console)?;
+    }
     placement::warn_if_unsatisfied(options, &record.body).await;
     if options.json {
         return Ok(console.json(&answer.text())?);
@@ -326,6 +335,48 @@ pub(super) async fn run(
     };
     console.text(&format!("{verb} {} in space {space}{digest}", record.id))?;
     Ok(())
+}
+
+fn warn_of_ignored_options(options: &Options, args: &RegisterArgs) {
+    let warnings = &options.warnings;
+    warnings.add_repeated_keys("--env", &args.env);
+    warnings.add_repeated_keys("--header", &args.header);
+    warnings.add_repeated_keys("--secret-header", &args.secret_header);
+    let of_containers = [
+        ("--no-network", args.no_network),
+        ("--read-only-root", args.read_only_root),
+        ("--capability", !args.capability.is_empty()),
+        ("--disk-mb", args.disk_mb.is_some()),
+    ];
+    for (flag, is_set) in of_containers {
+        if is_set && args.image.is_none() {
+            warnings.add(&format!(
+                "{flag} has no effect without --image, because it applies only to containers"
+            ));
+        }
+    }
+    let of_instances = [
+        ("--memory-mb", args.memory_mb.is_some()),
+        ("--cpus", args.cpus.is_some()),
+        ("--min", args.min.is_some()),
+        ("--idle-seconds", args.idle_seconds.is_some()),
+    ];
+    for (flag, is_set) in of_instances {
+        if is_set && args.url.is_some() {
+            warnings.add(&format!(
+                "{flag} has no effect with --url, because a webhook has no instances"
+            ));
+        }
+    }
+    if args.contract == Some(Contract::Stdio) && (args.min > Some(0) || args.idle_seconds.is_some())
+    {
+        warnings.add("--min and --idle-seconds have no effect with --contract stdio, which starts the program for each invocation");
+    }
+    if options.timeout.is_some() && args.timeout_ms.is_none() && args.file.is_none() {
+        warnings.add(
+            "--timeout only limits this command; set the function's time limit with --timeout-ms",
+        );
+    }
 }
 
 /// Whether the API's message is about the function itself, and not about its image or another field.

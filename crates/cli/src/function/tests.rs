@@ -277,7 +277,7 @@ fn a_record_from_a_file_may_get_its_id_from_the_command_line() {
         file.path().display()
     ));
     assert_eq!(outcome.code, 0, "{}", outcome.err);
-    let request = server.request();
+    let request = server.last_request();
     assert_eq!(request.line, "PUT /v1/spaces/default/functions/hello");
     let body: Value = serde_json::from_str(&request.body).unwrap();
     assert_eq!(

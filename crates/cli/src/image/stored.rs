@@ -20,7 +20,7 @@ const USERS_SHOWN_MAX: usize = 3;
 pub struct ListArgs {
     /// List only the imported images, with their functions in all spaces
     #[arg(long)]
-    imported: bool,
+    pub(crate) imported: bool,
 }
 
 /// Arguments of `hearth image delete`.
@@ -32,7 +32,7 @@ pub struct DeleteArgs {
 
     /// Delete an imported image, and not one of the space
     #[arg(long)]
-    imported: bool,
+    pub(crate) imported: bool,
 }
 
 #[derive(Deserialize)]
@@ -86,6 +86,13 @@ pub(super) async fn delete(
         return Err(failure);
     }
     answer.accept()?;
+    if !args.imported {
+        writeln!(
+            console.err,
+            "space {} no longer has the image {}",
+            options.space, args.image
+        )?;
+    }
     if !options.json {
         console.text(&format!("deleted {}", args.image))?;
     }

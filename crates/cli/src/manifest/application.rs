@@ -178,6 +178,13 @@ impl Application {
             let hint = "give the environment a `space` of its own; a `space` beside `app` selects the one without --environment";
             return Err(self.locator.wrong(&message).hint(hint));
         }
+        if self.base.is_none()
+            && let Some(chosen) = options.chosen_space().filter(|chosen| *chosen != space)
+        {
+            options.warnings.add(&format!(
+                "HEARTH_SPACE={chosen} is ignored, because hearth.toml names space {space}"
+            ));
+        }
         Ok(Options {
             space: space.clone(),
             ..options.clone()

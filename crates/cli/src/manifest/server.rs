@@ -39,10 +39,8 @@ impl Manifest {
     pub(super) fn add_server_fields(&self, record: &mut Map<String, Value>) {
         let file = &self.file;
         // Others take requests as events, so only a release checks them.
-        let takes_requests = (file.event_format.as_deref())
-            .is_none_or(|name| !name.starts_with("apigateway") && !name.starts_with("alb"));
-        let health = (file.health.as_ref())
-            .filter(|_| self.has_health_field && file.is_http() && takes_requests);
+        let health =
+            (file.health.as_ref()).filter(|_| self.has_health_field && file.takes_requests());
         record.extend(health.map(|path| ("health".to_owned(), json!(path))));
         record.extend(
             file.affinity

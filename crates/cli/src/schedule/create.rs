@@ -9,13 +9,17 @@ use crate::api::{Api, Call};
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::options::{Options, function_and_alias, pair};
+use crate::replaced::Previous;
 
 const EXAMPLES: &str = "\
 Examples:
-  # Every night at 03:00 in Berlin, send an event to all subscribers of report.due.
-  hearth schedule create nightly --cron '0 3 * * *' --time-zone Europe/Berlin --event report.due --missed once
+  # Every night at 03:00 in Berlin, send an event to all subscribers of
+  # report.due.
+  hearth schedule create nightly --cron '0 3 * * *' \\
+    --time-zone Europe/Berlin --event report.due --missed once
   # Every 30 seconds, send an event to one function.
-  hearth schedule create poll --every 30s --function poll --data '{\"queue\":\"orders\"}'
+  hearth schedule create poll --every 30s --function poll \\
+    --data '{\"queue\":\"orders\"}'
 
 Exit codes:
   0 created, 1 refused, 64 invalid usage or value, 69 no response, 77 not authorised";
@@ -54,7 +58,7 @@ pub struct CreateArgs {
     function: Option<(FunctionId, Option<AliasName>)>,
 
     /// Data of the event, any JSON [default: the schedule's ID and the time of the slot]
-    #[arg(long, value_name = "JSON")]
+    #[arg(long, visible_alias = "payload", value_name = "JSON")]
     data: Option<String>,
 
     /// What to do with slots that no node could fire in time: skip them (`skip`), or fire only the last one, late (`once`) [default: skip]
@@ -75,7 +79,7 @@ pub struct CreateArgs {
 
     /// Replace the record of an existing schedule
     #[arg(long)]
-    update: bool,
+    pub(crate) update: bool,
 }
 
 /// Creates the schedule, or replaces its record.
@@ -93,6 +97,14 @@ pub(super) async fn run(
         .map_err(|error| Failure::usage(error.to_string()))?;
     let id = args.id.as_str();
     let (all, one) = (super::all(options), super::one(options, id));
+    options
+        .warnings
+        .add_repeated_keys("--metadata", &args.metadata);
+    let previous = if args.update {
+        Some(Previous::read(options, &one).await?)
+    } else {
+        None
+    };
     let call = match args.update {
         true => Call::new(Method::PUT, &one, Some(body)),
         false => Call::new(Method::POST, &all, Some(body)),
@@ -114,6 +126,10 @@ pub(super) async fn run(
             }
             _ => failure,
         });
+    }
+    if let Some(previous) = previous {
+        let subject = format!("schedule {id} in space {}", options.space);
+        previous.report(options, &subject, &answer, console)?;
     }
     if options.json {
         return Ok(console.json(&answer.text())?);

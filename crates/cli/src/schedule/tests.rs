@@ -72,7 +72,10 @@ fn an_update_replaces_and_says_how_to_create() {
         "{}",
         outcome.out
     );
-    assert_eq!(server.request().line, "PUT /v1/spaces/default/schedules/a");
+    assert_eq!(
+        server.last_request().line,
+        "PUT /v1/spaces/default/schedules/a"
+    );
     let refused = r#"{"errors":[{"message":"Schedule \"a\" not found."}]}"#;
     let server = Server::new(&[("404 Not Found", &[], refused)]);
     let outcome = server.run("schedule create a --every 1s --event e --update");

@@ -12,8 +12,13 @@ fn commands(wanted: SpaceUse) -> Vec<String> {
     commands
 }
 
+/// The commands that act on one space.
+pub(crate) fn commands_with_space() -> Vec<String> {
+    [commands(SpaceUse::Selects), commands(SpaceUse::Narrows)].concat()
+}
+
 /// A valid command line for a command.
-fn line(command: &str) -> String {
+pub(crate) fn line(command: &str) -> String {
     let arguments = match command {
         "function register" => "f --url http://a.example",
         "releases" => "shop",

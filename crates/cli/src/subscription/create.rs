@@ -15,22 +15,28 @@ use crate::options::{Options, function_and_alias, pair};
 
 const EXAMPLES: &str = "\
 Examples:
-  # HTTP requests to the events API: GET /users/7 invokes hello with the parameter id.
+  # HTTP requests to the events API: GET /users/7 invokes hello with the
+  # parameter id.
   hearth subscription create http hello --method GET --path /users/:id
-  # HTTP requests to the version that the alias prod selects, so that `hearth rollback hello prod` moves them.
+  # HTTP requests to the version that the alias prod selects, so that
+  # `hearth rollback hello prod` moves them.
   hearth subscription create http hello:prod --method GET --path /
   # HTTP requests from web pages of one origin.
-  hearth subscription create http hello --method POST --path /users --cors-origin https://shop.example
+  hearth subscription create http hello --method POST --path /users \\
+    --cors-origin https://shop.example
   # HTTP requests that the function who-calls authorises.
-  hearth subscription create http hello --method GET --path /account --authorizer who-calls
+  hearth subscription create http hello --method GET --path /account \\
+    --authorizer who-calls
   # A custom event, and all events whose names begin with `user.`.
   hearth subscription create user.created welcome
   hearth subscription create 'user.*' audit --filter source=/shop
   # An event that expires after one minute.
-  hearth subscription create price.changed ticker --attempts 3 --max-age-seconds 60
+  hearth subscription create price.changed ticker --attempts 3 \\
+    --max-age-seconds 60
   # Direct invocations through the events API.
   hearth subscription create invoke hello
-  # An event type whose events hello answers directly; with --type async they are queued.
+  # An event type whose events hello answers directly; with --type async
+  # they are queued.
   hearth event-type create order.placed
   hearth subscription create order.placed hello --type sync --path /orders
 
@@ -151,6 +157,9 @@ pub(super) async fn run(
         Subscription::parse(options.space.as_str(), &body)
             .map_err(|error| Failure::usage(error.to_string()))?;
     }
+    options
+        .warnings
+        .add_repeated_keys("--metadata", &args.metadata);
     let path = super::path(options);
     let call = Call::new(Method::POST, &path, Some(body));
     let answer = Api::config(options)?.call(call).await?.accept()?;

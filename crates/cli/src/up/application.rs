@@ -59,6 +59,14 @@ pub(super) async fn run(
     }
     let options = &application.select_space(options)?;
     application.check_buildable(args.process)?;
+    for warning in application
+        .functions
+        .iter()
+        .filter_map(Manifest::ignored_check_field)
+    {
+        options.warnings.add(&warning);
+    }
+    options.warnings.print(console);
     let mut unbuilt = Builds::new();
     for function in &application.functions {
         let image = format!("{}:{UNBUILT}", function.image_name()?);
@@ -106,7 +114,7 @@ pub(super) async fn run(
         Box::pin(deploy.send(&spec, images, console)).await
     };
     let plan = plan.map_err(explain)?;
-    release::finish(options, &application.name, plan, console).await?;
+    release::finish(options, &application.name, plan, args.dry_run, console).await?;
     if !args.dry_run && !options.json {
         deploy.print_urls(&spec, console).await?;
     }

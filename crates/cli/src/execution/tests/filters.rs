@@ -131,7 +131,13 @@ fn execution_that_ends_before_its_cancellation_is_no_failure() {
     ]);
     let outcome = server.run("execution cancel --all --status queued --yes");
     check_ok(&outcome, "cancelled: 1\n");
-    assert_eq!(outcome.err, "already ended: 1\n");
+    assert!(
+        outcome
+            .err
+            .starts_with("executions to cancel in space default: "),
+        "{outcome:?}"
+    );
+    assert!(outcome.err.ends_with("already ended: 1\n"), "{outcome:?}");
     let expected = [1, 2].map(|number| format!("DELETE {PATH}/{}", id(number)));
     assert_eq!(changes(&server), expected);
 }

@@ -74,7 +74,7 @@ fn an_unknown_function_fails() {
         (outcome.code, outcome.err.as_str()),
         (
             1,
-            "hearth: Function \"hello\" not found.\nhint: for an application, name one of its functions, which `hearth app list` shows; `hearth logs` alone searches the whole space\nhint: if a release has removed the function, read its logs without --follow\n"
+            "hearth: Function \"hello\" not found.\nhint: for an application, use `hearth logs --app NAME`; `hearth logs` alone searches the whole space\nhint: if a release has removed the function, read its logs without --follow\n"
         )
     );
 }
@@ -194,7 +194,7 @@ fn search_of_a_space_shows_functions_and_names_missing_nodes() {
         server.request().line,
         "GET /v1/spaces/default/logs?search=keyerror%3A&untilMs=1000"
     );
-    for line in ["logs --search x --follow", "logs f -f --until 1h"] {
+    for line in ["logs f --app shop", "logs f -f --until 1h"] {
         assert!(parse(line).is_err(), "{line}");
     }
 }
@@ -223,5 +223,40 @@ fn unknown_function_points_to_the_functions_of_applications() {
     let body = r#"{"errors":[{"message":"Function \"shop\" not found."}]}"#;
     let server = Server::new(&[("404 Not Found", &[], body)]);
     let err = server.run("function logs shop").err;
-    assert!(err.contains("`hearth app list`"), "{err}");
+    assert!(err.contains("`hearth logs --app NAME`"), "{err}");
+}
+
+#[test]
+fn functions_of_an_application_or_a_space_are_merged_by_time() {
+    let application = r#"{"space":"default","name":"shop","functions":{"api":1,"web":1}}"#;
+    let space = r#"{"functions":[{"functionId":"api"},{"functionId":"web"}]}"#;
+    for (line, listing, expected) in [
+        ("logs -f", space, "api web api web"),
+        ("logs --app shop", application, "api web api web"),
+        ("logs --app shop -f --tail 3", application, "web api web"),
+    ] {
+        let outcome = Server::new(&[("200 OK", &[], listing), ("200 OK", &[], LINES)]).run(line);
+        let ids: Vec<_> = outcome
+            .out
+            .lines()
+            .filter_map(|line| line.split(' ').nth(1))
+            .collect();
+        assert_eq!(
+            (outcome.code, ids.join(" ").as_str()),
+            (0, expected),
+            "{outcome:?}"
+        );
+    }
+}
+
+#[test]
+fn following_a_space_prints_new_lines() {
+    let space = r#"{"functions":[{"functionId":"web"}]}"#;
+    let server = Server::new(&[
+        ("200 OK", &[], space),
+        ("200 OK", &[], LINES),
+        ("200 OK", &[], ""),
+    ]);
+    let outcome = server.run("logs -f --tail 0");
+    assert_eq!(outcome.out.matches(" web n1 ").count(), 2, "{outcome:?}");
 }

@@ -81,6 +81,20 @@ fn fields_decide_about_check_and_defaults() {
     ] {
         assert_eq!(of(fields).check, expected, "{fields}");
     }
+    for (fields, expected) in [
+        ("", None),
+        ("eventFormat = 'raw'", None),
+        ("contract = 'stdio'\nhealth = '/h'", None),
+        ("health = '/h'", Some(VersionCheck::Health("/h".to_owned()))),
+        ("trial = true", invoke(Value::Null)),
+        ("payload = 7", invoke(json!(7))),
+        ("payload = 7\ntrial = false", None),
+        ("events = ['a.b']", invoke(Value::Null)),
+        ("domains = ['a.example']", responds()),
+    ] {
+        let job = format!("schedules = [{{ every = '1h' }}]\n{fields}");
+        assert_eq!(of(&job).check, expected, "{job}");
+    }
     let lambda = of("domains = ['a.example']\ncontract = 'lambda'").function;
     assert_eq!(lambda["eventFormat"], "apigateway-v2");
     assert!(!lambda.contains_key("limits"));

@@ -241,3 +241,27 @@ fn local_command_is_told_what_does_not_apply() {
     assert!(record["volumes"].is_null() && record["needs"].is_null());
     assert_eq!(record["scaling"]["max"], 1);
 }
+
+#[test]
+fn check_that_does_not_run_gets_a_warning() {
+    for (fields, field) in [
+        ("domains = ['a.example']\npayload = 1", "payload"),
+        ("durable = true\ntrial = true", "trial"),
+        (
+            "contract = 'stdio'\nhealth = '/h'\nschedules = [{ every = '1h' }]",
+            "health",
+        ),
+    ] {
+        let work = Work::new(&format!(
+            "app = 'shop'\n[functions.f]\nprocess.command = ['f']\n{fields}"
+        ));
+        let capabilities = Vec::from_iter((field == "health").then_some(super::NO_CAPABILITIES));
+        let server = Server::new(&[capabilities, vec![SAME]].concat());
+        let outcome = work.run(&server, "up", "--process --dry-run");
+        let expected = format!("functions.f.{field} is ignored");
+        assert!(
+            outcome.code == 0 && outcome.err.contains(&expected),
+            "{outcome:?}"
+        );
+    }
+}

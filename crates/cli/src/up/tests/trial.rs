@@ -13,6 +13,7 @@ use crate::up::trial::Trial;
 type Response = (&'static str, &'static [&'static str], &'static str);
 
 const EXISTING: Response = ("200 OK", &["etag: \"41\""], OURS);
+const NO_SCHEDULES: Response = ("200 OK", &[], r#"{"schedules":[]}"#);
 const REGISTERED: Response = ("201 Created", &["etag: \"50\""], "{}");
 const TAKEN: Response = (
     "400 Bad Request",
@@ -253,21 +254,18 @@ fn web_application_is_tried_with_get() {
     ] {
         let work = Work::new(&SHORT.replace("payload = \"Ada\"", field));
         let empty: Response = ("200 OK", &[], "");
-        let responses: [Response; 5] = [
-            super::NO_CAPABILITIES,
-            EXISTING,
-            REGISTERED,
-            ("200 OK", &[], answer),
-            empty,
-        ];
-        // Only `health` makes the command ask for the capabilities.
-        let asked = usize::from(field.starts_with("health"));
-        let server = Server::new(&responses[1 - asked..]);
+        // With `health` the command asks for the capabilities, and without it for the schedules.
+        let [first, second] = if field.starts_with("health") {
+            [super::NO_CAPABILITIES, EXISTING]
+        } else {
+            [EXISTING, NO_SCHEDULES]
+        };
+        let server = Server::new(&[first, second, REGISTERED, ("200 OK", &[], answer), empty]);
         let outcome = work.run(&server, "up", "--process");
         assert_eq!(outcome.code, code, "{field}, {answer}: {}", outcome.err);
         let requests = server.requests();
-        assert_eq!(requests[2 + asked].line, check);
-        assert_eq!(body(&requests[2 + asked]), json!({ "path": path }));
+        assert_eq!(requests[3].line, check);
+        assert_eq!(body(&requests[3]), json!({ "path": path }));
         assert_eq!(lines(&requests).contains(&PUT), code == 0);
     }
 }
@@ -276,10 +274,18 @@ fn web_application_is_tried_with_get() {
 fn node_of_an_earlier_version_invokes_a_web_application() {
     let work = Work::new(&SHORT.replace("payload = \"Ada\"", "eventFormat = \"raw\""));
     let unknown: Response = ("404 Not Found", &[], "404 page not found\n");
-    let server = Server::new(&[EXISTING, REGISTERED, unknown, ANSWERED, DELETED, UPDATED]);
+    let server = Server::new(&[
+        EXISTING,
+        NO_SCHEDULES,
+        REGISTERED,
+        unknown,
+        ANSWERED,
+        DELETED,
+        UPDATED,
+    ]);
     let outcome = work.run(&server, "up", "--process");
     assert_eq!(outcome.code, 0, "{}", outcome.err);
-    assert_eq!(lines(&server.requests()[3..]), [INVOKE, DELETE, PUT]);
+    assert_eq!(lines(&server.requests()[4..]), [INVOKE, DELETE, PUT]);
 }
 
 #[test]
@@ -326,4 +332,19 @@ async fn ctrl_c_deletes_the_candidate() {
     let message = "stopped by Ctrl-C; the version before it stays in service";
     assert_eq!(failure.message, message);
     assert_eq!(lines(&server.requests()), [POST, INVOKE, DELETE]);
+}
+
+#[test]
+fn single_function_with_only_schedules_is_not_invoked() {
+    let triggers = r#"{"schedules":[{"functionId":"greet"}],"subscriptions":[{"functionId":"other"}],"domains":[]}"#;
+    let server = Server::new(&[EXISTING, ("200 OK", &[], triggers)]);
+    let work = Work::new(&SHORT.replace("payload = \"Ada\"\n", ""));
+    let outcome = work.run(&server, "up", "--process");
+    assert!(
+        outcome.code == 0 && outcome.err.contains("trial = true"),
+        "{outcome:?}"
+    );
+    let mut requests = server.requests();
+    requests.retain(|request| !request.line.starts_with("GET"));
+    assert_eq!(lines(&requests), [PUT]);
 }

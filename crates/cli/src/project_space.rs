@@ -1,0 +1,173 @@
+//! What the `space` of `./hearth.toml` means for a command that has neither `--space` nor `HEARTH_SPACE`.
+//!
+//! Some commands default to that space. The others keep their own default, so they could hit a record of the same name that belongs
+//! to another application. They print a warning or, if they remove or replace something, fail.
+
+use std::path::Path;
+
+use protocol::Space;
+
+use crate::admin::AdminCommand;
+use crate::alias::AliasCommand;
+use crate::app::AppCommand;
+use crate::certificate::CertificateCommand;
+use crate::command::Command;
+use crate::console::Console;
+use crate::dead_letter::DeadLetterCommand;
+use crate::domain::DomainCommand;
+use crate::event_type::EventTypeCommand;
+use crate::execution::ExecutionCommand;
+use crate::failure::Failure;
+use crate::function::FunctionCommand;
+use crate::image::ImageCommand;
+use crate::manifest::{self, Project};
+use crate::options::Options;
+use crate::schedule::ScheduleCommand;
+use crate::secret::SecretCommand;
+use crate::space::SpaceCommand;
+use crate::subscription::SubscriptionCommand;
+use crate::trust::TrustCommand;
+use crate::version::VersionCommand;
+use crate::volume::VolumeCommand;
+
+const INVALID_FILE_HINT: &str =
+    "hearth.toml selects the space: correct it, or name the space with --space";
+
+/// Returns the options with the space that the command uses in this directory.
+///
+/// # Errors
+/// When a destructive command would use another space than the manifest names, or the manifest is needed and invalid.
+pub(crate) fn select(
+    options: Options,
+    command: &Command,
+    dir: &Path,
+    console: &mut Console<'_>,
+) -> Result<Options, Failure> {
+    if options.chosen_space().is_some()
+        || !uses_default_space(command)
+        || !dir.join(manifest::FILE).is_file()
+    {
+        return Ok(options);
+    }
+    let is_destructive = is_destructive(command);
+    if options.selected_space.is_none() && follows_manifest(command) {
+        return match Project::read(dir, None, console) {
+            Ok(Project::Application(application)) => application.select_space(&options),
+            Err(failure) if is_destructive || matches!(command, Command::Run(_)) => {
+                Err(failure.hint(INVALID_FILE_HINT))
+            }
+            // Commands that only read must work while the file is being edited.
+            _ => Ok(options),
+        };
+    }
+    let named = match manifest::named_space(dir, console) {
+        Ok(Some(named)) => named,
+        Err(failure) if is_destructive => return Err(failure.hint(INVALID_FILE_HINT)),
+        _ => return Ok(options),
+    };
+    let space = &options.space;
+    // Without a selected space, an admin purges the dead letters of all spaces.
+    let may_use_all = matches!(command, Command::DeadLetter(_))
+        && options.selected_space.is_none()
+        && *space == Space::default_space();
+    let (target, flag) = if may_use_all {
+        ("every space".to_owned(), "--all-spaces".to_owned())
+    } else if named == space.as_str() {
+        return Ok(options);
+    } else {
+        (format!("space {space}"), format!("--space {space}"))
+    };
+    if is_destructive {
+        let message =
+            format!("./hearth.toml names space {named}, but this command would act on {target}");
+        return Err(Failure::usage(message).hint(format!(
+            "nothing was changed; add --space {named} or {flag}"
+        )));
+    }
+    options.warnings.add(&format!("using {target}, although ./hearth.toml names space {named}; choose one with --space or HEARTH_SPACE"));
+    Ok(options)
+}
+
+/// Whether the command defaults to the manifest's space, unless the context has one.
+fn follows_manifest(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::Logs(_) | Command::Calls(_) | Command::Secret(_) | Command::Run(_)
+    )
+}
+
+/// False for commands that concern no single space, or that read the manifest themselves.
+fn uses_default_space(command: &Command) -> bool {
+    match command {
+        Command::Logs(args) | Command::Function(FunctionCommand::Logs(args)) => {
+            args.environment.is_none()
+        }
+        Command::Calls(args) => args.environment.is_none(),
+        Command::Run(args) => args.environment.is_none(),
+        Command::Releases(args) => !args.reads_manifest(),
+        Command::Rollback(args) => !args.reads_manifest(),
+        Command::Audit(args) => !args.all,
+        Command::Volume(VolumeCommand::List { all }) => !all,
+        Command::Volume(VolumeCommand::Restore(args)) => !args.all,
+        Command::Volume(command) => !matches!(command, VolumeCommand::Password { .. }),
+        Command::Certificate(command) => !matches!(command, CertificateCommand::Acme(_)),
+        Command::Image(ImageCommand::List(args)) => !args.imported,
+        Command::Image(ImageCommand::Delete(args)) => !args.imported,
+        Command::DeadLetter(DeadLetterCommand::Purge(args) | DeadLetterCommand::Redrive(args)) => {
+            !args.spaces.all_spaces
+        }
+        Command::Admin(AdminCommand::Join(_) | AdminCommand::Leave(_))
+        | Command::Alias(_)
+        | Command::App(_)
+        | Command::Delete(_)
+        | Command::Domain(_)
+        | Command::Emit(_)
+        | Command::EventType(_)
+        | Command::Execution(_)
+        | Command::Function(_)
+        | Command::Invoke(_)
+        | Command::List
+        | Command::Schedule(_)
+        | Command::Secret(_)
+        | Command::Space(SpaceCommand::Get | SpaceCommand::Set(_))
+        | Command::Subscription(_)
+        | Command::Trust(_)
+        | Command::Version { command: Some(_) } => true,
+        _ => false,
+    }
+}
+
+/// Whether the command can remove or replace something.
+fn is_destructive(command: &Command) -> bool {
+    match command {
+        Command::Function(FunctionCommand::Register(args)) => args.update,
+        Command::Schedule(ScheduleCommand::Create(args)) => args.update,
+        Command::Rollback(args) => !args.dry_run,
+        Command::Execution(ExecutionCommand::Cancel(args)) => !args.is_dry_run(),
+        Command::Volume(VolumeCommand::Restore(args)) => args.new_name.is_none(),
+        Command::Secret(command) => !matches!(command, SecretCommand::List),
+        Command::Admin(AdminCommand::Leave(_))
+        | Command::Alias(AliasCommand::Set(_) | AliasCommand::Delete(_))
+        | Command::App(AppCommand::Delete(_))
+        | Command::Certificate(CertificateCommand::Upload(_) | CertificateCommand::Remove(_))
+        | Command::DeadLetter(DeadLetterCommand::Purge(_))
+        | Command::Delete(_)
+        | Command::Domain(DomainCommand::Remove(_))
+        | Command::EventType(EventTypeCommand::Delete(_))
+        | Command::Execution(ExecutionCommand::Fail(_))
+        | Command::Function(FunctionCommand::Delete(_))
+        | Command::Image(ImageCommand::Delete(_))
+        | Command::Schedule(ScheduleCommand::Delete(_))
+        | Command::Space(SpaceCommand::Set(_))
+        | Command::Subscription(SubscriptionCommand::Delete(_))
+        | Command::Trust(TrustCommand::Remove { .. })
+        | Command::Version {
+            command: Some(VersionCommand::Delete(_)),
+        }
+        | Command::Volume(VolumeCommand::Move { .. } | VolumeCommand::Delete { .. }) => true,
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,138 @@
+use super::*;
+use crate::scope::tests::{commands_with_space, line};
+use crate::testing::parse;
+
+const BLOG: &str = "app = 'blog'\nspace = 'blog'\n[functions.web]\n";
+
+/// Returns the selected space, followed by any warnings.
+fn select_with(manifest: &str, line: &str, adjust: fn(&mut Options)) -> Result<String, Failure> {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join(manifest::FILE), manifest).unwrap();
+    let mut parsed = parse(line).unwrap();
+    adjust(&mut parsed.options);
+    if let Some(space) = parsed.options.selected_space.clone() {
+        parsed.options.space = space;
+    }
+    let mut err = Vec::new();
+    let mut console = Console {
+        out: &mut std::io::sink(),
+        err: &mut err,
+        input: &mut std::io::empty(),
+        is_terminal: false,
+        is_watched: false,
+    };
+    let options = select(parsed.options, &parsed.command, dir.path(), &mut console)?;
+    options.warnings.print(&mut console);
+    let shown = format!("{} {}", options.space, String::from_utf8_lossy(&err));
+    Ok(shown.trim_end().to_owned())
+}
+
+fn no_space(_: &mut Options) {}
+
+fn variable(options: &mut Options) {
+    options.selected_space = Some("shop".parse().unwrap());
+}
+
+fn context(options: &mut Options) {
+    variable(options);
+    options.is_space_from_context = true;
+}
+
+/// Finds commands by their verbs, so that it also covers future ones.
+#[test]
+fn destructive_commands_need_a_choice_between_two_spaces() {
+    let verbs = "delete remove purge cancel fail restore move rollback leave set upload import";
+    let mut commands = commands_with_space();
+    commands.retain(|command| verbs.split(' ').any(|verb| command.ends_with(verb)));
+    assert!(commands.len() > 20, "{commands:?}");
+    let mut lines: Vec<_> = commands.iter().map(|command| line(command)).collect();
+    lines.extend(
+        ["function register", "schedule create"].map(|command| line(command) + " --update"),
+    );
+    lines.push("rollback blog".to_owned());
+    for line in lines {
+        let failure = select_with(BLOG, &line, context).expect_err(&line);
+        assert!(
+            failure.to_string().contains("--space blog or --space shop"),
+            "{failure}"
+        );
+        let by_default = select_with(BLOG, &line, no_space).ok();
+        assert_eq!(
+            by_default.as_deref(),
+            line.starts_with("secret").then_some("blog"),
+            "{line}"
+        );
+        assert_eq!(select_with(BLOG, &line, variable).unwrap(), "shop");
+        assert_eq!(
+            select_with(BLOG, &format!("{line} --space shop"), no_space).unwrap(),
+            "shop"
+        );
+        assert_eq!(
+            select_with(&BLOG.replace("blog", "shop"), &line, context).unwrap(),
+            "shop"
+        );
+        assert_eq!(
+            select_with("functionId = 'f'", &line, no_space).unwrap(),
+            "default"
+        );
+    }
+}
+
+#[test]
+fn other_commands_keep_their_space_and_warn() {
+    for line in [
+        "list",
+        "invoke f",
+        "volume restore data --as copy",
+        "execution cancel --all --dry-run",
+    ] {
+        let selected = select_with(BLOG, line, no_space).unwrap();
+        assert!(
+            selected.starts_with("default warning: using space default"),
+            "{line}: {selected}"
+        );
+    }
+    for line in [
+        "up",
+        "rollback",
+        "cluster",
+        "image delete i --imported",
+        "volume restore --all --node-is-off n1",
+        "dead-letter purge --all --all-spaces",
+    ] {
+        assert_eq!(
+            select_with(BLOG, line, no_space).unwrap(),
+            "default",
+            "{line}"
+        );
+    }
+}
+
+#[test]
+fn purge_of_all_spaces_exceeds_even_the_default_space() {
+    let manifest = BLOG.replace("blog", "default");
+    let failure = select_with(&manifest, "dead-letter purge --all", no_space).unwrap_err();
+    assert!(failure.to_string().contains("--all-spaces"), "{failure}");
+}
+
+#[test]
+fn broken_manifest_refuses_commands_that_change_or_run_something() {
+    for (line, is_rejected) in [
+        ("run web -- ls", true),
+        ("secret set db", true),
+        ("secret import .env", true),
+        ("secret delete db", true),
+        ("volume restore data", true),
+        ("secret delete db --space team", false),
+        ("secret list", false),
+        ("logs web", false),
+        ("list", false),
+    ] {
+        let selected = select_with("space = 'team'\n[functions.web\n", line, no_space);
+        assert_eq!(selected.is_err(), is_rejected, "{line}");
+        if let Err(failure) = selected {
+            assert!(failure.message.contains("hearth.toml"), "{failure}");
+            assert!(failure.to_string().contains("--space"), "{failure}");
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! Reports which fields of a record an update has changed or removed. Values are never printed, because they may be confidential.
+
+use std::io;
+
+use serde_json::Value;
+
+use crate::api::{Answer, Api, Call};
+use crate::console::Console;
+use crate::failure::Failure;
+use crate::options::Options;
+
+/// Fields of responses that the node maintains.
+const DERIVED: [&str; 5] = ["next", "last", "previous", "revision", "updatedAtMs"];
+
+/// A record before its update; `null` if it does not exist, or the caller may not read it.
+pub(crate) struct Previous(pub(crate) Value);
+
+/// The paths of the fields that have lost their values, such as `provider.env.MODE`.
+#[derive(Default)]
+pub(crate) struct FieldChanges {
+    changed: Vec<String>,
+    removed: Vec<String>,
+}
+
+impl Previous {
+    /// Reads a record from the config API.
+    ///
+    /// # Errors
+    /// When the node does not respond.
+    pub(crate) async fn read(options: &Options, path: &[&str]) -> Result<Self, Failure> {
+        let answer = Api::config(options)?.call(Call::get(path)).await?;
+        let record = answer.accept().and_then(|answer| answer.json());
+        Ok(Self(record.unwrap_or_default()))
+    }
+
+    /// Compares it with the response to the update, which also has the fields that the node has kept or filled in.
+    ///
+    /// # Errors
+    /// When the write fails.
+    pub(crate) fn report(
+        &self,
+        options: &Options,
+        subject: &str,
+        updated: &Answer,
+        console: &mut Console<'_>,
+    ) -> io::Result<()> {
+        let Ok(record) = updated.json::<Value>() else {
+            return Ok(());
+        };
+        let changes = FieldChanges::between(&self.0, &record);
+        changes.warn_of_removed(options, subject);
+        if !changes.changed.is_empty() {
+            writeln!(
+                console.err,
+                "changed fields of {subject}: {}",
+                changes.changed.join(", ")
+            )?;
+        }
+        Ok(())
+    }
+}
+
+impl FieldChanges {
+    pub(crate) fn between(before: &Value, after: &Value) -> Self {
+        let mut changes = Self::default();
+        changes.compare("", before, after);
+        changes
+    }
+
+    pub(crate) fn warn_of_removed(&self, options: &Options, subject: &str) {
+        if !self.removed.is_empty() {
+            let fields = self.removed.join(", ");
+            options.warnings.add(&format!(
+                "the update removed fields that it did not set from {subject}: {fields}"
+            ));
+        }
+    }
+
+    fn compare(&mut self, prefix: &str, before: &Value, after: &Value) {
+        for (name, old) in before.as_object().into_iter().flatten() {
+            let path = format!("{prefix}{name}");
+            let new = &after[name];
+            if old.is_null() || old == new || DERIVED.contains(&path.as_str()) {
+                continue;
+            }
+            if old
+                .as_object()
+                .is_some_and(|fields| !fields.is_empty() || new.is_object())
+            {
+                self.compare(&format!("{path}."), old, new);
+            } else if new.is_null() {
+                self.removed.push(path);
+            } else {
+                self.changed.push(path);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::testing::Server;
+
+    #[test]
+    fn updates_name_changed_and_removed_fields_without_values() {
+        let before = r#"{"env":{"A":"hidden","B":"1"},"limits":{"queued":9},"next":"1","same":1}"#;
+        let after = r#"{"env":{"B":"2"},"next":"2","same":1,"added":1}"#;
+        for (line, subject) in [
+            (
+                "function register f --image i --update",
+                "function f in space default",
+            ),
+            (
+                "schedule create s --every 1m --event e --update",
+                "schedule s in space default",
+            ),
+            (
+                "alias set f live --version 1",
+                "alias f:live in space default",
+            ),
+            ("space set --rate 1 --space team", "space team"),
+            ("admin set-limits 7 --rate 1", "user 7"),
+            (
+                "certificate acme enable --email a@example.com",
+                "the cluster",
+            ),
+        ] {
+            let outcome = Server::new(&[("200 OK", &[], before), ("200 OK", &[], after)]).run(line);
+            let expected = format!(
+                "changed fields of {subject}: env.B\nwarning: the update removed fields that it did not set from {subject}: env.A, limits.queued\n"
+            );
+            assert_eq!((outcome.code, outcome.err), (0, expected), "{line}");
+
+            let write_only =
+                Server::new(&[("403 Forbidden", &[], before), ("200 OK", &[], after)]).run(line);
+            assert_eq!(
+                (write_only.code, write_only.err.as_str()),
+                (0, ""),
+                "{line}"
+            );
+        }
+    }
+}

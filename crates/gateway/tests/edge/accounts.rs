@@ -19,6 +19,7 @@ use crate::support::{Answer, Call, PATIENCE, Sandbox};
 
 mod audit;
 mod aws_logs;
+mod privileges;
 mod revocation;
 mod shares;
 mod viewers;

@@ -31,6 +31,8 @@ pub enum Origin {
     Environment(String),
     /// A flag on the command line.
     Flag,
+    /// The error was found after the sources were merged, for example in a file that the setting names.
+    Unknown,
 }
 
 impl Error {
@@ -43,7 +45,7 @@ impl Error {
             key: key.into(),
             value: value.to_string(),
             expected: expected.into(),
-            origin: Origin::Default,
+            origin: Origin::Unknown,
         }
     }
 
@@ -69,8 +71,8 @@ impl fmt::Display for Error {
         }
         write!(f, "setting {key} is {value}")?;
         match origin {
-            Origin::Default if value == NOT_SET => {}
-            Origin::Default => write!(f, " (by default)")?,
+            Origin::Default if value != NOT_SET => write!(f, " (by default)")?,
+            Origin::Default | Origin::Unknown => {}
             Origin::File(path) => write!(f, " (file {})", path.display())?,
             Origin::Environment(name) => write!(f, " (environment variable {name})")?,
             Origin::Flag => write!(f, " (flag)")?,

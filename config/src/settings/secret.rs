@@ -51,11 +51,8 @@ pub(super) fn read(
     let text = input::read_text(file).map_err(|error| unreadable(file, key, &error))?;
     let text = text.trim();
     if text.len() < len_min {
-        let expected = format!(
-            "a file with a secret of at least {len_min} bytes, found {}",
-            text.len()
-        );
-        return Err(Error::new(key, file.display(), expected));
+        let expected = format!("a secret of at least {len_min} bytes, found {}", text.len());
+        return Err(invalid_content(file, key, expected));
     }
     Ok(Some(Secret::new(text)))
 }
@@ -71,34 +68,35 @@ pub(super) fn read_lines(
         return Ok(Vec::new());
     };
     let text = input::read_cluster_secrets(file).map_err(|error| unreadable(file, key, &error))?;
-    let lines: Vec<&str> = text
-        .lines()
-        .map(str::trim)
-        .filter(|line| !line.is_empty())
+    let lines: Vec<(usize, &str)> = (1..)
+        .zip(text.lines().map(str::trim))
+        .filter(|(_, line)| !line.is_empty())
         .collect();
-    let wrong = |expected: String| Err(Error::new(key, file.display(), expected));
+    let wrong = |expected: String| Err(invalid_content(file, key, expected));
     if lines.is_empty() || lines.len() > count_max {
         let found = lines.len();
         return wrong(format!(
-            "a file with 1 to {count_max} secrets, one per line, found {found}"
+            "1 to {count_max} secrets, one per line, found {found}"
         ));
     }
-    for (position, line) in lines.iter().enumerate() {
-        let number = position + 1;
+    for (position, (number, line)) in lines.iter().enumerate() {
         if line.len() < len_min {
             let found = line.len();
             return wrong(format!(
-                "a file with secrets of at least {len_min} bytes, one per line, found {found} in secret {number}"
+                "secrets of at least {len_min} bytes, but the secret on line {number} has only {found}; generate one with `openssl rand -base64 {len_min}`"
             ));
         }
-        if let Some(other) = lines[..position].iter().position(|other| other == line) {
-            let other = other + 1;
+        if let Some((earlier, _)) = lines[..position].iter().find(|(_, other)| other == line) {
             return wrong(format!(
-                "a file without duplicates, found secret {number} to be the same as secret {other}"
+                "different secrets, but line {number} repeats line {earlier}"
             ));
         }
     }
-    Ok(lines.into_iter().map(Secret::new).collect())
+    Ok(lines.iter().map(|(_, line)| Secret::new(*line)).collect())
+}
+
+fn invalid_content(file: &Path, key: &str, expected: String) -> Error {
+    Error::new(key, format!("the file \"{}\"", file.display()), expected)
 }
 
 fn unreadable(file: &Path, key: &str, error: &std::io::Error) -> Error {
@@ -145,10 +143,10 @@ mod tests {
             ("\n \n", "found 0"),
             ("abcd\nefgh\nijkl", "found 3"),
             (
-                "abcd\nefg",
-                "at least 4 bytes, one per line, found 3 in secret 2",
+                "abcd\n\nefg",
+                "secrets\", expected secrets of at least 4 bytes, but the secret on line 3 has only 3; generate",
             ),
-            ("abcd\nabcd", "found secret 2 to be the same as secret 1"),
+            ("abcd\nabcd", "line 2 repeats line 1"),
         ] {
             let error = error(text);
             assert!(error.contains(expected), "{text:?}: {error}");

@@ -1,5 +1,6 @@
 //! Sets the cluster time of `support::clock`. Nodes publish their clocks in the store, and each decides by `agreement`.
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -11,17 +12,19 @@ use protocol::time::duration_ms;
 use serde::{Deserialize, Serialize};
 use support::clock::{self, Offsets};
 use support::failure_log::{FailureLog, FailureSummary};
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::store::{Change, Entry, Follower, Listing, WatchEvent};
-use crate::{Settings, Store};
+use crate::{Keyring, Settings, Store};
 
 mod agreement;
+mod heartbeats;
 
 use agreement::{Agreement, Reading, Saved};
+pub use heartbeats::{Heartbeat, Heartbeats};
 
 /// A record's key ends with the ID of its node. Earlier versions use the same records for their schedules.
 const PREFIX: &str = "scheduler/clocks/";
@@ -52,11 +55,18 @@ struct Record {
     /// Whether the node has started or its clock was set, so that its earlier records are void. The others answer with theirs.
     #[serde(default)]
     is_new: bool,
+    /// Earlier versions do not write this.
+    #[serde(default)]
+    node: Option<Heartbeat>,
 }
 
 struct Keeper {
     store: Arc<dyn Store>,
     key: String,
+    node_name: String,
+    cluster_id: String,
+    keyring: watch::Receiver<Keyring>,
+    heartbeats: watch::Sender<Option<BTreeMap<String, Heartbeat>>>,
     file: PathBuf,
     interval: Duration,
     skew_max: Duration,
@@ -77,9 +87,10 @@ struct Keeper {
 pub async fn start(
     settings: &Settings,
     node_id: &NodeId,
+    keyring: watch::Receiver<Keyring>,
     store: &Arc<dyn Store>,
     (tracker, stop): (&TaskTracker, &CancellationToken),
-) {
+) -> Heartbeats {
     let own_us = clock::local_offset_us();
     clock::assume(own_us);
     let file = settings.node.data_dir.join(FILE);
@@ -87,6 +98,10 @@ pub async fn start(
     let keeper = Keeper {
         store: Arc::clone(store),
         key: format!("{PREFIX}{node_id}"),
+        node_name: settings.node.name.clone(),
+        cluster_id: settings.cluster.id.clone(),
+        keyring,
+        heartbeats: watch::Sender::default(),
         file,
         interval: settings.schedules.clock_interval,
         skew_max,
@@ -99,6 +114,7 @@ pub async fn start(
         skewed: FailureLog::default(),
         tracker: tracker.clone(),
     };
+    let heartbeats = keeper.heartbeats.subscribe();
     let (listed, has_listed) = oneshot::channel();
     let run = Box::pin(keeper.run(listed));
     tracker.spawn(stop.clone().run_until_cancelled_owned(run));
@@ -106,6 +122,7 @@ pub async fn start(
         // Otherwise the node is stopping.
         let _ = timeout(ANSWER_TIMEOUT * 2, clock::wait_until_known()).await;
     }
+    heartbeats
 }
 
 impl Keeper {
@@ -117,6 +134,7 @@ impl Keeper {
                 never = follow_own_clock() => match never {},
             };
             self.on_first_listing(&listing);
+            self.heartbeats.send_replace(Some(BTreeMap::new()));
             follower = Some(changes);
         }
         self.update();
@@ -178,6 +196,15 @@ impl Keeper {
         let Some(record) = parse(entry).filter(|_| entry.key != self.key) else {
             return;
         };
+        if let Some(node) = record.node
+            && !self.heartbeats.is_closed()
+        {
+            self.heartbeats.send_modify(|nodes| {
+                nodes
+                    .get_or_insert_default()
+                    .insert(entry.key.clone(), node);
+            });
+        }
         let boot_us = clock::boot_us();
         let reading = Reading {
             offset_us: agreement::offset_of(record.clock_ms, boot_us),
@@ -196,11 +223,15 @@ impl Keeper {
             clock_ms: clock::local_ms(),
             agreed_ms: self.agreement.is_confirmed().then(clock::now_ms),
             is_new: self.published_us.is_none(),
+            node: Some(Heartbeat {
+                name: self.node_name.clone(),
+                secret_ids: self.keyring.borrow().ids(&self.cluster_id),
+            }),
         };
         self.publishing_since = Instant::now();
         let intervals = u32::try_from(1 + self.agreement.peers() / PEERS_PER_INTERVAL);
         self.publish_at = Some(Instant::now() + self.interval * intervals.unwrap_or(1));
-        let value = serde_json::to_vec(&record).expect("numbers can be serialized");
+        let value = serde_json::to_vec(&record).expect("numbers and strings can be serialized");
         let (store, key) = (Arc::clone(&self.store), self.key.clone());
         Box::pin(async move {
             let written = store.put(&key, value.into(), None).await;

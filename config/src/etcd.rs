@@ -26,6 +26,7 @@ mod fault;
 mod health;
 mod listing;
 mod member;
+mod peer_port;
 mod snapshot;
 #[cfg(feature = "test-util")]
 pub mod testing;
@@ -38,6 +39,7 @@ pub use fault::{Fault, FaultKind};
 pub use health::{MemberHealth, MemberStatus};
 pub use listing::Listed;
 pub use member::Member;
+pub use peer_port::endpoints_with_peer_port;
 pub use snapshot::save_snapshot;
 
 /// The largest accepted answer: a page of a listing, or the events of one revision.

@@ -4,9 +4,12 @@ mod changes;
 mod data;
 mod function;
 mod process;
+mod readiness;
+mod server;
+mod supervisor;
+mod table;
 
 use std::ffi::OsString;
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -18,7 +21,10 @@ use config::store::embedded::EmbeddedStore;
 use serde_json::json;
 
 use self::function::Deployments;
-use self::process::{GuardedProcess, find_program, start_etcd};
+use self::process::{etcd_command, find_program};
+pub use self::readiness::report_readiness;
+use self::server::{Kind, Server};
+use self::supervisor::Supervisor;
 use crate::args::DevArguments;
 use crate::telemetry::Telemetry;
 use crate::{Node, NodeHandle, StartError, shutdown};
@@ -34,7 +40,7 @@ const PROJECT_DATA_DIR: &str = ".hearth";
 /// The directory of a cluster's nodes in that of the project. A single node has its files beside it.
 const CLUSTER_DIR: &str = "cluster";
 
-/// Runs until a signal arrives or a node fails.
+/// Runs until a signal arrives, or a node in this process fails.
 ///
 /// # Errors
 /// When a setting is invalid or a process does not start.
@@ -44,13 +50,21 @@ pub async fn run(arguments: &DevArguments) -> anyhow::Result<ExitCode> {
         .entry("process.allow".into())
         .or_insert_with(|| json!(true));
     let data_dir = data_dir(arguments.nodes, Settings::project_data_dir());
-    let settings = Settings::load_in(&data_dir, arguments.node.settings.as_deref(), &flags)?;
+    let mut settings = Settings::load_in(&data_dir, arguments.node.settings.as_deref(), &flags)?;
+    if arguments.nodes > 1
+        && settings.logs.level == Settings::default().logs.level
+        && !flags.contains_key("logs.level")
+    {
+        // This only affects the terminal. Nodes in their own processes write complete logs to files.
+        "warn".clone_into(&mut settings.logs.level);
+    }
     let telemetry = Telemetry::install(&settings)?;
     print_line(&format!(
         "data directory: {}",
         settings.node.data_dir.display()
     ));
     Box::pin(data::prepare(&settings.node.data_dir)).await?;
+    warn_about_ignored_flags(arguments);
     let deployments = Deployments::new(arguments, &settings);
     let result = match (arguments.nodes, find_program("etcd")) {
         (1, _) => Box::pin(run_in_process(vec![settings], &telemetry, deployments)).await,
@@ -85,6 +99,21 @@ pub fn exit_code(error: &anyhow::Error) -> u8 {
     }
 }
 
+fn warn_about_ignored_flags(arguments: &DevArguments) {
+    let given = &arguments.node;
+    for (flag, is_given) in [
+        ("--name", given.name.is_some()),
+        ("--seed", !given.seed.is_empty()),
+        ("--cluster-secret-file", given.cluster_secret_file.is_some()),
+    ] {
+        if is_given && arguments.nodes > 1 {
+            print_error(&format!(
+                "warning: {flag} is ignored, because `hearth dev --nodes` sets it for each node"
+            ));
+        }
+    }
+}
+
 /// The default data directory of this many nodes. A cluster has its own below that of the project; that of the first release has both.
 fn data_dir(nodes: u16, project: PathBuf) -> PathBuf {
     match nodes == 1 || !project.ends_with(PROJECT_DATA_DIR) {
@@ -109,6 +138,7 @@ async fn run_in_process(
         }
         None => None,
     };
+    let mut rows = Vec::new();
     for settings in all {
         let name = settings.node.name.clone();
         let schemes = settings.tls.schemes();
@@ -125,8 +155,20 @@ async fn run_in_process(
             config,
             ..
         } = handle.addresses();
-        print_addresses(&name, schemes, [functions, events, config]);
+        let urls = table::urls(schemes, [functions, events, config]);
+        rows.push((name, std::process::id(), urls));
         nodes.push(handle);
+    }
+    if let [(name, _, [functions, events, config])] = &rows[..] {
+        print_line(&format!(
+            "{name}: functions {functions}  events {events}  config {config}"
+        ));
+        print_line(&format!("{name}: console {config}/console/"));
+    } else {
+        table::print_nodes(&rows);
+        print_line(
+            "These nodes share one process, so a kill stops them all. To try failover, install etcd.",
+        );
     }
     let failed = futures_util::future::select_all(nodes.iter().map(|node| Box::pin(node.failed())));
     let addresses = nodes[0].addresses();
@@ -136,25 +178,16 @@ async fn run_in_process(
         _ = failed => true,
         never = deployments.run(addresses) => match never {},
     };
+    let start_error = nodes.iter().find_map(NodeHandle::late_start_error);
     futures_util::future::join_all(nodes.into_iter().map(NodeHandle::stop)).await;
+    if let Some(error) = start_error {
+        return Err(error.into());
+    }
     Ok(if has_failed {
         ExitCode::FAILURE
     } else {
         ExitCode::SUCCESS
     })
-}
-
-/// Prints the addresses of a node's functions, events and config APIs, and of its console.
-fn print_addresses(name: &str, schemes: [&str; 3], addresses: [SocketAddr; 3]) {
-    let [functions, events, config] = addresses;
-    print_line(&format!(
-        "{name}: functions {}://{functions}  events {}://{events}  config {}://{config}",
-        schemes[0], schemes[1], schemes[2]
-    ));
-    print_line(&format!(
-        "{name}: console {}://{config}/console/",
-        schemes[2]
-    ));
 }
 
 /// Starts each node as a separate process, and an etcd for them unless endpoints are configured.
@@ -165,61 +198,35 @@ async fn run_processes(
     etcd: Option<&Path>,
     deployments: Deployments,
 ) -> anyhow::Result<ExitCode> {
-    let base = &settings.node.data_dir;
-    let secret = secret_file(base)?;
-    let mut children: Vec<(String, GuardedProcess)> = Vec::new();
-    let endpoint = match etcd {
-        Some(etcd) => {
-            let (endpoint, child) = start_etcd(etcd, base)?;
-            children.push(("etcd".into(), child));
-            print_line(&format!("etcd: {endpoint}"));
-            Some(endpoint)
-        }
-        None => None,
+    let dir = &settings.node.data_dir;
+    let _lock = data::lock(dir)?;
+    let secret = secret_file(dir)?;
+    let mut flags = flags.clone();
+    let mut servers = Vec::new();
+    if let Some(etcd) = etcd {
+        let (url, command) = etcd_command(etcd, dir)?;
+        flags.insert("store.etcd.endpoints".into(), json!([url]));
+        servers.push(Server::new("etcd", Kind::Etcd { url }, command, dir)?);
+    }
+    let addresses = |node: &Settings| {
+        [
+            node.listen.functions,
+            node.listen.events,
+            node.listen.config,
+        ]
     };
     for number in 1..=arguments.nodes {
-        let node = node_settings(arguments, settings, flags, number)?;
-        let name = node.node.name.clone();
-        let mut command = node_arguments(arguments, &node, &secret);
-        if let Some(endpoint) = &endpoint {
-            command.extend(["--etcd".into(), endpoint.into()]);
-        }
-        let variables = vec![(shutdown::DEV_VARIABLE, "1".into())];
-        children.push((
-            name.clone(),
-            GuardedProcess::start_with(command, variables)?,
-        ));
-        let listen = &node.listen;
-        let addresses = [listen.functions, listen.events, listen.config];
-        print_addresses(&name, node.tls.schemes(), addresses);
+        let node = node_settings(arguments, settings, &flags, number)?;
+        let kind = Kind::Node {
+            urls: table::urls(node.tls.schemes(), addresses(&node)),
+            cluster_size: arguments.nodes,
+        };
+        let command = node_arguments(arguments, &node, &secret);
+        servers.push(Server::new(&node.node.name, kind, command, dir)?);
     }
-    let ended = futures_util::future::select_all(
-        children.iter_mut().map(|(_, child)| Box::pin(child.wait())),
-    );
-    // Those of n1.
-    let listen = &settings.listen;
-    let addresses = [listen.functions, listen.events, listen.config];
-    let ended = tokio::select! {
-        requested = shutdown::requested() => { requested?; None }
-        (_, index, _) = ended => Some(index),
-        never = deployments.run(addresses) => match never {},
-    };
-    let code = match ended {
-        Some(index) => {
-            print_line(&format!(
-                "{} exited: stopping all processes",
-                children[index].0
-            ));
-            ExitCode::FAILURE
-        }
-        None => ExitCode::SUCCESS,
-    };
-    // etcd was started first and is stopped last.
-    let (nodes, stores): (Vec<_>, Vec<_>) =
-        children.into_iter().partition(|(name, _)| name != "etcd");
-    futures_util::future::join_all(nodes.into_iter().map(|(_, child)| child.stop())).await;
-    futures_util::future::join_all(stores.into_iter().map(|(_, child)| child.stop())).await;
-    Ok(code)
+    // n1 has the configured addresses.
+    let deployments = Box::pin(deployments.run(addresses(settings)));
+    Box::pin(Supervisor { dir, servers }.run(deployments)).await
 }
 
 /// The settings of node `number`, with its own name, directory and ports.
@@ -265,10 +272,9 @@ fn node_settings(
         let port = port.context("the nodes need ports above 65535")?;
         flags.insert("listen.inner_port".into(), json!(port));
     }
-    flags.insert(
-        "cluster.seeds".into(),
-        json!([settings.listen.peer.to_string()]),
-    );
+    // Every node is a seed, so that a restarted node can join through any survivor.
+    let seeds = (0..arguments.nodes).map(|step| shift(settings.listen.peer, step));
+    flags.insert("cluster.seeds".into(), seeds.collect::<Result<_, _>>()?);
     flags.insert("cluster.secret_file".into(), json!(secret));
     Ok(Settings::load(arguments.node.settings.as_deref(), &flags)?)
 }
@@ -299,8 +305,27 @@ fn node_arguments(arguments: &DevArguments, node: &Settings, secret: &Path) -> V
     if let Some(host) = &node.docker.host {
         flag("--docker-host", host.into());
     }
-    if let Some(zone) = &arguments.node.zone {
-        flag("--zone", zone.into());
+    let given = &arguments.node;
+    for (name, value) in [
+        ("--zone", given.zone.as_ref().map(OsString::from)),
+        ("--advertise", given.advertise.as_ref().map(OsString::from)),
+        ("--auth", given.auth.as_ref().map(OsString::from)),
+        (
+            "--admin-token-file",
+            given.admin_token_file.as_ref().map(OsString::from),
+        ),
+        (
+            "--tls-cert-file",
+            given.tls_cert_file.as_ref().map(OsString::from),
+        ),
+        (
+            "--tls-key-file",
+            given.tls_key_file.as_ref().map(OsString::from),
+        ),
+    ] {
+        if let Some(value) = value {
+            flag(name, value);
+        }
     }
     for (name, value) in &arguments.node.label {
         flag("--label", format!("{name}={value}").into());
@@ -343,4 +368,9 @@ fn print_line(text: &str) {
     use std::io::Write;
     // Writing fails only if the reader has closed the pipe.
     let _ = writeln!(std::io::stdout(), "{text}");
+}
+
+fn print_error(text: &str) {
+    use std::io::Write;
+    let _ = writeln!(std::io::stderr(), "{text}");
 }

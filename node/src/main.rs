@@ -171,6 +171,7 @@ async fn serve(
         Some(()) = removed => (false, true, false),
         Some(()) = ousted => (false, false, false),
         () = handle.failed() => (true, false, true),
+        never = dev::report_readiness(&handle) => match never {},
     };
     notify_systemd(NotifyState::Stopping);
     if finishes_jobs {
@@ -193,12 +194,15 @@ async fn serve(
             micros.saturating_add(STOP_EXTENSION_MICROS),
         ));
     }
+    let start_error = handle.late_start_error();
     tokio::select! {
         () = handle.stop() => {}
         // Another signal stops the process at once.
         () = signals.next() => return ExitCode::FAILURE,
     }
-    if has_failed {
+    if let Some(error) = start_error {
+        fail(&error.to_string(), EXIT_SETTINGS)
+    } else if has_failed {
         ExitCode::FAILURE
     } else {
         ExitCode::SUCCESS

@@ -14,11 +14,13 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use self::secret_check::{SecretCheck, SecretConflict};
 use crate::events::Events;
 use crate::wire;
 
 mod drainer;
 mod jobs;
+mod secret_check;
 mod start;
 
 /// The end of the drain time that is reserved for stopping instances: queued events are given up before.
@@ -68,6 +70,9 @@ pub enum StartError {
     /// Identity, gossip or peers cannot start.
     #[error("{0}")]
     Cluster(String),
+    /// The cluster in this node's etcd has another secret.
+    #[error(transparent)]
+    SecretConflict(#[from] SecretConflict),
     /// The config store cannot be opened.
     #[error(transparent)]
     Store(#[from] config::store::Error),
@@ -93,6 +98,7 @@ impl StartError {
         matches!(
             self,
             Self::Settings(_)
+                | Self::SecretConflict(_)
                 | Self::Plugin(_)
                 | Self::Listen(gateway::ListenError::Certificate(_))
         )
@@ -148,6 +154,7 @@ pub struct NodeHandle {
     edge_shutdown: CancellationToken,
     peer_server: PeerServer,
     membership: Arc<Membership>,
+    secret_check: SecretCheck,
     stop: CancellationToken,
     tracker: TaskTracker,
     /// Keeps the data directory locked.
@@ -206,12 +213,28 @@ impl NodeHandle {
         self.peer_address
     }
 
-    /// Resolves when the node cannot continue: an actor failed permanently, or gossip ended.
+    pub(crate) fn has_loaded_records(&self) -> bool {
+        self.running.control.registry.load().is_loaded
+    }
+
+    pub(crate) fn live_peers(&self) -> usize {
+        let members = Arc::clone(&self.membership.members().borrow());
+        members.values().filter(|member| member.is_alive).count()
+    }
+
+    /// Resolves when the node cannot continue: an actor failed permanently, gossip ended, or there is a
+    /// [`NodeHandle::late_start_error`].
     pub async fn failed(&self) {
         tokio::select! {
             () = self.running.handle.broken() => {}
             () = self.membership.failed() => tracing::error!("gossip failed, stopping the node"),
+            Some(_) = self.secret_check.wait() => {}
         }
+    }
+
+    /// The error that would have failed the start if etcd and the other nodes had responded in time.
+    pub fn late_start_error(&self) -> Option<StartError> {
+        self.secret_check.conflict().map(StartError::from)
     }
 
     /// Has [`NodeHandle::stop`] leave the instances with volumes running, for the node's next run to adopt.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::process::Command;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// Set for the nodes of `hearth dev`, which nothing starts again.
+/// Set for the nodes of `hearth dev`, which are not restarted automatically. Its value is the number of nodes.
 pub(crate) const DEV_VARIABLE: &str = "STARTED_BY_HEARTH_DEV";
 const SYSTEMCTL_TIMEOUT: Duration = Duration::from_secs(5);
 

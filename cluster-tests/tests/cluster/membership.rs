@@ -6,17 +6,33 @@ use cluster_tests::node::hearth;
 use cluster_tests::{Node, NodeOptions, Record, Sandbox, until};
 use serde_json::json;
 
+/// Adds a node, and restarts it with another secret. Unlike a new node, it keeps running, because it has served the store before.
+async fn add_member_with_changed_secret(sandbox: &Sandbox) -> Node {
+    let bound = Duration::from_secs(20);
+    let file = sandbox.dir().join("another-secret");
+    std::fs::copy(sandbox.dir().join("secret"), &file).expect("copy a file");
+    let node = sandbox.add_node(NodeOptions {
+        secret_file: Some(file.clone()),
+        ..NodeOptions::default()
+    });
+    until("it has served the store", bound, || async {
+        node.data_dir().join("store.history").exists()
+    })
+    .await;
+    // All nodes restart, so that none remembers the others.
+    sandbox.nodes().iter().for_each(Node::kill9);
+    std::fs::write(&file, "another secret, which is also long enough").expect("write a file");
+    sandbox.nodes().iter().for_each(Node::restart);
+    for node in sandbox.nodes() {
+        node.wait_ready(bound).await;
+    }
+    node
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_with_a_wrong_secret_never_joins() {
     let sandbox = Sandbox::processes(2).await;
-    let secret_file = sandbox.dir().join("another-secret");
-    std::fs::write(&secret_file, "another secret, which is also long enough")
-        .expect("write a file");
-    let stranger = sandbox.add_node(NodeOptions {
-        secret_file: Some(secret_file),
-        ..NodeOptions::default()
-    });
-    stranger.wait_ready(Duration::from_secs(20)).await;
+    let stranger = add_member_with_changed_secret(&sandbox).await;
 
     let member = sandbox.node(0);
     until(
@@ -26,7 +42,10 @@ async fn a_node_with_a_wrong_secret_never_joins() {
     )
     .await;
 
-    assert_eq!(member.alive().await, ["n1", "n2"]);
+    until("only the members meet", Duration::from_secs(20), || async {
+        member.alive().await == ["n1", "n2"]
+    })
+    .await;
     assert_eq!(stranger.alive().await, ["n3"]);
     let seen = member.cluster().await.expect("the member answers");
     assert!(seen.nodes.iter().all(|node| node.name != "n3"), "{seen:#?}");
@@ -35,14 +54,7 @@ async fn a_node_with_a_wrong_secret_never_joins() {
 #[tokio::test(flavor = "multi_thread")]
 async fn calls_are_not_forwarded_to_unknown_peer() {
     let sandbox = Sandbox::processes(1).await;
-    let secret_file = sandbox.dir().join("another-secret");
-    std::fs::write(&secret_file, "another secret, which is also long enough")
-        .expect("write a file");
-    let stranger = sandbox.add_node(NodeOptions {
-        secret_file: Some(secret_file),
-        ..NodeOptions::default()
-    });
-    stranger.wait_ready(Duration::from_secs(20)).await;
+    let stranger = add_member_with_changed_secret(&sandbox).await;
     sandbox.register(&Record::process("hello", "hello")).await;
 
     assert!(stranger.invoke("hello", json!({})).await.is_ok());
@@ -171,18 +183,33 @@ async fn cluster_secret_is_rotated_without_restart() {
         assert!(!node.log().contains(new.trim()), "{}", node.log());
         assert!(node.invoke("hello", json!({})).await.is_ok());
     }
+    let key = format!("hearth/{}/vault/key", sandbox.id());
+    until(
+        "only the new secret opens the data key",
+        Duration::from_secs(20),
+        || async {
+            let records = sandbox.etcd().get_all(&key).await;
+            let record: serde_json::Value =
+                serde_json::from_str(&records[0].1).expect("it is JSON");
+            record["wraps"]
+                .as_object()
+                .is_some_and(|wraps| wraps.len() == 1)
+        },
+    )
+    .await;
     let stranger = sandbox.add_node(NodeOptions {
         secret_file: Some(old_file),
         ..NodeOptions::default()
     });
     let late = sandbox.add_node(NodeOptions::default());
     late.wait_ready(Duration::from_secs(20)).await;
-    stranger.wait_ready(Duration::from_secs(20)).await;
     until(
         "the node with the new secret joins",
         Duration::from_secs(10),
         || async { node.alive().await == ["n1", "n2", "n3", "n5"] },
     )
     .await;
-    assert_eq!(stranger.alive().await, ["n4"]);
+    let status = stranger.exited(Duration::from_secs(20)).await;
+    assert_eq!(status.code(), Some(64), "{}", stranger.log());
+    assert!(stranger.log().contains("old-secret does not contain it"));
 }

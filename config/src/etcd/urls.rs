@@ -14,24 +14,32 @@ impl Members {
     /// # Errors
     /// When none answers in time.
     pub async fn announced_urls(&self, timeout: Duration) -> Result<Vec<Vec<String>>, Error> {
+        let urls =
+            |member: &etcd_client::Member| [member.client_urls(), member.peer_urls()].concat();
+        Ok(self.list_members(timeout).await?.iter().map(urls).collect())
+    }
+
+    pub(super) async fn list_members(
+        &self,
+        timeout: Duration,
+    ) -> Result<Vec<etcd_client::Member>, Error> {
         let members = self.all();
         let requests = members.iter().map(|member| Box::pin(ask(member)));
         let answer = tokio::time::timeout(timeout, select_ok(requests)).await;
         match answer {
-            Ok(Ok((urls, _))) => Ok(urls),
+            Ok(Ok((listed, _))) => Ok(listed),
             Ok(Err(error)) => Err(refused(error.to_string())),
             Err(_) => Err(refused(format!("no member answered within {timeout:?}"))),
         }
     }
 }
 
-async fn ask(member: &Arc<Member>) -> Result<Vec<Vec<String>>, etcd_client::Error> {
+async fn ask(member: &Arc<Member>) -> Result<Vec<etcd_client::Member>, etcd_client::Error> {
     // Newer versions of etcd list their members only for a client with a token.
     member.kv().await?;
     let listed = member.client.cluster_client().member_list().await;
     if listed.is_err() {
         member.forget_token().await;
     }
-    let urls = |member: &etcd_client::Member| [member.client_urls(), member.peer_urls()].concat();
-    Ok(listed?.members().iter().map(urls).collect())
+    Ok(listed?.members().to_vec())
 }

@@ -31,6 +31,8 @@ pub struct History(Arc<Inner>);
 #[derive(Debug, Default)]
 struct Inner {
     file: Option<PathBuf>,
+    /// Whether an earlier run of the node saved a checkpoint.
+    has_saved_checkpoint: bool,
     /// Locked during a comparison.
     known: Mutex<Known>,
     /// How many comparisons have begun.
@@ -107,6 +109,7 @@ impl History {
         };
         Self(Arc::new(Inner {
             file: Some(file),
+            has_saved_checkpoint: saved.checkpoint.is_some(),
             known: Mutex::new(Known {
                 checkpoint: saved.checkpoint,
                 comparison: 0,
@@ -132,6 +135,14 @@ impl History {
         let compare = |known| store.compare_history(known);
         self.verify_with(compare).await?;
         Ok(self.epoch())
+    }
+
+    /// Whether an earlier run of this node used this store, and the store has not been restored or wiped since.
+    ///
+    /// # Errors
+    /// When the store does not answer in time.
+    pub async fn continues_earlier_run(&self, store: &dyn Store) -> Result<bool, Error> {
+        Ok(self.0.has_saved_checkpoint && self.verify(store).await?.number == 0)
     }
 
     /// Takes the store's history for the known one, and saves that. For a store to which this node has copied all its records.

@@ -9,4 +9,4 @@ mod vault;
 
 pub use data_key::DataKey;
 pub use plaintext::Plaintext;
-pub use vault::{Error, RECORD, Vault};
+pub use vault::{Error, RECORD, Vault, find_secret_conflict};

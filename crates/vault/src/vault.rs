@@ -20,9 +20,11 @@ use zeroize::Zeroizing;
 use crate::data_key::DataKey;
 use crate::plaintext::Plaintext;
 use key_copy::KeyCopy;
+pub use secret_check::find_secret_conflict;
 
 mod follow;
 mod key_copy;
+mod secret_check;
 #[cfg(test)]
 mod tests;
 

@@ -1,10 +1,11 @@
-//! Keeps the data directory of `hearth dev` out of the project's repository.
+//! Keeps the data directory of `hearth dev` out of the project's repository, and locks it.
 
+use std::fs::{File, TryLockError};
 use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::{Context, bail};
 use support::data_dir;
 use tokio::process::Command;
 
@@ -27,6 +28,18 @@ pub(super) async fn prepare(dir: &Path) -> anyhow::Result<()> {
         ));
     }
     Ok(())
+}
+
+/// Keeps a second `hearth dev` from overwriting a running cluster's logs and PID files, until the result is dropped.
+pub(super) fn lock(dir: &Path) -> anyhow::Result<File> {
+    let file = File::open(dir).with_context(|| format!("node.data_dir {}", dir.display()))?;
+    if matches!(file.try_lock(), Err(TryLockError::WouldBlock)) {
+        bail!(
+            "another `hearth dev` is using {}: stop it, or choose another --data-dir",
+            dir.display()
+        );
+    }
+    Ok(file)
 }
 
 async fn has_tracked_secret(dir: &Path) -> bool {

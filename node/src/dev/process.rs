@@ -1,6 +1,8 @@
 //! The processes that `hearth dev` starts.
 
 use std::ffi::OsString;
+use std::fs::File;
+use std::io::{BufRead, BufReader};
 use std::net::TcpListener;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
@@ -9,7 +11,7 @@ use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use anyhow::Context;
-use tokio::process::{Child, Command};
+use tokio::process::{Child, ChildStdout, Command};
 
 use super::GUARD;
 
@@ -24,14 +26,6 @@ pub(super) struct GuardedProcess {
 }
 
 impl GuardedProcess {
-    /// Starts a command.
-    ///
-    /// # Errors
-    /// When the guard cannot be started.
-    pub(super) fn start(command: Vec<OsString>) -> anyhow::Result<Self> {
-        Self::start_with(command, Vec::new())
-    }
-
     /// Starts a command with these environment variables besides those of this process.
     ///
     /// # Errors
@@ -39,6 +33,26 @@ impl GuardedProcess {
     pub(super) fn start_with(
         command: Vec<OsString>,
         variables: Vec<(&str, OsString)>,
+    ) -> anyhow::Result<Self> {
+        Self::spawn(command, variables, Stdio::inherit(), Stdio::inherit())
+    }
+
+    /// Like [`GuardedProcess::start_with`], but writes the command's standard error to `log`, and returns its standard output.
+    pub(super) fn start_logged(
+        command: Vec<OsString>,
+        variables: Vec<(&str, OsString)>,
+        log: File,
+    ) -> anyhow::Result<(Self, ChildStdout)> {
+        let mut process = Self::spawn(command, variables, Stdio::piped(), log.into())?;
+        let output = process.child.stdout.take().expect("the output is a pipe");
+        Ok((process, output))
+    }
+
+    fn spawn(
+        command: Vec<OsString>,
+        variables: Vec<(&str, OsString)>,
+        stdout: Stdio,
+        stderr: Stdio,
     ) -> anyhow::Result<Self> {
         let (link, guard_link) = UnixStream::pair()?;
         let program = std::env::current_exe().context("the path of this program")?;
@@ -48,10 +62,23 @@ impl GuardedProcess {
             .args(command)
             .envs(variables)
             .stdin(Stdio::from(OwnedFd::from(guard_link)))
+            .stdout(stdout)
+            .stderr(stderr)
             // In its own process group, so that a Ctrl-C reaches only this process, which stops the others in order.
             .process_group(0)
             .spawn()?;
         Ok(Self { child, link })
+    }
+
+    /// Reads the command's process ID from the first report of its guard. Call it only once.
+    ///
+    /// # Errors
+    /// When the guard could not run the command.
+    pub(super) async fn read_process_id(&self) -> anyhow::Result<u32> {
+        let mut reports = BufReader::new(self.link.try_clone()?).lines();
+        let report = tokio::task::spawn_blocking(move || reports.next()).await?;
+        let report = report.context("its guard has exited")??;
+        providers_local::process::guard::started_process_id(&report).context(report)
     }
 
     /// Waits until the command ends.
@@ -82,11 +109,11 @@ impl GuardedProcess {
     }
 }
 
-/// Starts an etcd with its data below a directory, and returns its URL.
+/// Returns the client URL and the command line of an etcd with its data below a directory.
 ///
 /// # Errors
-/// When no port is free, or the guard cannot be started.
-pub(super) fn start_etcd(etcd: &Path, base: &Path) -> anyhow::Result<(String, GuardedProcess)> {
+/// When no port is free.
+pub(super) fn etcd_command(etcd: &Path, base: &Path) -> anyhow::Result<(String, Vec<OsString>)> {
     let (client, peer) = (free_port()?, free_port()?);
     let (client, peer) = (
         format!("http://127.0.0.1:{client}"),
@@ -114,7 +141,7 @@ pub(super) fn start_etcd(etcd: &Path, base: &Path) -> anyhow::Result<(String, Gu
     let command = std::iter::once(etcd.as_os_str().to_owned())
         .chain(texts)
         .collect();
-    Ok((client, GuardedProcess::start(command)?))
+    Ok((client, command))
 }
 
 fn free_port() -> anyhow::Result<u16> {

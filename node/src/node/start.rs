@@ -13,6 +13,7 @@ use cluster::listen::PeerSockets;
 use cluster::peer::client::{self, HttpPeerClient};
 use cluster::peer::server::{self, PeerServer};
 use cluster::{LocalState, Membership, PeerClient};
+use config::clock::Heartbeats;
 use config::settings::{QueueBackend, Secret};
 use config::{Keyring, Settings, Store};
 use events::{Destinations, EventSources, Executions, Scheduler, scheduler, sources};
@@ -26,6 +27,7 @@ use vault::Vault;
 use workflows::Workflows;
 
 use super::drainer::{self, Drainer};
+use super::secret_check::{SecretCheck, SecretConflict};
 use super::{Node, NodeHandle, StartError};
 use crate::events::{Events, Queues};
 use crate::telemetry::Metrics;
@@ -33,7 +35,9 @@ use crate::{open_files, wire};
 
 mod reports;
 
-use reports::{report_delivery_problems, report_processors, warn_about_settings};
+use reports::{
+    report_delivery_problems, report_processors, warn_about_etcd_ports, warn_about_settings,
+};
 
 /// The most bytes of a peer's message besides its payload.
 const HEAD_BYTES: usize = 128 * 1024;
@@ -89,7 +93,15 @@ impl Node {
         };
         Box::pin(wire::move_to_etcd(settings, &identity, &*store)).await?;
         let (stop, tracker) = (CancellationToken::new(), TaskTracker::new());
-        config::clock::start(settings, identity.node_id(), &store, (&tracker, &stop)).await;
+        let keyring = watch::Sender::new(keyring);
+        let heartbeats = config::clock::start(
+            settings,
+            identity.node_id(),
+            keyring.subscribe(),
+            &store,
+            (&tracker, &stop),
+        )
+        .await;
         let startup = Startup {
             settings,
             identity: &identity,
@@ -110,7 +122,14 @@ impl Node {
             tracker,
         };
         startup
-            .run(admin_token, client_secret, keyring, plugins, ports)
+            .run(
+                admin_token,
+                client_secret,
+                keyring,
+                heartbeats,
+                plugins,
+                ports,
+            )
             .await
     }
 }
@@ -136,14 +155,14 @@ impl Startup<'_> {
         &self,
         admin_token: Option<Secret>,
         client_secret: Option<Secret>,
-        keyring: Keyring,
+        keyring: watch::Sender<Keyring>,
+        heartbeats: Heartbeats,
         plugins: wire::Plugins,
         ports: Ports,
     ) -> Result<NodeHandle, StartError> {
         let (addresses, peer_address) = (ports.clients.addresses(), ports.peer.address);
         let inner_address = ports.inner.address();
-        let keyring = watch::Sender::new(keyring);
-        let vault = self.follow_store(&keyring);
+        let (vault, secret_check) = self.follow_store(&keyring, heartbeats).await?;
         let membership = self.join(ports.peer.gossip, peer_address, keyring).await?;
         let queues = Queues::open(self.settings, self.identity, &membership).await?;
         let callers = Callers::new(inner_address, ports.inner.more());
@@ -230,25 +249,64 @@ impl Startup<'_> {
             edge_shutdown,
             peer_server,
             membership,
+            secret_check,
             stop: self.stop.clone(),
             tracker: self.tracker.clone(),
             identity: self.identity.clone(),
         })
     }
 
-    /// Follows the store's history and the data key.
-    fn follow_store(&self, keyring: &watch::Sender<Keyring>) -> Vault {
-        let Self {
-            store,
-            stop,
-            tracker,
-            ..
-        } = self;
-        tracker.spawn(store.history().run(Arc::clone(store), stop.clone()));
-        let (cluster_id, data_dir) = (&self.settings.cluster.id, &self.settings.node.data_dir);
-        let vault = Vault::with_copy(Arc::clone(store), cluster_id, keyring.subscribe(), data_dir);
-        tracker.spawn(vault.clone().follow(stop.clone()));
-        vault
+    /// Follows the store's history and the data key, and checks that this node has the cluster's secret.
+    async fn follow_store(
+        &self,
+        keyring: &watch::Sender<Keyring>,
+        heartbeats: Heartbeats,
+    ) -> Result<(Vault, SecretCheck), StartError> {
+        self.spawn(warn_about_etcd_ports(Arc::clone(&self.store)));
+        let vault = Vault::with_copy(
+            Arc::clone(&self.store),
+            &self.settings.cluster.id,
+            keyring.subscribe(),
+            &self.settings.node.data_dir,
+        );
+        let is_etcd_available = heartbeats.borrow().is_some();
+        let check = self.check_secret_then_follow_history(vault.clone(), heartbeats);
+        if is_etcd_available && let Some(conflict) = check.wait_at_start().await {
+            self.stop.cancel();
+            return Err(conflict.into());
+        }
+        self.tracker.spawn(vault.clone().follow(self.stop.clone()));
+        Ok((vault, check))
+    }
+
+    /// The order matters: a rejected node that had saved the history would pass for a former member at its next start.
+    fn check_secret_then_follow_history(
+        &self,
+        vault: Vault,
+        heartbeats: Heartbeats,
+    ) -> SecretCheck {
+        // A managed machine receives the secret from its agent.
+        let needs_check = self.store.etcd().is_some() && self.agent.is_none();
+        let heartbeats = needs_check.then_some(heartbeats);
+        let settings = Arc::clone(self.settings);
+        let store = Arc::clone(&self.store);
+        let stop = self.stop.clone();
+        let (result, receiver) = watch::channel(None);
+        self.tracker.spawn(async move {
+            if let Some(heartbeats) = heartbeats {
+                let check = Box::pin(vault::find_secret_conflict(&vault, heartbeats));
+                let Some(conflict) = stop.run_until_cancelled(check).await else {
+                    return;
+                };
+                if let Some(peer) = conflict {
+                    result.send_replace(Some(SecretConflict::new(peer, &settings)));
+                    return;
+                }
+            }
+            drop(result);
+            store.history().run(store, stop).await;
+        });
+        SecretCheck(receiver)
     }
 
     /// Starts gossip and the search for peers, and watches the file of the cluster's secret.

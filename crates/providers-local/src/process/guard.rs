@@ -28,7 +28,7 @@ use support::terminal::{Relay, Terminal, TerminalSize};
 use self::memory::Memory;
 use self::report::{KILLED, Report};
 
-pub use self::report::TERMINATE;
+pub use self::report::{TERMINATE, started_process_id};
 
 /// The guard's command line: `[--memory-mb N] [--payload-bytes N | --session | --terminal ROWS COLUMNS] -- PROGRAM [ARGUMENT..]`.
 #[derive(Debug, Default)]

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use actors::view::View;
 use cluster::Membership;
-use config::Settings;
+use config::{Settings, Store};
 use queue::Queue;
 
 /// How often the queue is asked whether it can deliver.
@@ -36,6 +36,17 @@ pub(super) async fn report_processors(view: View) {
             pressure.set(f64::from(processors.pressure_percent) / 100.0);
         }
         tokio::time::sleep(PROCESSORS_REPORT_INTERVAL).await;
+    }
+}
+
+pub(super) async fn warn_about_etcd_ports(store: Arc<dyn Store>) {
+    let Some(members) = store.etcd() else { return };
+    for endpoint in Box::pin(config::etcd::endpoints_with_peer_port(members)).await {
+        tracing::warn!(
+            endpoint,
+            "this endpoint has etcd's peer port, which is for traffic between etcd members: set --etcd (store.etcd.endpoints) to \
+             etcd's client URL, usually on port 2379"
+        );
     }
 }
 

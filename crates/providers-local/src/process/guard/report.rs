@@ -22,6 +22,14 @@ pub const TERMINATE: u8 = b'T';
 /// The exit code of what was killed with SIGKILL.
 pub(crate) const KILLED: i64 = 128 + 9;
 
+/// The process ID of the command, if this line reports its start.
+pub fn started_process_id(line: &str) -> Option<u32> {
+    let Report::Started(id) = Report::parse(line)? else {
+        return None;
+    };
+    id.try_into().ok()
+}
+
 impl Report {
     pub(crate) fn parse(line: &str) -> Option<Self> {
         let (word, rest) = line.split_once(' ')?;

@@ -11,8 +11,9 @@ use serde_json::json;
 
 pub mod event_gateway;
 
-/// Clustered function runtime and event gateway
+/// Hearth is a self-hosted platform for functions, web apps and background jobs.
 #[derive(Debug, Parser)]
+#[command(verbatim_doc_comment)]
 // `r#defer` is the method of `clap::Command`. Without `r#`, the macro takes it for an attribute of its own.
 #[command(name = "hearth", version, after_help = cli::EXIT_CODES, r#defer = cli::group_commands)]
 pub struct Arguments {
@@ -120,7 +121,7 @@ fn parse_label(text: &str) -> Result<(String, String), String> {
 /// Arguments of `hearth dev`.
 #[derive(Debug, Clone, Args)]
 pub struct DevArguments {
-    /// Number of nodes
+    /// Number of nodes. With etcd on PATH, each is a separate process that you can kill; send SIGUSR1 to `hearth dev` to restart it
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=9))]
     pub nodes: u16,
     /// Do not deploy the application or function in the current directory. Otherwise its `hearth.toml` is deployed at the start and after each change of its files

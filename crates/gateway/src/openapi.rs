@@ -167,7 +167,7 @@ impl ErrorFormat {
 #[openapi(
     info(
         title = "Hearth",
-        description = "A clustered function runtime and event gateway. Each node serves three APIs: functions (port 3000), events (4000) and config (4001). Each response names its invocation in `x-hearth-invocation` and its node in `x-hearth-node`; an error names its code and the component that failed in `x-hearth-error`.",
+        description = "Hearth is a self-hosted platform for functions, web apps and background jobs. Each node serves three APIs: functions (port 3000), events (4000) and config (4001). Each response names its invocation in `x-hearth-invocation` and its node in `x-hearth-node`; an error names its code and the component that failed in `x-hearth-error`.",
         license(name = "Apache-2.0", identifier = "Apache-2.0"),
         contact(),
     ),

@@ -11,8 +11,7 @@ use cluster_tests::node::hearth;
 use cluster_tests::program::library;
 
 /// Sections whose commands are not run, and why.
-const NOT_RUN: [(&str, &str); 3] = [
-    ("Install", "builds a release"),
+const NOT_RUN: [(&str, &str); 2] = [
     ("13. Add users and API keys", "asks for passwords"),
     ("14. Use AWS clients", "needs the AWS CLI"),
 ];
@@ -76,6 +75,25 @@ sudo() {
 }
 "#;
 
+/// Stands in for a reader of the quick start, who waits for the first terminal to react before typing the next command.
+const READER: &str = r#"wait_for() { until grep -qs "$1" ~/dev.log; do sleep 0.1; done; }
+start() {
+  "$@" 2>&1 | tee ~/dev.log &
+  wait_for 'The cluster is ready'
+}
+kill() {
+  builtin kill "$@"
+  if [ "$1" = -9 ]; then wait_for 'To bring'; else wait_for 'is ready again'; fi
+}
+# A new function takes a few milliseconds to reach all nodes.
+curl() {
+  while response=$(command curl "$@") && [[ $response == *function_not_found* ]]; do sleep 0.1; done
+  echo "$response"
+}
+unset "${!HEARTH_@}"
+export HEARTH_DOCKER__HOST=unix:///nonexistent/docker.sock no_proxy=localhost,127.0.0.1
+"#;
+
 /// A code block of a page.
 struct Block {
     section: String,
@@ -84,8 +102,20 @@ struct Block {
 }
 
 #[test]
-fn commands_of_readme_run_as_they_stand() {
-    check("README.md", 3, "");
+fn quick_start_prints_what_the_readme_shows() {
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../README.md");
+    let blocks = blocks(&std::fs::read_to_string(page).expect("read the page"));
+    let quick_start = |language: &str| -> String {
+        blocks
+            .iter()
+            .filter(|block| block.section == "Quick start" && block.language == language)
+            .map(|block| block.text.as_str())
+            .collect()
+    };
+    let commands = quick_start("sh").replace("hearth dev", "start hearth dev");
+    assert!(commands.contains("kill -9"), "{commands}");
+    let output = run(&format!("{BEGIN}{READER}{commands}"));
+    assert_eq!(stable_lines(&output), stable_lines(&quick_start("text")));
 }
 
 #[test]
@@ -166,6 +196,17 @@ fn has_text(printed: &str, text: &str) -> bool {
     let found = without_space(printed);
     text.split("...")
         .all(|part| found.contains(&without_space(part)))
+}
+
+/// The lines of an output without what differs from run to run: process IDs, the width of their column, and etcd's port.
+fn stable_lines(output: &str) -> Vec<String> {
+    let is_stable = |word: &&str| word.trim_end_matches('.').parse::<u32>().is_err();
+    output
+        .lines()
+        .filter(|line| !line.starts_with("etcd: "))
+        .map(|line| line.split_whitespace().filter(is_stable))
+        .map(|words| words.collect::<Vec<_>>().join(" "))
+        .collect()
 }
 
 /// Runs a script in an empty directory. All its processes end with it.

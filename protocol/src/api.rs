@@ -23,6 +23,7 @@ mod capabilities;
 mod drain;
 mod findings;
 mod function_check;
+mod invoke;
 mod key_rotation;
 mod machines;
 mod owned;
@@ -36,6 +37,7 @@ pub use capabilities::Capabilities;
 pub use drain::{DrainProgress, DrainRequested};
 pub use findings::{Finding, Findings, Severity};
 pub use function_check::{CheckFunction, FunctionChecked};
+pub use invoke::{InvokeBody, InvokeRequest};
 pub use key_rotation::KeyRotation;
 pub use machines::{
     AdminToken, ClusterAuthority, EtcdRole, JOIN_TOKEN_PREFIX, JoinToken, JoinTokens, MachineSetup,
@@ -91,24 +93,6 @@ pub struct InvokeError {
     pub node: String,
     /// The invocation's id.
     pub invocation: String,
-}
-
-/// The body of `POST /invoke`.
-#[derive(Debug, Deserialize, ToSchema)]
-pub struct InvokeRequest<'a> {
-    /// The function's id, or `id:qualifier`: the number of a version, the name of an alias, or `$LATEST`.
-    #[serde(borrow)]
-    pub function_name: std::borrow::Cow<'a, str>,
-    /// The function's space; `default` when absent.
-    #[serde(default)]
-    pub space: Option<Space>,
-    /// The payload, any JSON, handed on as it was written; `null` when absent.
-    #[serde(default, borrow)]
-    #[schema(value_type = Option<serde_json::Value>)]
-    pub payload: Option<&'a RawValue>,
-    /// Whether to answer at once, without waiting for the function.
-    #[serde(default, rename = "async")]
-    pub is_async: bool,
 }
 
 /// `GET /v1/spaces/{space}/functions`.

@@ -10,12 +10,14 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::any;
 use axum::{Extension, Router, middleware};
 use gateway_core::{Error, Shared, body, headers, routes};
-use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, header};
+use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
 use protocol::json::Sent;
 use protocol::{CorsRecord, Domain, EventTypeRecord, ScheduleRecord, Subscription};
 use serde::de::DeserializeOwned;
 use serde::{Deserializer, Serialize};
 use utoipa_axum::router::OpenApiRouter;
+
+use crate::ignored_input::{self, OnIgnoredSelector, RouteInputs};
 
 mod access;
 mod activity;
@@ -49,13 +51,14 @@ mod logs;
 mod machines;
 mod meters;
 mod named;
+mod path_warnings;
+mod record_warnings;
 mod records;
 mod run;
 mod scaling;
 mod scheduled_backups;
 mod schedules;
 mod secrets;
-mod selectors;
 mod shared_images;
 mod spaceless;
 mod spaces;
@@ -136,8 +139,8 @@ pub fn router(routes: OpenApiRouter<Arc<Shared>>, pages: &[&str]) -> Router<Arc<
     }
     router
         .layer(middleware::from_fn_with_state(
-            Arc::new(described.paths),
-            selectors::refuse_ignored,
+            RouteInputs::new(&described.paths, OnIgnoredSelector::Reject),
+            ignored_input::report,
         ))
         .layer(Extension(RecordRequest))
         .layer(middleware::from_fn(meters::count))
@@ -232,22 +235,6 @@ async fn without_slash(method: Method, uri: Uri) -> Response {
 /// Marks the requests of the config API, whose bodies are records and are converted to UTF-8. Payloads stay as they are.
 #[derive(Debug, Clone, Copy)]
 struct RecordRequest;
-
-/// Names problems of a record that was accepted.
-const WARNING: HeaderName = HeaderName::from_static("x-hearth-warning");
-/// The longest text of a warning: a client may send any number of fields.
-const WARNING_CHARS_MAX: usize = 1000;
-
-/// Adds a warning that names the unknown fields of a record.
-fn with_warning(mut response: Response, unknown: &[impl Display]) -> Response {
-    if !unknown.is_empty() {
-        let names: Vec<_> = unknown.iter().map(ToString::to_string).collect();
-        let text = format!("unknown fields were ignored: {}", names.join(", "));
-        let text: String = text.chars().take(WARNING_CHARS_MAX).collect();
-        response.headers_mut().insert(WARNING, headers::text(&text));
-    }
-    response
-}
 
 /// Converts a record to UTF-8: editors also save other encodings.
 fn decode(body: Bytes) -> Result<Bytes, Error> {

@@ -2,14 +2,15 @@
 
 use std::sync::Arc;
 
-use axum::Json;
 use axum::extract::State;
+use axum::{Json, middleware};
 use gateway_core::Shared;
 use gateway_core::routes;
 use serde_json::{Value, json};
 use utoipa_axum::router::OpenApiRouter;
 
 use crate::config_api;
+use crate::ignored_input::{self, OnIgnoredSelector, RouteInputs};
 
 mod exchange;
 mod first_admin;
@@ -23,7 +24,7 @@ mod users;
 
 /// The routes, and their description.
 pub fn routes() -> OpenApiRouter<Arc<Shared>> {
-    OpenApiRouter::new()
+    let routes = OpenApiRouter::new()
         .routes(routes!(about))
         .routes(routes!(first_admin::init))
         .routes(routes!(first_admin::recover))
@@ -32,7 +33,12 @@ pub fn routes() -> OpenApiRouter<Arc<Shared>> {
         .merge(users::routes())
         .merge(keys::routes())
         .merge(owned::routes())
-        .merge(config_api::executions())
+        .merge(config_api::executions());
+    let inputs = RouteInputs::new(&routes.get_openapi().paths, OnIgnoredSelector::Warn);
+    routes.layer(middleware::from_fn_with_state(
+        inputs,
+        ignored_input::report,
+    ))
 }
 
 /// Show the name and version of this server, and its main paths.

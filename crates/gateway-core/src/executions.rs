@@ -7,7 +7,8 @@ use events::executions::{self, Options, Start};
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
 use protocol::execution::{Status, check_group};
 use protocol::{ExecutionId, Qualifier, Space, api, destination};
-use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::value::RawValue;
 use tracing::Instrument;
 
 use crate::answer_body::AnswerBody;
@@ -36,37 +37,47 @@ pub struct Wanted {
 }
 
 /// The fields of a request's body that only asynchronous invocations use.
-#[derive(Deserialize)]
 struct Fields {
-    #[serde(default)]
+    idempotency_key: Option<String>,
     delay_seconds: Option<f64>,
-    #[serde(default)]
     not_before_ms: Option<u64>,
-    #[serde(default)]
     callback: Option<String>,
-    #[serde(default)]
     group: Option<String>,
 }
 
 impl Wanted {
-    /// Reads the options of an asynchronous invocation; `None` for a synchronous one. `is_async` is the body's field `async`.
+    /// Reads the options of an asynchronous invocation; `None` for a synchronous one. Adds a warning for each ignored option.
     ///
     /// # Errors
-    /// When an option is invalid.
+    /// When an option is invalid, or a synchronous call has a delay.
     pub(crate) fn read(
         fields: &HeaderMap,
-        body: &[u8],
-        is_async: bool,
+        request: &api::InvokeRequest<'_>,
+        warnings: &mut Vec<String>,
     ) -> Result<Option<Self>, Error> {
         let is_preferred = prefers(fields);
-        if !is_async && !is_preferred {
+        if !request.is_async && !is_preferred {
+            check_synchronous(fields, request, warnings)?;
             return Ok(None);
         }
-        let given =
-            serde_json::from_slice(body).map_err(|error| Error::invalid(error.to_string()))?;
-        let mut wanted = Self::of_fields(given)?;
+        let header_key = idempotency_key(fields)?;
+        let mut body_key = parse_option::<String>("idempotency_key", request.idempotency_key);
+        if header_key.is_some() && request.idempotency_key.is_some() {
+            if body_key.ok().flatten() != header_key {
+                let warning = "idempotency_key was ignored, because the Idempotency-Key header has another key";
+                warnings.push(warning.to_owned());
+            }
+            body_key = Ok(None);
+        }
+        let mut wanted = Self::of_fields(Fields {
+            idempotency_key: body_key?,
+            delay_seconds: parse_option("delay_seconds", request.delay_seconds)?,
+            not_before_ms: parse_option("not_before_ms", request.not_before_ms)?,
+            callback: parse_option("callback", request.callback)?,
+            group: parse_option("group", request.group)?,
+        })?;
         wanted.is_preferred = is_preferred;
-        wanted.options.key = idempotency_key(fields)?;
+        wanted.options.key = header_key.or(wanted.options.key);
         Ok(Some(wanted))
     }
 
@@ -75,13 +86,24 @@ impl Wanted {
     /// # Errors
     /// When an option is invalid.
     pub(crate) fn of_item(item: &api::BatchItem) -> Result<Self, Error> {
-        let mut wanted = Self::of_fields(Fields {
+        Self::of_fields(Fields {
+            idempotency_key: item.idempotency_key.clone(),
             delay_seconds: item.delay_seconds,
             not_before_ms: item.not_before_ms,
             callback: item.callback.clone(),
             group: item.group.clone(),
-        })?;
-        if let Some(key) = &item.idempotency_key {
+        })
+    }
+
+    fn of_fields(given: Fields) -> Result<Self, Error> {
+        let Fields {
+            idempotency_key: key,
+            delay_seconds,
+            not_before_ms,
+            callback,
+            group,
+        } = given;
+        if let Some(key) = &key {
             let is_visible = key.bytes().all(|byte| (b' '..=b'~').contains(&byte));
             if !is_visible || !(1..=KEY_LEN_MAX).contains(&key.len()) {
                 let shown: String = key.chars().take(KEY_LEN_MAX + 1).collect();
@@ -89,18 +111,7 @@ impl Wanted {
                     "idempotency_key is {shown:?}, expected 1 to {KEY_LEN_MAX} visible ASCII characters"
                 )));
             }
-            wanted.options.key = Some(key.clone());
         }
-        Ok(wanted)
-    }
-
-    fn of_fields(given: Fields) -> Result<Self, Error> {
-        let Fields {
-            delay_seconds,
-            not_before_ms,
-            callback,
-            group,
-        } = given;
         let start = match (delay_seconds, not_before_ms) {
             (None, None) => Start::Now,
             (Some(seconds), None) => match Duration::try_from_secs_f64(seconds) {
@@ -135,13 +146,72 @@ impl Wanted {
             is_preferred: false,
             options: Options {
                 start,
-                key: None,
+                key,
                 callback,
                 retry_of: None,
                 group,
             },
         })
     }
+}
+
+fn parse_option<T: DeserializeOwned>(
+    name: &str,
+    value: Option<&RawValue>,
+) -> Result<Option<T>, Error> {
+    let parsed = value.map(|value| serde_json::from_str(value.get()));
+    parsed.transpose().map_err(|error| {
+        // The position is relative to the value, not to the body.
+        let position = format!(" at line {} column {}", error.line(), error.column());
+        let why = error.to_string();
+        Error::invalid(format!("{name}: {}", why.trim_end_matches(&position)))
+    })
+}
+
+/// Rejects a synchronous call that would run earlier than its client asked for, and warns about its other options.
+fn check_synchronous(
+    fields: &HeaderMap,
+    request: &api::InvokeRequest<'_>,
+    warnings: &mut Vec<String>,
+) -> Result<(), Error> {
+    let mut warn = |name: &str| {
+        warnings.push(format!(
+            r#"{name} was ignored, because it applies only to asynchronous calls: add "async": true"#
+        ));
+    };
+    let mut check_start = |name: &str, value: &RawValue, now: f64| {
+        match value.get().parse::<f64>() {
+            Ok(start) if start > now => {
+                return Err(Error::invalid(format!(
+                    r#"{name} is {start}, expected "async": true as well: a synchronous call cannot be delayed"#
+                )));
+            }
+            Ok(_) => {}
+            Err(_) => warn(name),
+        }
+        Ok(())
+    };
+    if let Some(delay) = request.delay_seconds {
+        check_start("delay_seconds", delay, 0.0)?;
+    }
+    if let Some(time) = request.not_before_ms {
+        let now = Duration::from_millis(support::clock::now_ms());
+        check_start("not_before_ms", time, (now.as_secs_f64() * 1e3).round())?;
+    }
+    for (name, is_set) in [
+        (
+            "the Idempotency-Key header",
+            fields.contains_key(IDEMPOTENCY_KEY),
+        ),
+        ("idempotency_key", request.idempotency_key.is_some()),
+        ("callback", request.callback.is_some()),
+        ("group", request.group.is_some()),
+    ] {
+        if is_set {
+            warn(name);
+        }
+    }
+    Ok(())
 }
 
 /// Queues an asynchronous invocation and answers that it is accepted. The caller has resolved the qualifier, so that an unknown
@@ -258,7 +328,11 @@ mod tests {
             let name = HeaderName::from_static(name);
             (name, value.parse().unwrap())
         });
-        Wanted::read(&pairs.collect(), body.as_bytes(), false)
+        let mut body: serde_json::Value = serde_json::from_str(body).unwrap();
+        body["function_name"] = "f".into();
+        let text = body.to_string();
+        let parsed: api::InvokeBody<'_> = serde_json::from_str(&text).unwrap();
+        Wanted::read(&pairs.collect(), &parsed.request, &mut Vec::new())
     }
 
     fn check_preference(value: &str, expected: bool) {

@@ -21,6 +21,8 @@ pub const VERSION: HeaderName = HeaderName::from_static("x-hearth-version");
 pub const ROUTE: HeaderName = HeaderName::from_static("x-hearth-route");
 /// `true`, on the 204 of a removal that found nothing to remove.
 pub const UNCHANGED: HeaderName = HeaderName::from_static("x-hearth-unchanged");
+/// Reports input that was ignored, or that cannot do what the client meant. Set it with [`crate::warnings::append`].
+pub const WARNING: HeaderName = HeaderName::from_static("x-hearth-warning");
 /// `<code>;<component>`, on errors.
 pub const ERROR: HeaderName = HeaderName::from_static("x-hearth-error");
 /// The listener that refused a request with a 4xx status, so that a client notices a wrong port.
@@ -33,7 +35,7 @@ pub const EXIT_CODE: HeaderName = HeaderName::from_static("x-hearth-exit-code");
 pub const CUT: HeaderName = HeaderName::from_static("x-hearth-output-cut");
 /// The phases of an invocation, in milliseconds.
 pub const SERVER_TIMING: HeaderName = HeaderName::from_static("server-timing");
-/// The space that an event is for.
+/// The space that an event or an invocation is for.
 pub const SPACE: HeaderName = HeaderName::from_static("space");
 /// The request id that AWS's clients show.
 pub const AWS_REQUEST_ID: HeaderName = HeaderName::from_static("x-amzn-requestid");
@@ -46,7 +48,7 @@ const RATE_REMAINING: HeaderName = HeaderName::from_static("ratelimit-remaining"
 const RATE_RESET: HeaderName = HeaderName::from_static("ratelimit-reset");
 
 /// All headers that web pages of other origins may read.
-pub const EXPOSED: &str = "x-hearth-invocation, x-hearth-node, x-hearth-start, x-hearth-version, x-hearth-route, x-hearth-error, x-hearth-outcome, x-hearth-exit-code, x-hearth-output-cut, x-hearth-missing-nodes, x-hearth-truncated, x-hearth-dropped, server-timing, etag, location, preference-applied, retry-after, ratelimit-limit, ratelimit-remaining, ratelimit-reset";
+pub const EXPOSED: &str = "x-hearth-invocation, x-hearth-node, x-hearth-start, x-hearth-version, x-hearth-route, x-hearth-error, x-hearth-outcome, x-hearth-exit-code, x-hearth-output-cut, x-hearth-missing-nodes, x-hearth-truncated, x-hearth-dropped, x-hearth-warning, server-timing, etag, location, preference-applied, retry-after, ratelimit-limit, ratelimit-remaining, ratelimit-reset";
 
 /// Headers of answers for programs. A browser may only show such an answer as it is, outside of frames, and may not cache it.
 pub const OF_DOCUMENTS: [(HeaderName, HeaderValue); 4] = [

@@ -7,15 +7,14 @@ use accounts::{Caller, Scope};
 use actors::invoker::{self, Completed, Failed};
 use base64::Engine;
 use bytes::Bytes;
-use http::{HeaderMap, Response, header};
+use http::request::Parts;
+use http::{HeaderMap, Response, Uri, header};
 use http1::server::Incoming;
-use protocol::api::InvokeRequest;
+use protocol::api::{InvokeBody, InvokeRequest};
 use protocol::event::is_json;
 use protocol::invocation::{Chain, TraceContext};
 use protocol::text::InvalidText;
 use protocol::{Component, Effect, ErrorCode, Failure, InvocationId, Qualifier, Space};
-use serde::Deserialize;
-use serde::de::IgnoredAny;
 use serde_json::error::Category;
 use serde_json::value::RawValue;
 use tracing::{Instrument, Span};
@@ -25,7 +24,7 @@ use crate::error::{Error, Shape};
 use crate::executions::{self, Wanted};
 use crate::shared::Shared;
 use crate::spans::{note_failure, open_span};
-use crate::{access, body, headers, qualified};
+use crate::{access, body, headers, qualified, warnings};
 
 pub mod batch;
 
@@ -53,17 +52,17 @@ struct ParsedInvokeRequest {
     request: invoker::Request,
     /// The version or alias that the function's name includes, if any.
     qualifier: Option<Qualifier>,
-    is_async: bool,
 }
 
 /// Answers `POST /invoke`.
 pub async fn answer(
     shared: &Shared,
     id: &InvocationId,
-    fields: &HeaderMap,
+    parts: &Parts,
     body: &mut Incoming,
     caller: CallerIdentity,
 ) -> Response<AnswerBody> {
+    let fields = &parts.headers;
     let fail = |error: &Error| error.answer(Shape::Functions, id, shared.node.name());
     // Taken before the body is read, so that an overloaded node does not buffer requests that it cannot run.
     let Ok(_permit) = shared.in_flight.try_acquire() else {
@@ -71,15 +70,18 @@ pub async fn answer(
         return fail(&Error::in_flight(shared.limits.in_flight_max));
     };
     let read = body::read_incoming(fields, body, &shared.limits).await;
-    let mut parsed = match read.and_then(|body| prepare(shared, id, fields, body, &caller)) {
-        Ok((parsed, None)) => parsed,
-        // Boxed, to keep the future of a synchronous call small.
-        Ok((parsed, Some(wanted))) => {
-            let request = (parsed.request, parsed.qualifier);
-            return Box::pin(executions::answer(shared, request, &wanted, fields)).await;
-        }
-        Err(error) => return fail(&error),
-    };
+    let mut ignored = Vec::new();
+    let mut parsed =
+        match read.and_then(|body| prepare(shared, id, parts, body, &caller, &mut ignored)) {
+            Ok((parsed, None)) => parsed,
+            // Boxed, to keep the future of a synchronous call small.
+            Ok((parsed, Some(wanted))) => {
+                let request = (parsed.request, parsed.qualifier);
+                let response = Box::pin(executions::answer(shared, request, &wanted, fields)).await;
+                return warnings::attach(response, ignored);
+            }
+            Err(error) => return warnings::attach(fail(&error), ignored),
+        };
     let version = parsed.request.version;
     let span = open_span(shared, &mut parsed.request, fields);
     let outcome = match span.is_none() {
@@ -96,29 +98,42 @@ pub async fn answer(
     if parsed.qualifier.is_some() {
         qualified::set_version_header(response.headers_mut(), version);
     }
+    warnings::append(response.headers_mut(), ignored);
     response
 }
 
-/// Reads a request, checks its caller, and resolves its qualifier. Also returns the options of an asynchronous one.
+/// Reads a request, checks its caller, and resolves its qualifier. Also returns the options of an asynchronous one, and adds
+/// warnings to `ignored`.
 fn prepare(
     shared: &Shared,
     id: &InvocationId,
-    fields: &HeaderMap,
+    parts: &Parts,
     body: Bytes,
     caller: &CallerIdentity,
+    ignored: &mut Vec<String>,
 ) -> Result<(ParsedInvokeRequest, Option<Box<Wanted>>), Error> {
+    let fields = &parts.headers;
     let body = body::plain(fields, body, &shared.limits)?;
-    let mut parsed = read_request(id, &body, caller.function_space())?;
+    let mut sent = parse_body(&body, ignored)?;
+    ignored.extend(query_warning(&parts.uri));
+    let space = caller.select_space(sent.space.take(), fields, ignored)?;
+    let mut parsed = build_request(id, &body, &sent, space)?;
     let request = &mut parsed.request;
     caller.check(shared, &request.space)?;
     if let CallerIdentity::Function(_, chain) = caller {
         request.trace.chain.clone_from(chain);
     }
-    let wanted = Wanted::read(fields, &body, parsed.is_async)?;
+    let wanted = Wanted::read(fields, &sent, ignored)?;
     if let Some(qualifier) = &parsed.qualifier {
         resolve_version(shared, request, qualifier, fields)?;
     }
     Ok((parsed, wanted.map(Box::new)))
+}
+
+fn query_warning(uri: &Uri) -> Option<String> {
+    uri.query()?;
+    let warning = warnings::unknown_parameters(&warnings::query_parameters(uri), &[])?;
+    Some(format!("{warning}; put options in the body"))
 }
 
 /// Sets the version that a qualifier selects. A call of `$LATEST` leaves the release of its caller.
@@ -142,12 +157,26 @@ fn resolve_version(
 }
 
 impl CallerIdentity {
-    /// The space of the calling function, to which its calls go unless they name another.
-    fn function_space(&self) -> Option<&Space> {
-        match self {
-            Self::Client(_) => None,
-            Self::Function(function_space, _) => Some(function_space),
+    /// The space of a call: from its body, else from the `Space` header, else the calling function's, else the default.
+    fn select_space(
+        &self,
+        in_body: Option<Space>,
+        fields: &HeaderMap,
+        ignored: &mut Vec<String>,
+    ) -> Result<Space, Error> {
+        if let Some(space) = in_body {
+            let named = fields.get(headers::SPACE);
+            if named.is_some_and(|name| !name.is_empty() && name != space.as_str()) {
+                ignored.push(format!(
+                    "the Space header was ignored, because the body selects space {space}"
+                ));
+            }
+            return Ok(space);
         }
+        Ok(access::named_space(fields)?.unwrap_or_else(|| match self {
+            Self::Client(_) => Space::default_space(),
+            Self::Function(function_space, _) => function_space.clone(),
+        }))
     }
 
     /// Checks that the caller may call functions of a space.
@@ -200,37 +229,41 @@ fn respond(
     }
 }
 
-/// Reads the body of the request. The payload shares the body's memory.
-fn read_request(
-    id: &InvocationId,
-    body: &Bytes,
-    function_space: Option<&Space>,
-) -> Result<ParsedInvokeRequest, Error> {
-    // Without this check an array of the fields' values would pass for an object.
-    let is_object = body
-        .trim_ascii_start()
-        .first()
-        .is_none_or(|first| *first == b'{');
+/// Parses the body, and adds warnings about its other fields to `ignored`.
+fn parse_body<'a>(body: &'a [u8], ignored: &mut Vec<String>) -> Result<InvokeRequest<'a>, Error> {
     // Checking all of it as text at once costs less than checking each of its strings.
     let parsed = std::str::from_utf8(body)
         .map_or_else(|_| serde_json::from_slice(body), serde_json::from_str);
-    let request: InvokeRequest<'_> = match parsed {
-        Ok(request) if is_object => request,
-        _ => return Err(explain(body)),
-    };
+    let parsed: InvokeBody<'a> = parsed.map_err(|_| explain(body))?;
+    if !parsed.unknown.is_empty() {
+        let names = parsed.unknown.iter();
+        let names = names.map(|name| warnings::with_suggestion(name, InvokeRequest::FIELDS));
+        ignored.extend(warnings::unknown_fields(names));
+    }
+    for name in parsed.shadowed {
+        ignored.push(format!(
+            "{name} was ignored, because the body also has it in snake case"
+        ));
+    }
+    Ok(parsed.request)
+}
+
+/// Builds the request for the invoker. The payload shares the body's memory.
+fn build_request(
+    id: &InvocationId,
+    body: &Bytes,
+    request: &InvokeRequest<'_>,
+    space: Space,
+) -> Result<ParsedInvokeRequest, Error> {
     let (function_id, qualifier) = Qualifier::split(&request.function_name)
         .map_err(|error| Error::invalid(format!("function_name: {error}")))?;
     let payload = match request.payload {
         Some(payload) => body.slice_ref(payload.get().as_bytes()),
         None => Bytes::from_static(b"null"),
     };
-    let is_async = request.is_async;
     let request = invoker::Request {
         id: id.clone(),
-        space: request
-            .space
-            .or_else(|| function_space.cloned())
-            .unwrap_or_else(Space::default_space),
+        space,
         function_id,
         version: None,
         payload,
@@ -239,11 +272,7 @@ fn read_request(
         trace: TraceContext::default(),
         begun: None,
     };
-    Ok(ParsedInvokeRequest {
-        request,
-        qualifier,
-        is_async,
-    })
+    Ok(ParsedInvokeRequest { request, qualifier })
 }
 
 /// Names the encoding of a body that is not plain UTF-8. It is not converted, since a payload is handed on byte for byte.
@@ -263,17 +292,6 @@ fn check_encoding(body: &[u8]) -> Result<(), Error> {
 
 /// Parses a refused body again, more slowly, to say which field is wrong and what was expected.
 fn explain(body: &[u8]) -> Error {
-    #[derive(Deserialize)]
-    #[expect(dead_code, reason = "deserialized only for the errors")]
-    struct Shape<'a> {
-        function_name: Cow<'a, str>,
-        #[serde(default)]
-        space: Option<Space>,
-        #[serde(default)]
-        payload: Option<IgnoredAny>,
-        #[serde(default, rename = "async")]
-        is_async: bool,
-    }
     let syntax_error =
         |error: serde_json::Error| Error::invalid(format!("the body is not valid JSON: {error}"));
     if let Err(error) = check_encoding(body) {
@@ -284,7 +302,7 @@ fn explain(body: &[u8]) -> Error {
     }
     let is_object = body.trim_ascii_start().first() == Some(&b'{');
     let mut deserializer = serde_json::Deserializer::from_slice(body);
-    match serde_path_to_error::deserialize::<_, Shape<'_>>(&mut deserializer) {
+    match serde_path_to_error::deserialize::<_, InvokeBody<'_>>(&mut deserializer) {
         Err(error) if is_object => {
             let path = error.path().to_string();
             let field = if matches!(path.as_str(), "." | "?") {
@@ -381,10 +399,19 @@ fn wrap(result: Bytes) -> AnswerBody {
 mod tests {
     use super::*;
 
+    fn read_request(body: &str) -> Result<ParsedInvokeRequest, Error> {
+        let body = Bytes::copy_from_slice(body.as_bytes());
+        let sent = parse_body(&body, &mut Vec::new())?;
+        build_request(
+            &InvocationId::random(),
+            &body,
+            &sent,
+            Space::default_space(),
+        )
+    }
+
     fn refuses(body: &str, expected: &str) {
-        let id = InvocationId::random();
-        let error =
-            read_request(&id, &Bytes::copy_from_slice(body.as_bytes()), None).expect_err(body);
+        let error = read_request(body).expect_err(body);
         assert!(
             format!("{error:?}").contains(expected),
             "{body}\n got {error:?}\nnot {expected}"
@@ -444,9 +471,7 @@ mod tests {
     }
 
     fn payload(body: &str) -> String {
-        let id = InvocationId::random();
-        let request =
-            read_request(&id, &Bytes::copy_from_slice(body.as_bytes()), None).expect(body);
+        let request = read_request(body).expect(body);
         String::from_utf8(request.request.payload.into()).unwrap()
     }
 

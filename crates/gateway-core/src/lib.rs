@@ -18,11 +18,13 @@ pub mod invoke;
 mod machines;
 pub mod meters;
 mod node;
+pub mod path;
 pub mod qualified;
 pub mod revocation;
 mod shared;
 pub mod shares;
 pub mod spans;
+pub mod warnings;
 
 pub use answer_body::AnswerBody;
 pub use audit::AuditNote;

@@ -2,14 +2,14 @@
 
 use events::emit::Emission;
 use gateway_core::access::named_space;
-use gateway_core::{AnswerBody, Error, Shared};
+use gateway_core::{AnswerBody, Error, Shared, warnings};
 use http::{Method, Response, StatusCode};
 use protocol::event::cloudevents::{self, Mode};
 use protocol::event::{self, Event};
 use protocol::{InvocationId, Space};
 
 use crate::arrival::Arrival;
-use crate::typed::TypedRequest;
+use crate::typed::{TypedRequest, reserved_warning};
 use crate::{invoke, queueing, response};
 
 /// Answers an event that the `Event` header names.
@@ -100,7 +100,13 @@ async fn answer_batch(
         });
     }
     queueing::queue(shared, arrival, &emissions, space, "").await?;
-    Ok(response::empty(StatusCode::ACCEPTED))
+    let found = emissions
+        .iter()
+        .filter_map(|emission| typed_request.unsubscribed_warning(emission));
+    Ok(warnings::attach(
+        response::empty(StatusCode::ACCEPTED),
+        found,
+    ))
 }
 
 /// Refuses methods other than POST.
@@ -134,10 +140,11 @@ pub(crate) async fn take(
     let typed_request = TypedRequest::new(shared, id, arrival, &registry, space.as_ref());
     let answered = typed_request.emitted(&event).await?;
     // Only the gateway itself may emit system events, so one from a client reaches no subscriber.
-    Ok(match event.is_system() {
-        true => response::empty(StatusCode::OK),
-        false => answered,
-    })
+    if event.is_system() {
+        let warning = reserved_warning(&event.event_type);
+        return Ok(warnings::attach(response::empty(StatusCode::OK), [warning]));
+    }
+    Ok(answered)
 }
 
 /// Refuses system events by the names of Event Gateway's last versions, as these versions did.

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use catalog::Registry;
 use gateway_core::access::named_space;
-use gateway_core::{AnswerBody, Error, Shared};
+use gateway_core::{AnswerBody, Error, Shared, warnings};
 use http::request::Parts;
-use http::{HeaderMap, HeaderValue, Response, StatusCode};
+use http::{HeaderMap, HeaderValue, Method, Response, StatusCode};
 use protocol::event::Payload;
 use protocol::{InvocationId, Qualifier, Space, Subscription};
 
@@ -101,8 +101,25 @@ pub(crate) async fn answer(
             response.headers_mut().extend(fields);
             Ok(response)
         }
-        None => Err(Error::not_found("resource not found").with_fields(fields)),
+        None => Err(not_found(&registry, parts, scope, &route_path).with_fields(fields)),
     }
+}
+
+/// The error for a request without a route. HEAD does not fall back to GET, which would run a function for requests that it has not
+/// subscribed to.
+fn not_found(registry: &Registry, parts: &Parts, space: Option<&Space>, path: &str) -> Error {
+    let mut fields = HeaderMap::new();
+    if parts.method == Method::HEAD
+        && registry
+            .subscriptions
+            .http_route(space, "GET", path)
+            .is_some()
+    {
+        let warning =
+            "this path has a route for GET, but none for HEAD: add a route with the method HEAD";
+        warnings::append(&mut fields, [warning]);
+    }
+    Error::not_found("resource not found").with_fields(fields)
 }
 
 /// Passes a request to the plugins and subscribers of received events. Returns its body after their changes.

@@ -1,6 +1,7 @@
 //! `invoke` events: runs one function, and responds with the body of its result alone.
 
-use gateway_core::{AnswerBody, Error, Shared, headers, qualified};
+use gateway_core::executions::IDEMPOTENCY_KEY;
+use gateway_core::{AnswerBody, Error, Shared, headers, qualified, warnings};
 use http::{HeaderMap, Response};
 use protocol::{Event, InvocationId, Qualifier, Space};
 
@@ -89,6 +90,11 @@ async fn run(
     shared.describe(response.headers_mut(), &completed);
     if qualifier.is_some() {
         qualified::set_version_header(response.headers_mut(), version);
+    }
+    if fields.contains_key(IDEMPOTENCY_KEY) {
+        let warning =
+            "the Idempotency-Key header was ignored, because an invoke event is not queued";
+        warnings::append(response.headers_mut(), [warning]);
     }
     Ok(response)
 }

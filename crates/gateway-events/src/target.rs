@@ -3,26 +3,12 @@
 use std::borrow::Cow;
 use std::collections::HashMap;
 
+use gateway_core::path::NOT_IN_PATH;
 use gateway_core::{Error, headers};
 use http::request::Parts;
 use http::{HeaderMap, Uri, header};
-use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
+use percent_encoding::{percent_decode_str, utf8_percent_encode};
 use protocol::domain::hosted;
-
-/// The characters that a path cannot contain. `%` is not among them, so that existing escapes stay as they are.
-const NOT_IN_PATH: &AsciiSet = &CONTROLS
-    .add(b' ')
-    .add(b'"')
-    .add(b'#')
-    .add(b'<')
-    .add(b'>')
-    .add(b'?')
-    .add(b'\\')
-    .add(b'^')
-    .add(b'`')
-    .add(b'{')
-    .add(b'|')
-    .add(b'}');
 
 /// The target of a request.
 #[derive(Debug, Clone, PartialEq, Eq)]

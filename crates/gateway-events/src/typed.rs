@@ -8,7 +8,7 @@ use std::sync::Arc;
 use actors::invoker::Completed;
 use catalog::Registry;
 use events::emit::Emission;
-use gateway_core::{AnswerBody, Error, Shared, qualified};
+use gateway_core::{AnswerBody, Error, Shared, qualified, warnings};
 use http::{HeaderMap, Method, Response, StatusCode};
 use protocol::event::Payload;
 use protocol::event::cloudevents::{self, Mode};
@@ -128,6 +128,7 @@ impl<'a> TypedRequest<'a> {
             is_custom: self.arrival.parts.method == Method::POST,
             is_unreadable: self.arrival.unreadable().is_some(),
         };
+        let warning = self.unsubscribed_warning(&emission);
         let (shared, arrival) = (self.shared, self.arrival);
         queueing::queue(shared, arrival, &[emission], self.space, &event.event_type).await?;
         match answering {
@@ -135,8 +136,36 @@ impl<'a> TypedRequest<'a> {
                 self.answer(&subscription, event, None, HeaderMap::new())
                     .await
             }
-            None => Ok(response::empty(StatusCode::ACCEPTED)),
+            None => Ok(warnings::attach(
+                response::empty(StatusCode::ACCEPTED),
+                warning,
+            )),
         }
+    }
+
+    /// The warning for an event that nothing subscribes to. A subscription counts even if its filter or authorizer drops the event.
+    pub(crate) fn unsubscribed_warning(&self, emission: &Emission<'_>) -> Option<String> {
+        let name = &emission.event.event_type;
+        if emission.event.is_system() {
+            return Some(reserved_warning(name));
+        }
+        if !emission.typed.is_empty() {
+            return None;
+        }
+        let path = self.arrival.target.event_path();
+        let mut custom = self
+            .registry
+            .subscriptions
+            .subscribers(self.space, name, &path);
+        if custom.next().is_some() || self.has_subscribers(emission.event) {
+            return None;
+        }
+        let space = self
+            .space
+            .map_or_else(|| "any space".to_owned(), |space| format!("space {space}"));
+        Some(format!(
+            "event {name:?} has no subscribers at path {path:?} in {space}, so no function runs: check its name with `hearth subscription list`"
+        ))
     }
 
     /// Whether a function answers an emitted event.
@@ -403,6 +432,11 @@ impl<'a> TypedRequest<'a> {
             ..event
         }
     }
+}
+
+/// The warning for a client's event that has the name of a system event.
+pub(crate) fn reserved_warning(name: &str) -> String {
+    format!("event {name:?} was dropped, because its name is reserved for system events")
 }
 
 /// The event with the result of an authorizer.

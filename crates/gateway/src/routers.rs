@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use axum::Router;
+use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::any;
 use gateway_admin::config_api;
-use gateway_core::{Error, Shared, invoke};
-use http::{Method, Uri};
+use gateway_core::{Error, Shared, headers, invoke, warnings};
+use http::{HeaderMap, Method, Uri, header};
 
 use crate::{console, openapi};
 
@@ -32,5 +33,19 @@ pub(crate) fn functions() -> Router<Arc<Shared>> {
 /// The router of the config listener. `debug_kill` adds the route that kills actors.
 pub(crate) fn config(debug_kill: bool) -> Router<Arc<Shared>> {
     let pages = [openapi::PAGE, console::PAGE];
-    config_api::router(openapi::config_routes(debug_kill), &pages)
+    config_api::router(openapi::config_routes(debug_kill), &pages).route("/", any(config_root))
+}
+
+/// Redirects browsers to the console. Other clients get the 404 that they know from Event Gateway.
+async fn config_root(method: Method, fields: HeaderMap) -> Response {
+    let accept = fields.get(header::ACCEPT).map(headers::lossy);
+    if method == Method::GET && accept.is_some_and(|types| types.contains("text/html")) {
+        return Redirect::to("/console/").into_response();
+    }
+    let hint =
+        "this is the config API: the console is at /console/, and the API reference at /docs";
+    warnings::attach(
+        Error::plain_not_found().into_response(),
+        method.is_safe().then_some(hint),
+    )
 }

@@ -137,12 +137,11 @@ impl Surface {
             .admit(&entrance, &mut parts, &mut body, &mut admission);
         let mut response = match admitted.await {
             Ok(Destination::Invoke(caller)) => {
-                invoke::answer(shared, &id, &parts.headers, &mut body, caller).await
+                invoke::answer(shared, &id, &parts, &mut body, caller).await
             }
             Ok(Destination::Batch(caller)) => {
-                let fields = &parts.headers;
                 Box::pin(invoke::batch::answer(
-                    shared, &id, fields, &mut body, caller,
+                    shared, &id, &parts, &mut body, caller,
                 ))
                 .await
             }
@@ -426,6 +425,12 @@ impl Surface {
         let mut answer = self.render(&error, execution_id.as_ref().unwrap_or(id), shape);
         if let Some(execution) = execution {
             answer.headers_mut().insert(headers::INVOCATION, execution);
+        }
+        // Ignored input may be the cause of the error.
+        for warning in response.headers().get_all(headers::WARNING) {
+            answer
+                .headers_mut()
+                .append(headers::WARNING, warning.clone());
         }
         // The router knows which methods a path takes.
         if let Some(allow) = response.headers_mut().remove(header::ALLOW) {

@@ -14,13 +14,14 @@ use crate::id::Space;
 /// The most items of a batch.
 pub const BATCH_ITEMS_MAX: usize = 1_000;
 
-/// The body of `POST /invoke/batch`.
+/// The body of `POST /invoke/batch`. Field names are also accepted in camelCase.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct BatchRequest {
     /// The function's id, or `id:qualifier`: the number of a version, the name of an alias, or `$LATEST`.
+    #[serde(alias = "functionName")]
     pub function_name: String,
-    /// The function's space; `default` when absent.
+    /// The function's space. Defaults to the `Space` header, then to the space of the calling function, then to `default`.
     #[serde(default)]
     pub space: Option<Space>,
     /// The asynchronous invocations, 1 to 1,000.
@@ -38,12 +39,15 @@ pub struct BatchItem {
     pub payload: Option<Box<RawValue>>,
     /// Invocations with the same key share one execution, as with the header `Idempotency-Key`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(alias = "idempotencyKey")]
     pub idempotency_key: Option<String>,
     /// The earliest start, in seconds from now.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(alias = "delaySeconds")]
     pub delay_seconds: Option<f64>,
     /// The earliest start, in milliseconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(alias = "notBeforeMs")]
     pub not_before_ms: Option<u64>,
     /// A URL that is notified when the execution ends.
     #[serde(default, skip_serializing_if = "Option::is_none")]

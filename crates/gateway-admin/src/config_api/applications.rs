@@ -8,7 +8,7 @@ use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use catalog::applications::{ReleaseMode, ReleaseRequest, ReleaseSource};
 use futures_util::FutureExt;
-use gateway_core::{Error, Query, Segments, Shared, routes};
+use gateway_core::{Error, Query, Segments, Shared, routes, warnings};
 use http::StatusCode;
 use protocol::api::Errors;
 use protocol::application::{
@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::router::OpenApiRouter;
 
-use super::{JsonLine, gone, read_body, read_json};
+use super::{JsonLine, gone, read_body, read_json, record_warnings};
 
 /// The author of a release on a node without authentication.
 const ANONYMOUS: &str = "anonymous";
@@ -196,7 +196,9 @@ async fn deploy(
         .values()
         .filter_map(|it| Some(it.jwt.as_ref()?.issuer.clone()))
         .collect();
+    let found = record_warnings::of_application(&spec, &place.0);
     let response = release(&shared, &caller, place, &query, ReleaseSource::Spec(spec)).await?;
+    let response = warnings::attach(response, found);
     Ok(super::issuers::with_warnings(&shared, issuers, response).await)
 }
 

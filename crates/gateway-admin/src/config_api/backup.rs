@@ -6,9 +6,8 @@ use std::sync::Arc;
 use accounts::{Caller, UserId};
 use axum::Extension;
 use axum::extract::{Request, State};
-use axum::http::HeaderValue;
 use axum::response::{IntoResponse, Response};
-use gateway_core::{Error, Shared};
+use gateway_core::{Error, Shared, warnings};
 use protocol::api::Errors;
 use protocol::image::{StoredImage, format_digest};
 use protocol::{Failure, Space};
@@ -16,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::ToSchema;
 
-use super::{JsonLine, WARNING, read_json};
+use super::{JsonLine, read_json};
 
 /// The format of the document. A later format that this version cannot read has another number.
 const FORMAT: u32 = 1;
@@ -93,8 +92,7 @@ pub(super) async fn export(State(shared): State<Arc<Shared>>) -> Result<Response
     if let Ok(workflows) = shared.emitter.workflows()
         && workflows.has_running().await?
     {
-        let warning = HeaderValue::from_static(WORKFLOWS_WARNING);
-        response.headers_mut().insert(WARNING, warning);
+        warnings::append(response.headers_mut(), [WORKFLOWS_WARNING]);
     }
     Ok(response)
 }

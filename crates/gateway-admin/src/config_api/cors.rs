@@ -6,9 +6,10 @@ use catalog::{Catalog, Versioned};
 use gateway_core::Error;
 use protocol::api::AllCors;
 use protocol::{CorsId, CorsRecord};
+use serde_json::Value;
 
 use super::records::{ApiRecord, Names};
-use super::{refused, tags};
+use super::{path_warnings, record_warnings, refused, tags};
 
 impl ApiRecord for CorsRecord {
     const NAMES: Names = Names {
@@ -32,6 +33,15 @@ impl ApiRecord for CorsRecord {
             cors.cors_id = CorsId::from_url(id);
         }
         Ok(cors)
+    }
+
+    fn warnings(&self, sent: &Value) -> Vec<String> {
+        let mut found = Vec::from_iter(path_warnings::of_pattern(&self.path));
+        found.extend(record_warnings::unknown(
+            sent,
+            protocol::json::fields::<Self>(),
+        ));
+        found
     }
 
     fn metadata(&self) -> Option<&BTreeMap<String, String>> {

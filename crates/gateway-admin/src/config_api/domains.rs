@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use catalog::{Catalog, Versioned};
 use gateway_core::{Error, Shared};
 use protocol::Domain;
-use protocol::domain::{DomainView, Domains};
+use protocol::domain::{DomainName, DomainView, Domains};
+use serde_json::Value;
 
 use super::records::{ApiRecord, Names};
-use super::{refused, tags};
+use super::{record_warnings, refused, tags};
 
 impl ApiRecord for Domain {
     const NAMES: Names = Names {
@@ -32,6 +33,13 @@ impl ApiRecord for Domain {
 
     fn issuer(&self) -> Option<String> {
         Some(self.jwt.as_ref()?.issuer.clone())
+    }
+
+    fn warnings(&self, sent: &Value) -> Vec<String> {
+        // Names are normalized, so different text can be the same name.
+        let named: Option<DomainName> = sent["name"].as_str().and_then(|name| name.parse().ok());
+        let warning = record_warnings::overridden(sent, "name", self.name.as_str());
+        Vec::from_iter(warning.filter(|_| named.as_ref() != Some(&self.name)))
     }
 
     fn metadata(&self) -> Option<&BTreeMap<String, String>> {

@@ -6,9 +6,10 @@ use catalog::{Catalog, Versioned};
 use gateway_core::Error;
 use protocol::EventTypeRecord;
 use protocol::api::EventTypes;
+use serde_json::Value;
 
 use super::records::{ApiRecord, Names};
-use super::{refused, tags};
+use super::{record_warnings, refused, tags};
 
 impl ApiRecord for EventTypeRecord {
     const NAMES: Names = Names {
@@ -26,6 +27,19 @@ impl ApiRecord for EventTypeRecord {
     fn read(space: &str, name: Option<&str>, body: &[u8]) -> Result<Self, Error> {
         let parsed = Self::parse(space, name, body);
         parsed.map_err(|why| refused(Error::invalid_event_type(&why), body))
+    }
+
+    fn warnings(&self, sent: &Value) -> Vec<String> {
+        let mut found = Vec::from_iter(record_warnings::overridden(
+            sent,
+            "name",
+            self.name.as_str(),
+        ));
+        found.extend(record_warnings::unknown(
+            sent,
+            protocol::json::fields::<Self>(),
+        ));
+        found
     }
 
     fn metadata(&self) -> Option<&BTreeMap<String, String>> {

@@ -7,13 +7,13 @@ use accounts::Caller;
 use axum::Extension;
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
-use gateway_core::{Error, Segments, Shared, headers};
+use gateway_core::{Error, Segments, Shared, warnings};
 use http::{HeaderMap, StatusCode};
 use protocol::api::{self, Errors, Functions};
 use protocol::{Function, FunctionId, Space};
 
 use super::filter::MetadataFilter;
-use super::{JsonLine, WARNING, gone, read_body, refused, tags, with_warning};
+use super::{JsonLine, gone, read_body, record_warnings, refused, tags};
 
 /// Create a function.
 #[utoipa::path(
@@ -40,7 +40,8 @@ pub(super) async fn create(
     let catalog = shared.catalog().on_behalf_of(&caller);
     let stored = catalog.create(function).await?;
     let created = (StatusCode::CREATED, tags::record(&stored)).into_response();
-    Ok(with_warning(created, &unknown))
+    let found = record_warnings::of_function(&stored.record, &body, &unknown);
+    Ok(warnings::attach(created, found))
 }
 
 /// List the functions of a space.
@@ -114,16 +115,16 @@ pub(super) async fn replace(
     let catalog = shared.catalog().on_behalf_of(&caller);
     let expected = tags::expected_revision::<Function>(&shared, &space, &id, &fields).await?;
     let stored = catalog.update(function, expected).await?;
-    let mut replaced = with_warning(tags::record(&stored), &unknown);
+    let mut found = record_warnings::of_function(&stored.record, &body, &unknown);
     let (registry, function) = (shared.node.registry(), &stored.record);
     if let Some(application) = registry.application_of(&function.space, &function.function_id) {
         let text = format!(
             "{id} belongs to application {}, whose domains, routes, events, schedules and functions keep calling the release in service: change hearth.toml, and run `hearth up`",
             application.name
         );
-        replaced.headers_mut().append(WARNING, headers::text(&text));
+        found.push(text);
     }
-    Ok(replaced)
+    Ok(warnings::attach(tags::record(&stored), found))
 }
 
 /// Delete a function.

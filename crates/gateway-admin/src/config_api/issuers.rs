@@ -4,10 +4,8 @@ use std::collections::BTreeSet;
 
 use axum::response::Response;
 use futures_util::future::join_all;
-use gateway_core::{Shared, headers};
+use gateway_core::{Shared, warnings};
 use protocol::api::{Finding, Findings, Severity};
-
-use super::WARNING;
 
 const CHECK: &str = "identity_providers";
 const PROBES_MAX: usize = 64;
@@ -16,14 +14,10 @@ const PROBES_MAX: usize = 64;
 pub(super) async fn with_warnings(
     shared: &Shared,
     issuers: impl IntoIterator<Item = String>,
-    mut response: Response,
+    response: Response,
 ) -> Response {
-    for problem in probe(shared, &issuers.into_iter().collect()).await {
-        response
-            .headers_mut()
-            .append(WARNING, headers::text(&problem));
-    }
-    response
+    let problems = probe(shared, &issuers.into_iter().collect()).await;
+    warnings::attach(response, problems)
 }
 
 /// Checks the issuers of domains, routes and sign-ins, as this node reaches them.

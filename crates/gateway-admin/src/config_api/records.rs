@@ -10,11 +10,12 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get};
 use catalog::{Catalog, Rules, Versioned};
 use gateway_core::handlers::BoxedHandler;
-use gateway_core::{Error, Segments, Shared};
+use gateway_core::{Error, Segments, Shared, warnings};
 use http::{HeaderMap, StatusCode};
 use protocol::Space;
 use protocol::api::Errors;
 use serde::Serialize;
+use serde_json::Value;
 use utoipa::openapi::path::{
     HttpMethod, Operation, OperationBuilder, Parameter, ParameterBuilder, ParameterIn, Paths,
 };
@@ -26,7 +27,7 @@ use utoipa_axum::router::{OpenApiRouter, UtoipaMethodRouter};
 
 use super::filter::MetadataFilter;
 use super::named::Named;
-use super::{JsonLine, gone, read_body, tags};
+use super::{JsonLine, gone, read_body, record_warnings, tags};
 
 /// A kind of record with routes of its own below each space.
 pub(super) trait ApiRecord: Rules<Id: ToSchema> + ToSchema {
@@ -48,6 +49,11 @@ pub(super) trait ApiRecord: Rules<Id: ToSchema> + ToSchema {
     /// The identity provider whose tokens it requires.
     fn issuer(&self) -> Option<String> {
         None
+    }
+
+    /// Warnings about the body that it was read from: fields that were ignored, or that cannot do what the client meant.
+    fn warnings(&self, _sent: &Value) -> Vec<String> {
+        Vec::new()
     }
 
     /// Converts records of one space for a response.
@@ -123,10 +129,12 @@ async fn create<R: ApiRecord>(
 ) -> Result<Response, Error> {
     let (_, body) = read_body(&shared, request).await?;
     let record = R::read(&space, None, &body)?;
+    let found = body_warnings(&record, &space, &body);
     let catalog = shared.catalog().on_behalf_of(&caller);
     let issuer = record.issuer();
     let stored = catalog.create(record).await?;
     let response = (StatusCode::CREATED, answer(&shared, stored).await?).into_response();
+    let response = warnings::attach(response, found);
     Ok(super::issuers::with_warnings(&shared, issuer, response).await)
 }
 
@@ -146,11 +154,12 @@ async fn replace<R: ApiRecord>(
 ) -> Result<Response, Error> {
     let (fields, body) = read_body(&shared, request).await?;
     let record = R::read(&space, Some(&id), &body)?;
+    let found = body_warnings(&record, &space, &body);
     let catalog = shared.catalog().on_behalf_of(&caller);
     let expected = tags::expected_revision::<R>(&shared, &space, &id, &fields).await?;
     let issuer = record.issuer();
     let stored = catalog.update(record, expected).await?;
-    let response = answer(&shared, stored).await?;
+    let response = warnings::attach(answer(&shared, stored).await?, found);
     Ok(super::issuers::with_warnings(&shared, issuer, response).await)
 }
 
@@ -162,6 +171,13 @@ async fn delete<R: ApiRecord>(
     let expected = tags::expected_revision::<R>(&shared, &space, &id, &fields).await?;
     shared.catalog().delete::<R>(&space, &id, expected).await?;
     Ok(gone())
+}
+
+fn body_warnings(record: &impl ApiRecord, space: &str, body: &[u8]) -> Vec<String> {
+    let sent = record_warnings::sent_json(body);
+    let mut found = record.warnings(&sent);
+    found.extend(record_warnings::overridden(&sent, "space", space));
+    found
 }
 
 async fn answer<R: ApiRecord>(shared: &Shared, stored: Versioned<R>) -> Result<Response, Error> {

@@ -9,10 +9,11 @@ use gateway_core::Error;
 use protocol::ScheduleRecord;
 use protocol::api::{FiredSlot, Schedule, Schedules};
 use protocol::event::rfc3339;
+use serde_json::Value;
 use support::clock::now_ms;
 
 use super::records::{ApiRecord, Names};
-use super::refused;
+use super::{record_warnings, refused};
 
 impl ApiRecord for ScheduleRecord {
     const NAMES: Names = Names {
@@ -32,6 +33,14 @@ impl ApiRecord for ScheduleRecord {
             let error = catalog::Error::ScheduleLimit(why.to_string());
             refused(error.into(), body)
         })
+    }
+
+    fn warnings(&self, sent: &Value) -> Vec<String> {
+        Vec::from_iter(record_warnings::overridden(
+            sent,
+            "scheduleId",
+            self.schedule_id.as_str(),
+        ))
     }
 
     fn metadata(&self) -> Option<&BTreeMap<String, String>> {

@@ -9,7 +9,7 @@ use accounts::Caller;
 use axum::Extension;
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
-use gateway_core::{Error, Segments, Shared, routes};
+use gateway_core::{Error, Segments, Shared, routes, warnings};
 use http::{HeaderMap, Uri};
 use protocol::subscription::{self, escape_segment};
 use protocol::{Function, Subscription};
@@ -18,7 +18,7 @@ use utoipa::ToSchema;
 use utoipa_axum::router::OpenApiRouter;
 
 use super::filter::MetadataFilter;
-use super::{JsonLine, gone, read_body, tags, with_warning};
+use super::{JsonLine, gone, read_body, record_warnings, tags};
 
 const SPACE: &str = "default";
 
@@ -79,7 +79,8 @@ async fn create_function(
     let catalog = shared.catalog().on_behalf_of(&caller);
     let stored = catalog.create(function).await?;
     let created = tags::tagged(function_record(&stored.record), stored.revision);
-    Ok(with_warning(created, &unknown))
+    let found = record_warnings::of_function(&stored.record, &body, &unknown);
+    Ok(warnings::attach(created, found))
 }
 
 /// List the functions of the space `default`.
@@ -157,7 +158,8 @@ async fn replace_function(
     let expected = tags::expected_revision::<Function>(&shared, SPACE, &id, &fields).await?;
     let stored = catalog.update(function, expected).await?;
     let replaced = tags::tagged(function_record(&stored.record), stored.revision);
-    Ok(with_warning(replaced, &unknown))
+    let found = record_warnings::of_function(&stored.record, &body, &unknown);
+    Ok(warnings::attach(replaced, found))
 }
 
 /// Delete a function in the space `default`.
@@ -200,7 +202,7 @@ async fn create_subscription(
     request: Request,
 ) -> Result<Response, Spaceless> {
     let (_, body) = read_body(&shared, request).await?;
-    check_json(&body)?;
+    let sent = Value::Object(check_json(&body)?);
     let subscription = Subscription::parse(SPACE, &body).map_err(|why| match why {
         subscription::Invalid::Validation(tail) => Error::invalid(format!(
             "Subscription doesn't validate. Validation error: {tail:?}"
@@ -213,7 +215,12 @@ async fn create_subscription(
     match catalog.create(subscription).await {
         Ok(stored) => {
             let record = subscription_record(&stored.record);
-            Ok(tags::tagged(record, stored.revision))
+            let mut found = record_warnings::of_subscription(&stored.record, &sent);
+            found.extend(record_warnings::overridden(&sent, "space", SPACE));
+            Ok(warnings::attach(
+                tags::tagged(record, stored.revision),
+                found,
+            ))
         }
         Err(catalog::Error::Exists { .. }) => {
             let message = format!("Subscription \"{id}\" already exits.");
@@ -251,15 +258,17 @@ async fn list_subscriptions(
     operation_id = "spaceless_delete_subscription",
     path = "/v1/subscriptions/{id}",
     tag = "spaceless",
-    params(("id" = String, Path, description = "The subscription's id")),
+    params(("id" = String, Path, description = "The subscription's id"), ("if-match" = Option<String>, Header, description = "Only if the record has this `ETag`")),
     responses(
         (status = 204, description = "Removed"),
         (status = 404, description = "There is no such subscription", body = SpacelessError),
+        (status = 412, description = "`if-match` names another revision", body = SpacelessError),
     ),
 )]
 async fn delete_subscription(
     State(shared): State<Arc<Shared>>,
     uri: Uri,
+    fields: HeaderMap,
 ) -> Result<Response, Spaceless> {
     // As in the routes with a space, the id is taken from the path without decoding it.
     let id = uri.path().rsplit('/').next().unwrap_or_default();
@@ -268,9 +277,12 @@ async fn delete_subscription(
     let subscription = subscriptions.find(|subscription| spaceless_id(subscription) == id);
     let not_found = || catalog::Error::not_found::<Subscription>(id);
     let subscription_id = &subscription.ok_or_else(not_found)?.subscription_id;
+    let expected =
+        tags::expected_revision::<Subscription>(&shared, SPACE, subscription_id.as_str(), &fields)
+            .await?;
     match shared
         .catalog()
-        .delete::<Subscription>(SPACE, subscription_id.as_str(), None)
+        .delete::<Subscription>(SPACE, subscription_id.as_str(), expected)
         .await
     {
         Err(catalog::Error::NotFound { .. }) => Err(not_found().into()),

@@ -6,9 +6,10 @@ use catalog::{Catalog, Versioned};
 use gateway_core::Error;
 use protocol::api::Subscriptions;
 use protocol::{Subscription, SubscriptionId};
+use serde_json::Value;
 
 use super::records::{ApiRecord, Names};
-use super::{refused, tags};
+use super::{record_warnings, refused, tags};
 
 impl ApiRecord for Subscription {
     const NAMES: Names = Names {
@@ -35,6 +36,10 @@ impl ApiRecord for Subscription {
 
     fn issuer(&self) -> Option<String> {
         Some(self.jwt.as_ref()?.issuer.clone())
+    }
+
+    fn warnings(&self, sent: &Value) -> Vec<String> {
+        record_warnings::of_subscription(self, sent)
     }
 
     fn metadata(&self) -> Option<&BTreeMap<String, String>> {

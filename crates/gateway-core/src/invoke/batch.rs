@@ -5,20 +5,21 @@ use std::time::Duration;
 
 use actors::invoker;
 use bytes::Bytes;
+use http::request::Parts;
 use http::{HeaderMap, Response, StatusCode, header};
 use http1::server::Incoming;
 use limits::RateLimitStatus;
 use protocol::api::{BatchItem, BatchRequest, BatchResult, BatchResults};
 use protocol::invocation::TraceContext;
-use protocol::{ExecutionId, InvocationId, Qualifier, Space, execution};
+use protocol::{ExecutionId, InvocationId, Qualifier, execution};
 use tokio::time::Instant;
 
-use super::{CallerIdentity, check_encoding, resolve_version};
+use super::{CallerIdentity, check_encoding, query_warning, resolve_version};
 use crate::answer_body::AnswerBody;
 use crate::error::{Error, Shape};
 use crate::executions::{self, IDEMPOTENCY_KEY, Wanted};
 use crate::shared::Shared;
-use crate::{body, headers};
+use crate::{body, headers, warnings};
 
 mod rounds;
 #[cfg(test)]
@@ -54,10 +55,11 @@ struct RateAdmission {
 pub async fn answer(
     shared: &Shared,
     id: &InvocationId,
-    fields: &HeaderMap,
+    parts: &Parts,
     body: &mut Incoming,
     caller: CallerIdentity,
 ) -> Response<AnswerBody> {
+    let fields = &parts.headers;
     let fail = |error: &Error| error.answer(Shape::Functions, id, shared.node.name());
     let Ok(_permit) = shared.in_flight.try_acquire() else {
         body::discard(fields, body).await;
@@ -69,10 +71,12 @@ pub async fn answer(
         Ok(body) => body,
         Err(error) => return fail(&error),
     };
-    match check(shared, id, fields, &body, &caller) {
+    let mut ignored = Vec::from_iter(query_warning(&parts.uri));
+    let response = match check(shared, id, fields, &body, &caller, &mut ignored) {
         Ok(batch) => Box::pin(submit(shared, &batch, fields, &caller)).await,
         Err(error) => fail(&error),
-    }
+    };
+    warnings::attach(response, ignored)
 }
 
 /// Reads a batch, and checks all that does not depend on the state of store and queue.
@@ -82,6 +86,7 @@ fn check(
     fields: &HeaderMap,
     body: &[u8],
     caller: &CallerIdentity,
+    ignored: &mut Vec<String>,
 ) -> Result<CheckedBatch, Error> {
     if fields.contains_key(IDEMPOTENCY_KEY) {
         let why = "a batch has the header Idempotency-Key, expected idempotency_key in each item";
@@ -94,9 +99,7 @@ fn check(
     } = parse(body)?;
     let (function_id, qualifier) = Qualifier::split(&function_name)
         .map_err(|error| Error::invalid(format!("function_name: {error}")))?;
-    let space = space
-        .or_else(|| caller.function_space().cloned())
-        .unwrap_or_else(Space::default_space);
+    let space = caller.select_space(space, fields, ignored)?;
     caller.check(shared, &space)?;
     if shared.closing.is_cancelled() {
         return Err(Error::draining());

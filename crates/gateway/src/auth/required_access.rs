@@ -116,6 +116,8 @@ fn config_api_access(method: &Method, path: &str) -> RequiredAccess {
         "/docs" | "/openapi.json" => RequiredAccess::Nothing,
         _ if path.starts_with("/docs/") => RequiredAccess::Nothing,
         _ if is_under(path, console::PAGE) => RequiredAccess::Nothing,
+        // It only points to the console.
+        "/" if is_read(method) => RequiredAccess::Nothing,
         "/v1/spaces" | "/v1/access" | "/v1/capabilities" => RequiredAccess::Credential,
         // A client needs the address of the functions API to log in.
         "/v1/addresses" => RequiredAccess::Nothing,
@@ -288,6 +290,7 @@ mod tests {
             "/v1/status",
             "/v1/ready",
             "/v1/ready/",
+            "/",
             "/docs",
             "/docs/a",
             "/openapi.json",
@@ -301,7 +304,6 @@ mod tests {
             "/v1/dead-letters",
             "/v1/users",
             "/v1/audit",
-            "/",
             "/x",
         ] {
             requires(&format!("GET {admins}"), RequiredAccess::Admin);

@@ -38,13 +38,15 @@ struct Invoked {
     operation_id = "invoke",
     tag = "functions",
     params(
+        ("space" = Option<String>, Header, description = "The function's space, unless the body has one"),
         ("prefer" = Option<String>, Header, description = "`respond-async`: do not wait for the result"),
         ("idempotency-key" = Option<String>, Header, description = "For an asynchronous call: calls with the same key share one execution"),
     ),
     request_body = InvokeRequest,
     responses(
-        (status = 200, description = "The function's result", body = Invoked),
-        (status = 202, description = "The call is queued; `location` is the path of its execution", body = Accepted),
+        (status = 200, description = "The function's result", body = Invoked, headers(("x-hearth-warning" = Option<String>, description = "Input that was ignored"))),
+        (status = 202, description = "The call is queued; `location` is the path of its execution", body = Accepted, headers(("x-hearth-warning" = Option<String>, description = "Input that was ignored"))),
+        (status = 400, description = "The request is invalid, or a synchronous call has a delay", body = InvokeError),
         (status = 404, description = "There is no such function", body = InvokeError),
         (status = 422, description = "The idempotency key was sent with another payload", body = InvokeError),
         (status = 502, description = "The function failed, or could not be started or reached", body = InvokeError),
@@ -62,9 +64,10 @@ fn invoke() {}
     path = "/invoke/batch",
     operation_id = "invoke_batch",
     tag = "functions",
+    params(("space" = Option<String>, Header, description = "The function's space, unless the body has one")),
     request_body = BatchRequest,
     responses(
-        (status = 202, description = "All items are queued", body = BatchResults),
+        (status = 202, description = "All items are queued", body = BatchResults, headers(("x-hearth-warning" = Option<String>, description = "Input that was ignored"))),
         (status = 207, description = "Some or all items have an `error`", body = BatchResults),
         (status = 404, description = "There is no such function", body = InvokeError),
     ),
@@ -92,7 +95,7 @@ fn invoke_batch() {}
     request_body(content = Value, description = "The event's data"),
     responses(
         (status = 200, description = "What the subscribed function answers"),
-        (status = 202, description = "The event is queued for each of its subscribers"),
+        (status = 202, description = "The event is queued for each of its subscribers", headers(("x-hearth-warning" = Option<String>, description = "Says that the event has no subscribers"))),
         (status = 404, description = "No function is subscribed to this request", body = Errors),
     ),
 )]

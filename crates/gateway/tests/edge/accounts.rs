@@ -145,6 +145,32 @@ async fn check(address: SocketAddr, call: Call, token: &str, expected: u16, what
 }
 
 #[tokio::test]
+async fn invocation_is_authorized_for_the_space_that_it_runs_in() {
+    let scene = Scene::start(AuthMode::Required).await;
+    let address = scene.sandbox.addresses.functions;
+    let member = scene.member.1.token.expose();
+    // A batch that is authorized finds no function here.
+    for (path, allowed) in [("/invoke", 200), ("/invoke/batch", 404)] {
+        for (in_header, in_body, status) in [
+            ("team", None, allowed),
+            ("default", Some("team"), allowed),
+            ("other", None, 403),
+            ("team", Some("other"), 403),
+        ] {
+            let body = json!({"function_name": "f", "space": in_body, "items": [{}]});
+            let call = Call::post(path, body.to_string()).header("space", in_header);
+            check(address, call, member, status, path).await;
+        }
+    }
+    let requests = scene.sandbox.node.requests.lock();
+    assert!(
+        requests
+            .iter()
+            .all(|request| request.space == space("team"))
+    );
+}
+
+#[tokio::test]
 async fn members_reach_own_spaces_and_admins_everything() {
     let scene = Scene::start(AuthMode::Required).await;
     let config = scene.sandbox.addresses.config;

@@ -153,6 +153,17 @@ impl Answer {
         serde_json::from_slice(&self.body).unwrap_or_else(|error| panic!("{error}: {self:?}"))
     }
 
+    /// Checks the status, and that there is exactly one warning for each expected text, in order.
+    #[track_caller]
+    pub(crate) fn has_warnings(&self, status: u16, expected: &[&str]) {
+        let warnings = self.all("x-hearth-warning");
+        assert_eq!(self.status, status, "{}", self.text());
+        assert_eq!(warnings.len(), expected.len(), "{warnings:?}");
+        for (warning, text) in warnings.iter().zip(expected) {
+            assert!(warning.contains(text), "{warning}\nlacks {text}");
+        }
+    }
+
     /// Checks the headers that every response on every port has.
     pub(crate) fn has_common_headers(&self) {
         assert_eq!(

@@ -1,0 +1,131 @@
+//! Warnings about fields of a record that are accepted but have no effect. Event Gateway's clients rely on their being accepted.
+
+use std::fmt::Display;
+
+use gateway_core::warnings;
+use protocol::application::ApplicationSpec;
+use protocol::subscription::{Cors, Method};
+use protocol::{Function, Space, Subscription, json};
+use serde_json::Value;
+
+use super::path_warnings;
+
+/// The JSON of a body that has already been accepted as a record.
+pub(super) fn sent_json(body: &[u8]) -> Value {
+    serde_json::from_slice(body).unwrap_or_default()
+}
+
+/// The warning for a field, such as `space`, whose value in the body differs from the one that the URL selects.
+pub(super) fn overridden(sent: &Value, field: &str, used: &str) -> Option<String> {
+    let value = sent[field].as_str()?;
+    (!value.is_empty() && value != used).then(|| {
+        format!("{field} {value:?} in the body was ignored, because the URL selects {used:?}")
+    })
+}
+
+/// The warning for the fields of an object that are not among the known ones.
+pub(super) fn unknown(sent: &Value, known: &[&str]) -> Option<String> {
+    let names = sent.as_object()?.keys();
+    let names = names.filter(|name| !known.contains(&name.as_str()));
+    warnings::unknown_fields(
+        names.map(|name| warnings::with_suggestion(name, known.iter().copied())),
+    )
+}
+
+pub(super) fn of_function(
+    function: &Function,
+    body: &[u8],
+    unknown: &[impl Display],
+) -> Vec<String> {
+    let sent = sent_json(body);
+    let mut found = Vec::from_iter(warnings::unknown_fields(unknown));
+    found.extend(overridden(&sent, "space", function.space.as_str()));
+    found.extend(overridden(
+        &sent,
+        "functionId",
+        function.function_id.as_str(),
+    ));
+    found
+}
+
+pub(super) fn of_subscription(subscription: &Subscription, sent: &Value) -> Vec<String> {
+    let mut found = Vec::from_iter(if subscription.answers() {
+        path_warnings::of_pattern(&subscription.path)
+    } else {
+        path_warnings::of_literal(&subscription.path)
+    });
+    found.extend(unknown(sent, json::fields::<Subscription>()));
+    let in_cors = unknown(&sent["cors"], json::fields::<Cors>());
+    found.extend(in_cors.map(|warning| format!("cors: {warning}")));
+    let mut warn = |text: &str| found.push(text.to_owned());
+    if subscription.is_typed() {
+        if sent["event"]
+            .as_str()
+            .is_some_and(|name| name != subscription.event.as_str())
+        {
+            warn("event was ignored, because eventType is set");
+        }
+        return found;
+    }
+    if !sent["type"].is_null() {
+        warn(
+            "type was ignored, because it applies only with eventType: use eventType instead of event",
+        );
+    }
+    if subscription.filter.is_some() && (subscription.is_http() || subscription.event.is_invoke()) {
+        warn(
+            "filter has no effect, because it applies only to queued events: the function gets every request",
+        );
+    }
+    if !subscription.is_http() {
+        if subscription
+            .method
+            .is_some_and(|method| method != Method::Post)
+        {
+            warn(
+                "method has no effect, because events are emitted with POST: for a route, subscribe to the event http",
+            );
+        }
+        if subscription.cors.is_some() {
+            warn(
+                "cors has no effect, because it applies only to the event http: create a CORS configuration for the path",
+            );
+        }
+    }
+    found
+}
+
+/// The warnings for the records of an application. An invalid one has none, because its release is rejected.
+pub(super) fn of_application(spec: &ApplicationSpec, space: &Space) -> Vec<String> {
+    let mut all = Vec::new();
+    for (id, released) in spec.records(space).unwrap_or_default() {
+        let sent = &spec.functions[&id];
+        let body = Value::Object(sent.function.clone())
+            .to_string()
+            .into_bytes();
+        let mut found = Function::parse_with_unknown(space.as_str(), Some(id.as_str()), &body)
+            .map(|(_, unknown)| Vec::from_iter(warnings::unknown_fields(unknown)))
+            .unwrap_or_default();
+        for (subscription, fields) in released.subscriptions.iter().zip(&sent.subscriptions) {
+            found.extend(of_subscription(
+                subscription,
+                &Value::Object(fields.clone()),
+            ));
+        }
+        let is_guarded =
+            |route: &Subscription| route.authorizer_id.is_some() || route.jwt.is_some();
+        if (sent.authorizer_id.is_some() || sent.jwt.is_some())
+            && sent.domains.is_empty()
+            && !released.subscriptions.iter().any(is_guarded)
+        {
+            let warning = "authorizerId and jwt have no effect, because they guard only domains: set them on each subscription";
+            found.push(warning.to_owned());
+        }
+        all.extend(
+            found
+                .iter()
+                .map(|warning| format!("function {id}: {warning}")),
+        );
+    }
+    all
+}

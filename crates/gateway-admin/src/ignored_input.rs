@@ -1,0 +1,197 @@
+//! Middleware that compares a request with the OpenAPI description of its route, and warns about query parameters, headers and
+//! bodies that the route ignores. It rejects the request if ignoring them could lose data.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use axum::body::HttpBody;
+use axum::extract::{MatchedPath, Request, State};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use gateway_core::{Error, headers, warnings};
+use http::Method;
+use serde_json::Value;
+use utoipa::openapi::Paths;
+
+mod selectors;
+
+/// Headers with which a client expects to control a change. Proxies and libraries add many others, which are not reported.
+const CONTROL_HEADERS: [&str; 4] = ["idempotency-key", "if-match", "if-none-match", "prefer"];
+
+/// The last segments of the `POST` routes that delete or replace data.
+const DESTRUCTIVE_ACTIONS: [&str; 5] = ["delete", "import", "releases", "restore", "rollback"];
+
+/// Identity providers add parameters of their own to this route.
+const SIGN_IN_CALLBACK: &str = "/api/v1/oidc/callback";
+
+/// Some clients send `{}` or `null` in place of an empty body.
+const PLACEHOLDER_BYTES_MAX: u64 = 4;
+
+/// What an API does with a query parameter that selects records, on a route that does not take it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum OnIgnoredSelector {
+    Reject,
+    Warn,
+}
+
+/// The input that each route of an API takes.
+pub(crate) struct RouteInputs {
+    /// By path template, then by method.
+    routes: HashMap<String, HashMap<String, Inputs>>,
+    on_selector: OnIgnoredSelector,
+}
+
+struct Inputs {
+    query: Vec<String>,
+    headers: Vec<String>,
+    has_body: bool,
+}
+
+/// Runs a request unless it is rejected, and adds the warnings to its response.
+pub(crate) async fn report(
+    State(routes): State<Arc<RouteInputs>>,
+    request: Request,
+    next: Next,
+) -> Response {
+    match routes.check(&request) {
+        Ok(found) => warnings::attach(next.run(request).await, found),
+        Err(error) => error.into_response(),
+    }
+}
+
+impl RouteInputs {
+    pub(crate) fn new(described: &Paths, on_selector: OnIgnoredSelector) -> Arc<Self> {
+        let mut routes = HashMap::new();
+        for (path, item) in &described.paths {
+            let item = serde_json::to_value(item).expect("a description has a JSON form");
+            let operations = item.as_object().into_iter().flatten();
+            let methods = operations
+                .map(|(method, operation)| (method.to_uppercase(), Inputs::of(operation)));
+            routes.insert(path.clone(), methods.collect());
+        }
+        routes.remove(SIGN_IN_CALLBACK);
+        Arc::new(Self {
+            routes,
+            on_selector,
+        })
+    }
+
+    fn check(&self, request: &Request) -> Result<Vec<String>, Error> {
+        let Some(inputs) = self.find(request) else {
+            return Ok(Vec::new());
+        };
+        let mut found = Vec::from_iter(self.check_query(inputs, request)?);
+        found.extend(check_space_header(request)?);
+        for name in CONTROL_HEADERS {
+            if !request.method().is_safe()
+                && request.headers().contains_key(name)
+                && !inputs.headers.iter().any(|taken| taken == name)
+            {
+                found.push(format!(
+                    "the {name} header was ignored, because this route does not support it"
+                ));
+            }
+        }
+        if !inputs.has_body && request.body().size_hint().lower() > PLACEHOLDER_BYTES_MAX {
+            found.push("the body was ignored, because this route takes none".to_owned());
+        }
+        Ok(found)
+    }
+
+    fn find(&self, request: &Request) -> Option<&Inputs> {
+        let route = request.extensions().get::<MatchedPath>()?;
+        let method = match request.method() {
+            &Method::HEAD => "GET",
+            method => method.as_str(),
+        };
+        self.routes.get(route.as_str())?.get(method)
+    }
+
+    fn check_query(&self, inputs: &Inputs, request: &Request) -> Result<Option<String>, Error> {
+        let method = request.method();
+        let path = request.uri().path();
+        let known: Vec<_> = inputs.query.iter().map(String::as_str).collect();
+        let mut ignored = warnings::query_parameters(request.uri());
+        ignored.retain(|(name, value)| {
+            !known.contains(&selectors::described_name(name))
+                && !selectors::is_in_path(path, name, value)
+        });
+        for (name, value) in &ignored {
+            if self.on_selector == OnIgnoredSelector::Reject && selectors::is_selector(name) {
+                return Err(Error::invalid(format!(
+                    "{method} {path} cannot be narrowed by the query parameter {name:?}, expected no such parameter"
+                )));
+            }
+            if asks_for_dry_run(name, value) && is_destructive(request) {
+                let expected = if known.contains(&"dryRun") {
+                    "dryRun=true"
+                } else {
+                    "no such parameter, because this route has no dry run"
+                };
+                return Err(Error::invalid(format!(
+                    "{method} {path} does not take the query parameter {name:?}, expected {expected}"
+                )));
+            }
+        }
+        Ok(warnings::unknown_parameters(&ignored, &known))
+    }
+}
+
+impl Inputs {
+    fn of(operation: &Value) -> Self {
+        let names = |location: &str| -> Vec<String> {
+            let parameters = operation["parameters"].as_array().into_iter().flatten();
+            parameters
+                .filter(|parameter| parameter["in"] == location)
+                .filter_map(|parameter| Some(parameter["name"].as_str()?.to_owned()))
+                .collect()
+        };
+        Self {
+            query: names("query"),
+            headers: names("header"),
+            has_body: operation.get("requestBody").is_some(),
+        }
+    }
+}
+
+/// Only events and invocations take their space from this header.
+fn check_space_header(request: &Request) -> Result<Option<String>, Error> {
+    let method = request.method();
+    let path = request.uri().path();
+    let named = request.headers().get(headers::SPACE).map(headers::lossy);
+    let Some(named) =
+        named.filter(|name| !name.is_empty() && !selectors::is_in_path(path, "space", name))
+    else {
+        return Ok(None);
+    };
+    // These routes act on the default space, or on all spaces, although their paths do not say so.
+    let has_implicit_space = [
+        "/v1/functions/",
+        "/v1/subscriptions/",
+        "/v1/cluster/dead-letters/",
+    ]
+    .iter()
+    .any(|prefix| path.starts_with(prefix));
+    if has_implicit_space && is_destructive(request) {
+        return Err(Error::invalid(format!(
+            "the Space header is {named:?}, which {method} {path} would ignore, expected a path that starts with /v1/spaces/SPACE"
+        )));
+    }
+    let warning = "the Space header was ignored: on this API, only a path that starts with /v1/spaces/SPACE selects a space";
+    Ok(Some(warning.to_owned()))
+}
+
+fn asks_for_dry_run(name: &str, value: &str) -> bool {
+    name.replace(['-', '_'], "").eq_ignore_ascii_case("dryrun")
+        && value != "0"
+        && !value.eq_ignore_ascii_case("false")
+}
+
+fn is_destructive(request: &Request) -> bool {
+    if request.method() == Method::POST {
+        let route = request.extensions().get::<MatchedPath>();
+        let action = route.and_then(|route| route.as_str().rsplit('/').next());
+        return action.is_some_and(|action| DESTRUCTIVE_ACTIONS.contains(&action));
+    }
+    !request.method().is_safe()
+}

@@ -1,0 +1,88 @@
+//! Query parameters that select records. A route that ignored one would act on more than the caller meant.
+
+/// The name under which routes describe all parameters that begin with `metadata.`.
+const METADATA: &str = "metadata.KEY";
+
+/// The parameters that select records on some route. Others only cause a warning, as clients add their own, for example against caches.
+const SELECTORS: [&str; 12] = [
+    "space",
+    "function",
+    "group",
+    "status",
+    "since",
+    "until",
+    "code",
+    "invocation",
+    "search",
+    "sinceMs",
+    "untilMs",
+    METADATA,
+];
+
+pub(super) fn is_selector(name: &str) -> bool {
+    SELECTORS.contains(&described_name(name))
+}
+
+/// The name of a parameter in the OpenAPI description.
+pub(super) fn described_name(name: &str) -> &str {
+    if name.starts_with("metadata.") {
+        METADATA
+    } else {
+        name
+    }
+}
+
+/// Whether the path selects the same already.
+pub(super) fn is_in_path(path: &str, name: &str, value: &str) -> bool {
+    let segments: Vec<_> = path.split('/').skip(2).collect();
+    match (name, &segments[..]) {
+        ("space", ["spaces", space, ..]) => *space == value,
+        ("space", ["functions" | "subscriptions", ..]) => value == "default",
+        ("function", ["spaces", _, "functions", id, ..] | ["functions", id, ..]) => *id == value,
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_query_parameter_has_a_decision() {
+        // These page, format or name things; `id` is also the name of parameters in paths.
+        let others = [
+            "limit",
+            "after",
+            "range",
+            "follow",
+            "etcd",
+            "name",
+            "id",
+            "force",
+            "dryRun",
+            "unbuilt",
+            "expiresInSeconds",
+        ];
+        let (_, described) = crate::config_api::routes(true).split_for_parts();
+        let paths = serde_json::to_value(described.paths).unwrap();
+        let operations = paths
+            .as_object()
+            .unwrap()
+            .values()
+            .flat_map(|path| path.as_object().unwrap().values());
+        let parameters = operations
+            .filter_map(|operation| operation["parameters"].as_array())
+            .flatten();
+        let in_query = parameters.filter(|parameter| parameter["in"] == "query");
+        let names: Vec<_> = in_query
+            .map(|parameter| parameter["name"].as_str().unwrap())
+            .collect();
+        assert!(names.contains(&METADATA));
+        for name in names {
+            assert!(
+                SELECTORS.contains(&name) || others.contains(&name),
+                "{name}"
+            );
+        }
+    }
+}

@@ -1,0 +1,204 @@
+//! Input that a route ignores causes a warning, or an error if data could be lost.
+
+use config::settings::AuthMode;
+use serde_json::json;
+
+use crate::events::{http, sandbox, send};
+use crate::support::{Call, Sandbox};
+
+const SPACE: &str = "/v1/spaces/default";
+
+fn call(method: &str, below_space: &str) -> Call {
+    Call::new(method, &format!("{SPACE}/{below_space}"))
+}
+
+#[tokio::test]
+async fn ignored_parameters_headers_and_bodies_are_reported() {
+    let sandbox = Sandbox::start();
+    sandbox.register("f").await.has_warnings(201, &[]);
+    let pause = || call("POST", "functions/f/pause");
+    for (request, warnings) in [
+        (call("GET", "functions?metadata.a=b&_=1"), &[][..]),
+        (call("GET", "functions?limit=1"), &[r#"ignored: "limit""#]),
+        (pause().header("space", "default").body("{}"), &[]),
+        (pause().header("space", "other"), &["Space header"]),
+        (pause().header("idempotency-key", "k"), &["idempotency-key"]),
+        (pause().header("if-match", "\"1\""), &["if-match"]),
+        (pause().body(r#"{"seconds":5}"#), &["body was ignored"]),
+    ] {
+        sandbox.admin(request).await.has_warnings(200, warnings);
+    }
+    let missing = Call::get("/v1/functions/g").header("space", "other");
+    sandbox
+        .admin(missing)
+        .await
+        .has_warnings(404, &["Space header"]);
+    for address in [sandbox.addresses.functions, sandbox.addresses.config] {
+        let answer = call("GET", "executions?limit=1&staus=failed")
+            .send(address)
+            .await;
+        answer.has_warnings(200, &[r#""staus" (the nearest is "status")"#]);
+    }
+}
+
+#[tokio::test]
+async fn ignored_input_that_could_lose_data_is_rejected() {
+    let sandbox = Sandbox::start();
+    sandbox.register("f").await;
+    let delete = || Call::new("DELETE", "/v1/functions/f");
+    let purge = Call::post("/v1/cluster/dead-letters/delete", r#"{"untilMs":1}"#);
+    for (request, expected) in [
+        (delete().header("space", "other"), "Space header"),
+        (purge.header("space", "default"), "Space header"),
+        (call("DELETE", "functions/f?dryRun=true"), "has no dry run"),
+        (call("POST", "applications/shop/rollback?dry_run"), "dryRun"),
+    ] {
+        let answer = sandbox.admin(request).await;
+        assert_eq!(answer.status, 400);
+        assert!(answer.text().contains(expected), "{}", answer.text());
+    }
+    let deleted = sandbox.admin(delete().header("space", "default")).await;
+    deleted.has_warnings(204, &[]);
+}
+
+#[tokio::test]
+async fn spaceless_subscription_delete_honours_if_match() {
+    let sandbox = Sandbox::start();
+    sandbox.register("f").await;
+    let create = Call::post("/v1/subscriptions", r#"{"event":"a","functionId":"f"}"#);
+    let created = sandbox.admin(create).await;
+    let id = created.json()["subscriptionId"].take();
+    let path = format!("/v1/subscriptions/{}", id.as_str().unwrap());
+    for (tag, status) in [("\"999\"", 412), (created.header("etag").unwrap(), 204)] {
+        let delete = Call::new("DELETE", &path).header("if-match", tag);
+        sandbox.admin(delete).await.has_warnings(status, &[]);
+    }
+}
+
+#[tokio::test]
+async fn every_way_to_add_a_route_warns_about_braces() {
+    let sandbox = Sandbox::start();
+    sandbox.register("f").await;
+    let route = |method: &str| http(method, "/orders/{id}", "f");
+    let function = json!({"type": "container", "provider": {"image": "present"}});
+    let spec =
+        json!({"functions": {"web": {"function": function, "subscriptions": [route("PUT")]}}});
+    let cors = json!({"method": "GET", "path": "/orders/{id}"});
+    for (request, body, status) in [
+        (call("POST", "subscriptions"), route("GET"), 201),
+        (Call::new("POST", "/v1/subscriptions"), route("POST"), 200),
+        (
+            call("POST", "applications/shop/releases?dryRun=true"),
+            spec,
+            200,
+        ),
+        (call("POST", "cors"), cors, 201),
+    ] {
+        let answer = sandbox.admin(request.body(body.to_string())).await;
+        answer.has_warnings(status, &[r#"use "/orders/:id""#]);
+    }
+}
+
+#[tokio::test]
+async fn subscription_fields_without_effect_are_reported() {
+    let sandbox = Sandbox::start();
+    sandbox.register("f").await;
+    for (field, value, warning) in [
+        ("authorizer", json!("f"), r#"nearest is "authorizerId""#),
+        ("cors", json!({"origin": []}), r#"nearest is "origins""#),
+        ("space", json!("other"), r#"the URL selects "default""#),
+        ("filter", json!({"source": "a"}), "filter has no effect"),
+        ("type", json!("async"), "type was ignored"),
+        ("event", json!("a.b"), "method has no effect"),
+    ] {
+        let mut record = http("GET", &format!("/{field}"), "f");
+        record[field] = value;
+        let create = call("POST", "subscriptions").body(record.to_string());
+        sandbox.admin(create).await.has_warnings(201, &[warning]);
+    }
+}
+
+#[tokio::test]
+async fn record_that_is_read_and_written_back_has_no_warning() {
+    let sandbox = Sandbox::start();
+    let function =
+        json!({"functionId": "f", "type": "http", "provider": {"url": "http://a.example/"}});
+    let typed = json!({"type": "async", "eventType": "a.b", "functionId": "f"});
+    let schedule = json!({"scheduleId": "hourly", "every": "1h", "functionId": "f"});
+    let domain = json!({"name": "Shop.localhost", "functionId": "f"});
+    for (kind, id, record) in [
+        ("functions", "functionId", function),
+        ("eventtypes", "name", json!({"name": "a.b"})),
+        ("subscriptions", "subscriptionId", http("GET", "/:id", "f")),
+        ("subscriptions", "subscriptionId", typed),
+        ("cors", "corsId", json!({"method": "GET", "path": "/a"})),
+        ("schedules", "scheduleId", schedule),
+        ("domains", "name", domain),
+    ] {
+        let created = sandbox
+            .admin(call("POST", kind).body(record.to_string()))
+            .await;
+        created.has_warnings(201, &[]);
+        let mut stored = created.json();
+        let path = format!("{kind}/{}", stored[id].as_str().unwrap());
+        let put = call("PUT", &path).header("if-match", created.header("etag").unwrap());
+        sandbox
+            .admin(put.body(&created.body))
+            .await
+            .has_warnings(200, &[]);
+        stored["space"] = json!("other");
+        let moved = sandbox
+            .admin(call("PUT", &path).body(stored.to_string()))
+            .await;
+        moved.has_warnings(200, &["in the body was ignored"]);
+    }
+}
+
+#[tokio::test]
+async fn event_without_subscribers_is_reported() {
+    let filtered = json!({"event": "user.*", "functionId": "f", "filter": {"source": "x"}});
+    let sandbox = sandbox(&[("default", filtered)]);
+    let emit = |name: &str| Call::post("/", "1").header("event", name);
+    let events = ["user.a", "usr.a", "usr.a"]
+        .map(|name| json!({"specversion": "1.0", "id": "1", "source": "/", "type": name}));
+    let batch = Call::post("/", json!(events).to_string())
+        .header("content-type", "application/cloudevents-batch+json");
+    for (request, status, warnings) in [
+        (emit("user.a"), 202, &[][..]),
+        (emit("usr.a"), 202, &[r#""usr.a" has no subscribers"#]),
+        (
+            emit("user.a").header("space", "other"),
+            202,
+            &["in space other"],
+        ),
+        (batch, 202, &[r#""usr.a" has no subscribers"#]),
+        (emit("gateway.a"), 200, &["reserved"]),
+    ] {
+        send(&sandbox, request).await.has_warnings(status, warnings);
+    }
+}
+
+#[tokio::test]
+async fn head_request_to_a_get_route_is_explained() {
+    let sandbox = sandbox(&[("default", http("GET", "/a", "f"))]);
+    for (path, warnings) in [("/a", &["none for HEAD"][..]), ("/b", &[])] {
+        let answer = send(&sandbox, Call::new("HEAD", path)).await;
+        answer.has_warnings(404, warnings);
+    }
+}
+
+#[tokio::test]
+async fn root_of_config_api_points_to_the_console() {
+    let sandbox = Sandbox::with(|settings| settings.auth.mode = AuthMode::Required);
+    sandbox
+        .admin(Call::get("/"))
+        .await
+        .has_warnings(404, &["/console/"]);
+    let page = sandbox
+        .admin(Call::get("/").header("accept", "text/html,*/*"))
+        .await;
+    assert_eq!(
+        (page.status, page.header("location")),
+        (303, Some("/console/"))
+    );
+}

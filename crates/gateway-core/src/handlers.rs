@@ -14,7 +14,7 @@ use utoipa::openapi::path::{HttpMethod, Operation};
 use utoipa_axum::PathItemExt;
 use utoipa_axum::router::UtoipaMethodRouter;
 
-use crate::Shared;
+use crate::shared::Shared;
 
 /// Like `utoipa_axum::routes!`: takes the handlers of one path, and returns the argument for `OpenApiRouter::routes`.
 #[macro_export]

@@ -68,6 +68,9 @@ fn main() -> ExitCode {
 }
 
 async fn run(arguments: Arguments) -> ExitCode {
+    if !matches!(arguments.command, Command::Operator(_)) {
+        warn_of_ignored_flags(&arguments.options);
+    }
     match arguments.command {
         Command::Operator(command) => {
             let options = arguments
@@ -227,6 +230,16 @@ async fn start<T>(starting: impl Future<Output = T>, signals: &mut Signals) -> O
             let started = tokio::time::timeout(START_TIMEOUT, starting).await;
             started.ok().map(|started| (started, true))
         }
+    }
+}
+
+fn warn_of_ignored_flags(options: &cli::Options) {
+    use std::io::Write;
+    for flag in options.request_flags() {
+        let _ = writeln!(
+            std::io::stderr(),
+            "warning: {flag} has no effect, because it applies only to client commands"
+        );
     }
 }
 

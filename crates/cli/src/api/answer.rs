@@ -141,13 +141,23 @@ impl Answer {
             failure = failure.hint(LOG_IN_HINT);
             failure.hints.extend(super::ci::set_up_hint());
         }
-        // After a failed start, the header only says when the node starts the same program again.
         if let Some(seconds) = self.header("retry-after")
-            && self.code() != ErrorCode::StartFailed.as_str()
+            && !self.needs_intervention(&failure.message)
         {
             failure = failure.hint(format!("try again after {seconds} s"));
         }
         failure
+    }
+
+    /// Whether the error lasts until somebody fixes its cause. `Retry-After` does not tell, because every 429 and 503 has it.
+    fn needs_intervention(&self, message: &str) -> bool {
+        let code = self.code();
+        // Only the message distinguishes a limit of zero from a limit that is reached for now.
+        let is_disabled =
+            code == ErrorCode::RateLimited.as_str() && message.contains(" may have 0 ");
+        is_disabled
+            || code == ErrorCode::StartFailed.as_str()
+            || code == ErrorCode::EngineUnavailable.as_str()
     }
 
     /// The message in the error body of either API.

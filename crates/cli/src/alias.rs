@@ -306,14 +306,8 @@ async fn delete(
 ) -> Result<(), Failure> {
     let path = one(options, args);
     let call = Call::new(Method::DELETE, &path, None);
-    let answer = Api::config(options)?.call(call).await?.accept()?;
-    let shown = if options.json {
-        answer.text()
-    } else {
-        let (id, name, space) = (&args.function, &args.name, &options.space);
-        format!("deleted {id}:{name} from space {space}")
-    };
-    Ok(console.text(&shown)?)
+    let id = format!("{}:{}", args.function, args.name);
+    crate::records::delete(options, call, &id, console).await
 }
 
 fn one<'a>(options: &'a Options, args: &'a AliasArgs) -> [&'a str; 7] {

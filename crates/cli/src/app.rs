@@ -152,8 +152,11 @@ pub(crate) async fn run(
         let volumes = volumes_of(&api, space, app).await.unwrap_or_default();
         let answer = api.call(Call::delete(&path)).await?.accept();
         answer.map_err(|failure| name_space(space, failure))?;
-        if !options.json {
-            console.text(&format!("deleted {app} from space {space}"))?;
+        let confirmation = format!("deleted {app} from space {space}");
+        if options.json {
+            writeln!(console.err, "{confirmation}")?;
+        } else {
+            console.text(&confirmation)?;
         }
         for name in volumes {
             writeln!(

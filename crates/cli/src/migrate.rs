@@ -28,6 +28,7 @@ use crate::api::Api;
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::options::Options;
+use crate::warnings::Warnings;
 
 const FUNCTIONS: &str = "/2015-03-31/functions";
 
@@ -63,6 +64,7 @@ struct Migration<'a> {
     source: Source,
     target: Target,
     plan: Plan,
+    warnings: &'a Warnings,
     /// The ARNs of layer versions here, by their ARNs in the account.
     layers: BTreeMap<String, String>,
     /// The account's event source mappings.
@@ -92,6 +94,7 @@ pub(crate) async fn run(
             is_written: args.apply,
         },
         plan: Plan::default(),
+        warnings: &options.warnings,
         layers: BTreeMap::new(),
         mappings: Vec::new(),
         copied: BTreeMap::new(),

@@ -83,12 +83,12 @@ pub(crate) async fn delete(
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     let answer = Api::config(options)?.call(call).await?.accept()?;
-    let shown = if options.json {
-        answer.text()
-    } else {
-        format!("deleted {id} from space {}", options.space)
-    };
-    Ok(console.text(&shown)?)
+    let confirmation = format!("deleted {id} from space {}", options.space);
+    if options.json {
+        writeln!(console.err, "{confirmation}")?;
+        return Ok(console.text(&answer.text())?);
+    }
+    Ok(console.text(&confirmation)?)
 }
 
 /// The value as text; empty if it is not a string.

@@ -182,13 +182,7 @@ async fn delete(
     let [root, spaces, space, functions, _, versions] = all(options, id);
     let path = [root, spaces, space, functions, id, versions, &version];
     let call = Call::new(Method::DELETE, &path, None);
-    let answer = Api::config(options)?.call(call).await?.accept()?;
-    let shown = if options.json {
-        answer.text()
-    } else {
-        format!("deleted {id}:{version} from space {space}")
-    };
-    Ok(console.text(&shown)?)
+    crate::records::delete(options, call, &format!("{id}:{version}"), console).await
 }
 
 fn all<'a>(options: &'a Options, id: &'a str) -> [&'a str; 6] {

@@ -25,6 +25,8 @@ mod tests;
 /// How often the command checks whether all nodes have read the file.
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 
+const WAIT_DEFAULT: &str = "10s";
+
 /// A younger secret is replaced only with `--again`: two operators, or a script that runs twice, usually want one change.
 const FRESH: Duration = Duration::from_secs(60 * 60);
 
@@ -53,7 +55,7 @@ pub(super) struct RotateSecretArgs {
     secret_file: Option<PathBuf>,
 
     /// Time limit for all nodes to read the file, in each step
-    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", default_value = WAIT_DEFAULT, value_parser = duration)]
     wait: Duration,
 
     /// Replace the secret even if it is less than an hour old
@@ -83,7 +85,17 @@ pub(super) async fn run(
     args: &RotateSecretArgs,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
+    if options.json {
+        options
+            .warnings
+            .add("this command prints only text, not JSON or YAML");
+    }
     let Some(file) = &args.secret_file else {
+        if duration(WAIT_DEFAULT).is_ok_and(|default| default != args.wait) {
+            options
+                .warnings
+                .add("--wait has no effect without --secret-file");
+        }
         return super::machines::rotate(options, console).await;
     };
     if file.with_file_name("trust.pem").exists() && file.with_file_name("state.json").exists() {

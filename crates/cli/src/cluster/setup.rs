@@ -73,6 +73,15 @@ pub enum SetupCommand {
     },
 }
 
+impl SetupCommand {
+    fn machine(&self) -> &MachineArgs {
+        let (Self::Init { machine, .. }
+        | Self::Join { machine, .. }
+        | Self::Recover { machine, .. }) = self;
+        machine
+    }
+}
+
 /// The options of all three.
 #[derive(Debug, Clone, Args)]
 pub struct MachineArgs {
@@ -112,6 +121,8 @@ pub(super) async fn run(
     command: &SetupCommand,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
+    warn_of_ignored_input(options, command);
+    options.warnings.print(console);
     let set_up = options
         .set_up_machine
         .ok_or_else(|| Failure::usage("this program cannot set up a machine"))?;
@@ -120,10 +131,7 @@ pub(super) async fn run(
     if let SetupCommand::Join { join_token, .. } = &mut command {
         *join_token = Some(read_token(options, join_token.as_deref(), console)?);
     }
-    let (SetupCommand::Init { machine, .. }
-    | SetupCommand::Join { machine, .. }
-    | SetupCommand::Recover { machine, .. }) = &command;
-    let is_service = machine.dir.is_none();
+    let is_service = command.machine().dir.is_none();
     let setup = set_up(command.clone()).await.map_err(|error| {
         let exit = match error.code {
             ErrorCode::InvalidRequest => Exit::Usage,
@@ -137,6 +145,22 @@ pub(super) async fn run(
         return Ok(console.json(&json!(setup).to_string())?);
     }
     Ok(console.text(&describe(&command, &setup, is_service))?)
+}
+
+fn warn_of_ignored_input(options: &Options, command: &SetupCommand) {
+    let warnings = &options.warnings;
+    for flag in options.request_flags() {
+        let reason = match (flag.as_str(), command) {
+            ("--json" | "--output", _) => continue,
+            ("--token-file", SetupCommand::Join { join_token, .. }) => match join_token {
+                Some(_) => "the TOKEN argument takes precedence",
+                None => continue,
+            },
+            _ => "this command sets up the local machine",
+        };
+        warnings.add(&format!("{flag} has no effect, because {reason}"));
+    }
+    warnings.add_repeated_keys("--set", &command.machine().set);
 }
 
 fn read_token(

@@ -1,4 +1,4 @@
-use crate::testing::Server;
+use crate::testing::{Server, run_line};
 
 const BODY: &str = r#"{"cluster":"demo","node":"n1","revision":42,"storeStalenessSeconds":0.2,"nodes":[
 {"name":"n1","id":"a","generation":3,"peerAddress":"127.0.0.1:7400","state":"alive","version":"0.1.0","inFlight":2,
@@ -73,4 +73,20 @@ fn problem_of_a_node_is_reported() {
 fn json_is_the_answer_as_it_came() {
     let outcome = Server::new(&[("200 OK", &[], BODY)]).run("cluster --json");
     assert_eq!(outcome.out, format!("{BODY}\n"));
+}
+
+#[test]
+fn setup_warns_of_ignored_options() {
+    for (line, warning) in [
+        ("recover --context prod", Some("--context has no effect")),
+        ("join t --token-file f", Some("--token-file has no effect")),
+        ("init --set a=1 --set a=2", Some("--set sets a more than")),
+        ("join --token-file f --json", None),
+    ] {
+        let err = run_line(&format!("cluster {line}"), "", false).err;
+        match warning {
+            Some(warning) => assert!(err.contains(warning), "{err}"),
+            None => assert!(!err.contains("warning"), "{err}"),
+        }
+    }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use indicatif::ProgressBar;
 use protocol::Space;
+use protocol::api::DeadLetter;
 use reqwest::{Method, StatusCode};
 
 use super::{ChosenArgs, is_forbidden, pages, require_space};
@@ -38,7 +39,7 @@ pub(super) async fn run(
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     let api = Api::config(options)?;
-    let (ids, spaces) = chosen(&api, args, args.spaces.only(options)?).await?;
+    let (ids, spaces) = chosen(&api, what, args, args.spaces.only(options)?).await?;
     for space in &spaces {
         what.announce(space.as_str(), console)?;
     }
@@ -59,6 +60,7 @@ pub(super) async fn run(
 /// Also returns their spaces, as far as these are known.
 async fn chosen(
     api: &Api,
+    what: Action,
     args: &ChosenArgs,
     space: Option<&Space>,
 ) -> Result<(Vec<String>, BTreeSet<Space>), Failure> {
@@ -66,7 +68,11 @@ async fn chosen(
         for id in &args.ids {
             require_space(api, id, space).await?;
         }
-        return Ok((args.ids.clone(), space.into_iter().cloned().collect()));
+        let spaces = match (what, space) {
+            (Action::Purge, None) => spaces_of(api, &args.ids).await,
+            _ => space.into_iter().cloned().collect(),
+        };
+        return Ok((args.ids.clone(), spaces));
     }
     let mut ids = Vec::new();
     let mut spaces = BTreeSet::new();
@@ -76,6 +82,19 @@ async fn chosen(
     })
     .await?;
     Ok((ids, spaces))
+}
+
+/// Looks up the spaces of dead letters. It ignores errors, because the purge that follows reports them.
+async fn spaces_of(api: &Api, ids: &[String]) -> BTreeSet<Space> {
+    let mut spaces = BTreeSet::new();
+    for id in ids {
+        match api.get(&["v1", "dead-letters", id]).await {
+            Ok(answer) => spaces.extend(answer.json().map(|letter: DeadLetter| letter.space)),
+            Err(failure) if matches!(failure.exit, Exit::Unauthorised | Exit::Unreachable) => break,
+            Err(_) => {}
+        }
+    }
+    spaces
 }
 
 /// Sends a request for each ID, in order, until `stop` resolves. An outcome is false for a dead letter that expired, or that

@@ -49,6 +49,21 @@ fn named_or_all_dead_letters_are_redriven_and_purged() {
     assert!(parse("dead-letter purge d1 --all").is_err(), "both");
 }
 
+#[test]
+fn purge_by_id_names_the_space_of_the_dead_letter() {
+    let letter = LETTER.replace("default", "shop");
+    for (status, err) in [
+        ("200 OK", "purging dead letters in space shop\n"),
+        ("500 Internal Server Error", ""),
+    ] {
+        let server = Server::new(&[(status, &[], &letter), ("204 No Content", &[], "")]);
+        let outcome = server.run("dead-letter purge d1");
+        check_ok(&outcome, "purged: 1\n");
+        assert_eq!(outcome.err, err);
+        assert_eq!(server.last_request().line, "DELETE /v1/dead-letters/d1");
+    }
+}
+
 /// A dead letter that no longer exists is a failure if its ID was given, but not with `--all`.
 #[test]
 fn missing_dead_letter_fails_only_when_named() {

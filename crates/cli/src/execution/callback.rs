@@ -108,6 +108,11 @@ pub(super) async fn fail(
     }
     let body = ("application/json", error.to_string().into_bytes());
     let id = send(api, options, &args.callback, "fail", Some(body)).await?;
+    writeln!(
+        console.err,
+        "sent the error to a workflow in space {}",
+        options.space
+    )?;
     report(options, "failed", &id, console)
 }
 

@@ -40,6 +40,12 @@ pub(super) async fn run(
     args: &WaitArgs,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
+    if options.timeout.is_some() && args.within.is_none() {
+        options
+            .warnings
+            .add("--timeout limits each request; to limit the wait, use --within");
+        options.warnings.print(console);
+    }
     let give_up = args.within.map(|within| Instant::now() + within);
     let (mut backoff, mut read_at) = (WAIT_BACKOFF, None::<Instant>);
     let id = args.execution.resolve(api, options).await?.to_string();

@@ -82,6 +82,17 @@ impl Definition {
         }
     }
 
+    /// The names of the environment variables that only `present` has.
+    fn removed_variables<'a>(&self, present: &'a Self) -> Vec<&'a str> {
+        let kept = &self.settings["Environment"]["Variables"];
+        let existing = present.settings["Environment"]["Variables"].as_object();
+        let names = existing
+            .into_iter()
+            .flatten()
+            .map(|(name, _)| name.as_str());
+        names.filter(|name| kept.get(name).is_none()).collect()
+    }
+
     fn differences(&self, present: &Self) -> Vec<&str> {
         let mut members = differences(&self.settings, &present.settings);
         members.extend((self.code != present.code).then_some("Code"));
@@ -97,6 +108,15 @@ impl Migration<'_> {
         wanted: &Definition,
         before: Option<Definition>,
     ) -> Result<(), Failure> {
+        let removed = before
+            .as_ref()
+            .map(|before| wanted.removed_variables(before));
+        if let Some(names) = removed.filter(|names| !names.is_empty()) {
+            self.warnings.add(&format!(
+                "copying function {name} removes the variables that are not set on AWS: {}",
+                names.join(", ")
+            ));
+        }
         self.deploy(name, &format!("{FUNCTIONS}/{name}"), wanted)
             .await?;
         let (action, detail) = match before.map(|before| wanted.differences(&before)) {
@@ -258,6 +278,16 @@ impl Migration<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn variables_missing_on_aws_count_as_removed() {
+        let of = |variables: Value| {
+            Definition::of(&json!({"Configuration": {"Environment": {"Variables": variables}}}))
+        };
+        let present = of(json!({"CHANGED": "1", "LOCAL": "1"}));
+        let wanted = of(json!({"CHANGED": "2", "NEW": "2"}));
+        assert_eq!(wanted.removed_variables(&present), ["LOCAL"]);
+    }
 
     #[test]
     fn durable_config_is_copied_without_its_key() {

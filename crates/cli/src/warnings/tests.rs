@@ -84,3 +84,27 @@ fn request_flags_are_those_on_the_command_line() {
         .options;
     assert_eq!(options.request_flags(), ["--token-file", "--json"]);
 }
+
+#[test]
+fn time_limit_or_format_that_does_not_apply_is_reported() {
+    let server = Server::new(&[("404 Not Found", &[], "{}")]);
+    for (line, option, warning) in [
+        ("execution wait f/a", "--timeout 30s", "use --within"),
+        ("cluster rotate-secret", "--wait 1m", "--wait has no effect"),
+        ("cluster rotate-secret", "--json", "prints only text"),
+    ] {
+        assert!(!server.run(line).err.contains(warning), "{line}");
+        let err = server.run(&format!("{line} {option}")).err;
+        assert!(err.contains(warning), "{err}");
+    }
+}
+
+#[test]
+fn delete_with_json_names_the_space_on_standard_error() {
+    let server = Server::new(&[("204 No Content", &[], "")]);
+    for line in ["alias delete f live", "version delete f 1", "app delete a"] {
+        let outcome = server.run(&format!("{line} --json --space shop"));
+        assert_eq!((outcome.code, outcome.out.trim()), (0, ""), "{outcome:?}");
+        assert!(outcome.err.contains("from space shop"), "{outcome:?}");
+    }
+}

@@ -122,6 +122,7 @@ fn callback_is_answered_by_its_id() {
         let server = Server::new(&[("204 No Content", &[], "")]);
         let outcome = server.run(&format!("execution {line}"));
         assert!(outcome.out.ends_with(" callback c0ffee\n"), "{outcome:?}");
+        assert_eq!(outcome.err.contains("in space default"), action == "fail");
         let request = server.request();
         let expected = format!("POST {EXECUTIONS}/callbacks/c0ffee/{action}");
         assert_eq!((request.line, request.body.as_str()), (expected, body));

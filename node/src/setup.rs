@@ -26,17 +26,16 @@ pub fn run(
                 machine,
                 etcd,
                 tls_name,
-            } => {
-                Box::pin(setup::init(
-                    &target(machine),
-                    &Init {
-                        etcd,
-                        tls_names: tls_name,
-                        check_move: Some(crate::wire::check_move),
-                    },
-                ))
-                .await
-            }
+            } => Box::pin(setup::init(
+                &target(machine),
+                &Init {
+                    etcd: etcd.clone(),
+                    tls_names: tls_name,
+                    check_move: Some(crate::wire::check_move),
+                },
+            ))
+            .await
+            .inspect(|setup| warn_of_ignored_etcd(&etcd, setup)),
             SetupCommand::Join {
                 machine,
                 join_token,
@@ -82,6 +81,20 @@ pub fn run(
     })
 }
 
+/// A repeated `init` keeps the etcd that the first one chose.
+fn warn_of_ignored_etcd(requested: &[String], setup: &MachineSetup) {
+    let file = &setup.settings_file;
+    if !requested.is_empty()
+        && let Ok(settings) = Settings::load(Some(Path::new(file)), &[].into_iter().collect())
+        && settings.store.etcd.endpoints != requested
+    {
+        let _ = writeln!(
+            std::io::stderr(),
+            "warning: --etcd has no effect, because this machine is already set up; see store.etcd.endpoints in {file}"
+        );
+    }
+}
+
 fn target(machine: MachineArgs) -> Target {
     let MachineArgs {
         advertise,
@@ -107,6 +120,7 @@ async fn recover(
 ) -> Result<MachineSetup, Error> {
     let from = from.map(backup_of_file);
     let Some(location) = from.as_deref().filter(|from| !Path::new(from).is_file()) else {
+        warn_of_unchecked_password(volume_password_file);
         let snapshot = from.map(|file| Restored {
             snapshot: file.clone().into(),
             origin: file,
@@ -158,6 +172,7 @@ async fn verify_volumes(
     password_file: Option<&Path>,
 ) -> Result<Vec<String>, Error> {
     if backups.is_empty() {
+        warn_of_unchecked_password(password_file);
         return Ok(Vec::new());
     }
     let remedy =
@@ -177,6 +192,16 @@ async fn verify_volumes(
         notes.push(format!("Verified: {backup}."));
     }
     Ok(notes)
+}
+
+/// Without this warning, a successful drill would suggest that the password is correct.
+fn warn_of_unchecked_password(password_file: Option<&Path>) {
+    if password_file.is_some() {
+        let _ = writeln!(
+            std::io::stderr(),
+            "warning: --volume-password-file was not checked, because no volume backups were found at --from"
+        );
+    }
 }
 
 /// A file of a backup that is no snapshot of etcd stands for that backup.

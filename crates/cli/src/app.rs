@@ -108,6 +108,12 @@ impl RollbackArgs {
         self.app.is_none() && self.function.is_none()
     }
 
+    /// The name in `hearth rollback APP`.
+    pub(crate) fn positional_application(&self) -> Option<&str> {
+        let name = self.function.as_ref()?;
+        self.alias.is_none().then_some(name.as_str())
+    }
+
     /// The application that the command line names.
     fn application(&self) -> Result<Option<ApplicationName>, Failure> {
         let Some(name) = self.function.as_ref().map(FunctionId::as_str) else {
@@ -283,10 +289,22 @@ fn select(
     if let Some(name) = app {
         return Ok((options.clone(), name.clone()));
     }
+    select_from_manifest(options, Path::new("."), environment, console)
+}
+
+/// The application of a directory, and the options with its space. Prints warnings about the space before the command acts on it.
+fn select_from_manifest(
+    options: &Options,
+    dir: &Path,
+    environment: Option<&str>,
+    console: &mut Console<'_>,
+) -> Result<(Options, ApplicationName), Failure> {
     let hint = "name an application: `hearth releases APP`, `hearth rollback --app APP`; or an alias: `hearth rollback FUNCTION ALIAS`";
-    match Project::read(Path::new("."), environment, console) {
+    match Project::read(dir, environment, console) {
         Ok(Project::Application(application)) => {
-            Ok((application.select_space(options)?, application.name.clone()))
+            let options = application.select_space(options)?;
+            options.warnings.print(console);
+            Ok((options, application.name.clone()))
         }
         Ok(Project::Function(_)) => {
             let message = "./hearth.toml describes a single function, expected an application";
@@ -348,6 +366,7 @@ fn release_row(release: ReleaseView) -> [String; 6] {
 
 #[cfg(test)]
 mod tests {
+    use super::{Console, select_from_manifest};
     use crate::testing::{Server, check_ok, parse};
 
     const SHOP: &str = "/v1/spaces/default/applications/shop";
@@ -364,6 +383,27 @@ mod tests {
             assert_eq!(request.line, format!("POST {SHOP}/rollback"));
             assert_eq!(request.body, body);
         }
+    }
+
+    #[test]
+    fn ignored_space_variable_is_reported_before_any_request() {
+        let dir = tempfile::tempdir().unwrap();
+        let manifest = "app = 'shop'\nspace = 'team'\n[functions.web]\n";
+        std::fs::write(dir.path().join("hearth.toml"), manifest).unwrap();
+        let mut options = parse("rollback").unwrap().options;
+        options.selected_space = Some("staging".parse().unwrap());
+        let mut err = Vec::new();
+        let mut console = Console {
+            out: &mut std::io::sink(),
+            err: &mut err,
+            input: &mut std::io::empty(),
+            is_terminal: false,
+            is_watched: false,
+        };
+        let (options, _) = select_from_manifest(&options, dir.path(), None, &mut console).unwrap();
+        assert_eq!(options.space.as_str(), "team");
+        let err = String::from_utf8_lossy(&err);
+        assert!(err.contains("HEARTH_SPACE=staging is ignored"), "{err}");
     }
 
     #[test]

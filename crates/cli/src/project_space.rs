@@ -1,7 +1,8 @@
 //! What the `space` of `./hearth.toml` means for a command that has neither `--space` nor `HEARTH_SPACE`.
 //!
 //! Some commands default to that space. The others keep their own default, so they could hit a record of the same name that belongs
-//! to another application. They print a warning or, if they remove or replace something, fail.
+//! to another application. They print a warning or, if they remove or replace something, fail. A manifest in a parent directory
+//! only causes a warning.
 
 use std::path::Path;
 
@@ -43,11 +44,21 @@ pub(crate) fn select(
     dir: &Path,
     console: &mut Console<'_>,
 ) -> Result<Options, Failure> {
-    if options.chosen_space().is_some()
-        || !uses_default_space(command)
-        || !dir.join(manifest::FILE).is_file()
-    {
+    if options.chosen_space().is_some() || !uses_default_space(command) {
         return Ok(options);
+    }
+    if !dir.join(manifest::FILE).is_file() {
+        if let Some((file, named)) = parent_space(dir, console) {
+            warn_if_different(&options, command, &file, &named);
+        }
+        return Ok(options);
+    }
+    if let Command::Rollback(args) = command
+        && let Some(name) = args.positional_application()
+        && let Ok(Project::Application(application)) = Project::read(dir, None, console)
+        && application.name.as_str() == name
+    {
+        return application.select_space(&options);
     }
     let is_destructive = is_destructive(command);
     if options.selected_space.is_none() && follows_manifest(command) {
@@ -65,27 +76,56 @@ pub(crate) fn select(
         Err(failure) if is_destructive => return Err(failure.hint(INVALID_FILE_HINT)),
         _ => return Ok(options),
     };
+    if !is_destructive {
+        warn_if_different(&options, command, "./hearth.toml", &named);
+        return Ok(options);
+    }
     let space = &options.space;
-    // Without a selected space, an admin purges the dead letters of all spaces.
-    let may_use_all = matches!(command, Command::DeadLetter(_))
-        && options.selected_space.is_none()
-        && *space == Space::default_space();
-    let (target, flag) = if may_use_all {
+    let (target, flag) = if may_use_all_spaces(&options, command) {
         ("every space".to_owned(), "--all-spaces".to_owned())
     } else if named == space.as_str() {
         return Ok(options);
     } else {
         (format!("space {space}"), format!("--space {space}"))
     };
-    if is_destructive {
-        let message =
-            format!("./hearth.toml names space {named}, but this command would act on {target}");
-        return Err(Failure::usage(message).hint(format!(
-            "nothing was changed; add --space {named} or {flag}"
-        )));
+    let message =
+        format!("./hearth.toml names space {named}, but this command would act on {target}");
+    Err(Failure::usage(message).hint(format!(
+        "nothing was changed; add --space {named} or {flag}"
+    )))
+}
+
+/// The path of the nearest manifest above `dir`, and the space that it names.
+fn parent_space(dir: &Path, console: &mut Console<'_>) -> Option<(String, String)> {
+    let dir = dir.canonicalize().ok()?;
+    let mut parents = dir.ancestors().skip(1);
+    let parent = parents.find(|parent| parent.join(manifest::FILE).is_file())?;
+    let named = manifest::named_space(parent, console).ok()??;
+    Some((parent.join(manifest::FILE).display().to_string(), named))
+}
+
+/// Warns if the command acts outside the space that `file` names.
+fn warn_if_different(options: &Options, command: &Command, file: &str, named: &str) {
+    let space = &options.space;
+    let may_use_all = may_use_all_spaces(options, command);
+    let may_change_all =
+        may_use_all && !matches!(command, Command::DeadLetter(DeadLetterCommand::List(_)));
+    if named == space.as_str() && !may_change_all {
+        return;
     }
-    options.warnings.add(&format!("using {target}, although ./hearth.toml names space {named}; choose one with --space or HEARTH_SPACE"));
-    Ok(options)
+    let note = if may_use_all {
+        " (for an admin, every space)"
+    } else {
+        ""
+    };
+    options.warnings.add(&format!("using space {space}{note}, although {file} names space {named}; choose one with --space or HEARTH_SPACE"));
+}
+
+/// Without a selected space, an admin acts on the dead letters of all spaces.
+fn may_use_all_spaces(options: &Options, command: &Command) -> bool {
+    matches!(command, Command::DeadLetter(_))
+        && options.selected_space.is_none()
+        && options.space == Space::default_space()
 }
 
 /// Whether the command defaults to the manifest's space, unless the context has one.
@@ -113,6 +153,7 @@ fn uses_default_space(command: &Command) -> bool {
         Command::Certificate(command) => !matches!(command, CertificateCommand::Acme(_)),
         Command::Image(ImageCommand::List(args)) => !args.imported,
         Command::Image(ImageCommand::Delete(args)) => !args.imported,
+        Command::DeadLetter(DeadLetterCommand::List(args)) => !args.all_spaces,
         Command::DeadLetter(DeadLetterCommand::Purge(args) | DeadLetterCommand::Redrive(args)) => {
             !args.spaces.all_spaces
         }

@@ -8,6 +8,10 @@ const BLOG: &str = "app = 'blog'\nspace = 'blog'\n[functions.web]\n";
 fn select_with(manifest: &str, line: &str, adjust: fn(&mut Options)) -> Result<String, Failure> {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join(manifest::FILE), manifest).unwrap();
+    select_in(dir.path(), line, adjust)
+}
+
+fn select_in(dir: &Path, line: &str, adjust: fn(&mut Options)) -> Result<String, Failure> {
     let mut parsed = parse(line).unwrap();
     adjust(&mut parsed.options);
     if let Some(space) = parsed.options.selected_space.clone() {
@@ -21,7 +25,7 @@ fn select_with(manifest: &str, line: &str, adjust: fn(&mut Options)) -> Result<S
         is_terminal: false,
         is_watched: false,
     };
-    let options = select(parsed.options, &parsed.command, dir.path(), &mut console)?;
+    let options = select(parsed.options, &parsed.command, dir, &mut console)?;
     options.warnings.print(&mut console);
     let shown = format!("{} {}", options.space, String::from_utf8_lossy(&err));
     Ok(shown.trim_end().to_owned())
@@ -49,7 +53,14 @@ fn destructive_commands_need_a_choice_between_two_spaces() {
     lines.extend(
         ["function register", "schedule create"].map(|command| line(command) + " --update"),
     );
-    lines.push("rollback blog".to_owned());
+    lines.extend(
+        [
+            "rollback other",
+            "rollback --app blog",
+            "rollback blog live",
+        ]
+        .map(str::to_owned),
+    );
     for line in lines {
         let failure = select_with(BLOG, &line, context).expect_err(&line);
         assert!(
@@ -83,6 +94,7 @@ fn other_commands_keep_their_space_and_warn() {
     for line in [
         "list",
         "invoke f",
+        "dead-letter list",
         "volume restore data --as copy",
         "execution cancel --all --dry-run",
     ] {
@@ -96,6 +108,7 @@ fn other_commands_keep_their_space_and_warn() {
         "up",
         "rollback",
         "cluster",
+        "dead-letter list --all-spaces",
         "image delete i --imported",
         "volume restore --all --node-is-off n1",
         "dead-letter purge --all --all-spaces",
@@ -106,6 +119,34 @@ fn other_commands_keep_their_space_and_warn() {
             "{line}"
         );
     }
+}
+
+#[test]
+fn nearest_parent_manifest_only_warns() {
+    let root = tempfile::tempdir().unwrap();
+    let dir = root.path().join("web/src");
+    std::fs::create_dir_all(&dir).unwrap();
+    std::fs::write(root.path().join(manifest::FILE), BLOG).unwrap();
+    for line in ["delete w", "secret delete db", "rollback blog", "list"] {
+        let selected = select_in(&dir, line, no_space).unwrap();
+        assert!(selected.starts_with("default warning:"), "{selected}");
+        assert!(selected.contains("toml names space blog"), "{selected}");
+        assert_eq!(select_in(&dir, line, variable).unwrap(), "shop");
+    }
+    for nearer in ["space = 'default'", "functionId = 'f'", "[broken"] {
+        std::fs::write(root.path().join("web/hearth.toml"), nearer).unwrap();
+        assert_eq!(select_in(&dir, "delete w", no_space).unwrap(), "default");
+    }
+}
+
+#[test]
+fn rollback_of_the_manifests_application_defaults_to_its_space() {
+    let space = |line, adjust: fn(&mut Options)| select_with(BLOG, line, adjust).unwrap();
+    assert_eq!(space("rollback blog", no_space), "blog");
+    assert_eq!(space("rollback blog --dry-run", no_space), "blog");
+    assert_eq!(space("rollback blog", context), "blog");
+    assert_eq!(space("rollback blog", variable), "shop");
+    assert_eq!(space("rollback blog --space shop", no_space), "shop");
 }
 
 #[test]

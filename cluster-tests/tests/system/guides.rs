@@ -115,7 +115,19 @@ fn quick_start_prints_what_the_readme_shows() {
     let commands = quick_start("sh").replace("hearth dev", "start hearth dev");
     assert!(commands.contains("kill -9"), "{commands}");
     let output = run(&format!("{BEGIN}{READER}{commands}"));
-    assert_eq!(stable_lines(&output), stable_lines(&quick_start("text")));
+    let printed = stable_text(&output);
+    let mut rest = printed.as_str();
+    for line in quick_start("text").lines() {
+        let found = rest.split_once(&stable_text(line));
+        (_, rest) = found.unwrap_or_else(|| panic!("expected {line:?} in {output}"));
+    }
+    let (_, after_kill) = output.split_once("n2 was killed").expect("n2 is killed");
+    assert!(!after_kill.contains("x-hearth-node: n2"), "{output}");
+
+    let template = include_str!("../../../crates/cli/templates/python/main.py");
+    for line in quick_start("python").lines() {
+        assert!(template.contains(line), "the template lacks {line:?}");
+    }
 }
 
 #[test]
@@ -198,14 +210,17 @@ fn has_text(printed: &str, text: &str) -> bool {
         .all(|part| found.contains(&without_space(part)))
 }
 
-/// The lines of an output without what differs from run to run: process IDs, the width of their column, and etcd's port.
-fn stable_lines(output: &str) -> Vec<String> {
-    let is_stable = |word: &&str| word.trim_end_matches('.').parse::<u32>().is_err();
+/// Removes what differs from run to run: process IDs, whitespace, etcd's port, and where and how fast the function ran.
+fn stable_text(output: &str) -> String {
+    let varying = ["etcd: ", "ran on ", "x-hearth-node: "];
     output
         .lines()
-        .filter(|line| !line.starts_with("etcd: "))
-        .map(|line| line.split_whitespace().filter(is_stable))
-        .map(|words| words.collect::<Vec<_>>().join(" "))
+        .map(|line| {
+            let prefix = varying.into_iter().find(|prefix| line.starts_with(prefix));
+            prefix.unwrap_or(line)
+        })
+        .flat_map(str::split_whitespace)
+        .filter(|word| word.trim_end_matches('.').parse::<u32>().is_err())
         .collect()
 }
 

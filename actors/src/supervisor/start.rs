@@ -407,7 +407,7 @@ impl Startup {
     /// Until when gossip may not have reported all peers; `None` if the node looks for none.
     fn joined_by(&self) -> Option<Instant> {
         let settings = &self.parts.settings;
-        (settings.discovers_peers() || !settings.cluster.seeds.is_empty())
+        (settings.expects_peers() || !settings.cluster.seeds.is_empty())
             .then(|| Instant::now() + JOIN_TIMEOUT)
     }
 

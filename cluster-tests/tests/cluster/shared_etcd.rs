@@ -62,9 +62,9 @@ async fn expect_one_survivor(dir: &TempDir, url: &str, nodes: [Process; 2]) {
     expect_admission(dir, survivor).await;
     expect_rejection(&start_node(dir, names[exited], &["--etcd", url]), survivor).await;
 
-    drop(nodes);
     let secret = format!("--cluster-secret-file={survivor}/secret");
-    for node in &names.map(|name| start_node(dir, name, &["--etcd", url, &secret])) {
+    let joined = start_node(dir, names[exited], &["--etcd", url, &secret]);
+    for node in [&nodes[1 - exited], &joined] {
         expect_log(node, "peer joined").await;
     }
 }

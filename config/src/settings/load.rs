@@ -206,8 +206,8 @@ impl Settings {
             .collect()
     }
 
-    /// Whether the node announces itself in the config store, and finds its peers there.
-    pub fn discovers_peers(&self) -> bool {
+    /// Whether the node is set up to share its etcd with other nodes, and so waits for them when it starts.
+    pub fn expects_peers(&self) -> bool {
         self.store.etcd.is_used() && self.cluster.secret_file.is_some()
     }
 

@@ -12,8 +12,8 @@ const START_DELAY_MAX: Duration = Duration::from_secs(3);
 #[derive(Debug, Clone, thiserror::Error)]
 #[error(
     "cannot join the cluster: node {peer} is running on the same etcd with a different cluster secret, and {own_secret}.\n\
-     Start every node with --cluster-secret-file (cluster.secret_file) and a copy of the secret file that {peer} uses. \
-     If {peer} was started without one, use the file `secret` in its data directory, and restart {peer} with the flag too.\n\
+     Start this node with --cluster-secret-file (cluster.secret_file) and a copy of the secret file that {peer} uses. \
+     If {peer} was started without one, use the file `secret` in its data directory.\n\
      To run a separate cluster on this etcd, set another cluster.id"
 )]
 pub struct SecretConflict {

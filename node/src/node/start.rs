@@ -328,7 +328,8 @@ impl Startup<'_> {
             shutdown: self.stop.clone(),
         });
         let membership = membership.await.map_err(wire::cluster_error)?;
-        if self.settings.discovers_peers() && !self.is_drill {
+        // Also without a secret file: another node may be started with a copy of the generated secret.
+        if self.settings.store.etcd.is_used() && !self.is_drill {
             let (store, node_id) = (Arc::clone(&self.store), self.identity.node_id().clone());
             membership.discover_peers(store, node_id, &self.settings.node.data_dir);
         }

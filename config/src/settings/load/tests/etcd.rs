@@ -20,7 +20,7 @@ fn list_and_file_of_endpoints_exclude_each_other() {
 }
 
 #[test]
-fn peers_are_discovered_with_etcd_and_a_shared_secret() {
+fn peers_are_expected_with_etcd_and_a_shared_secret() {
     let secret = "cluster.secret_file = \"secret\"\n";
     for (lines, expected) in [
         ([FILE, secret], true),
@@ -29,6 +29,6 @@ fn peers_are_discovered_with_etcd_and_a_shared_secret() {
         (["", secret], false),
     ] {
         let settings = load(&lines.concat(), &[], &[]).unwrap();
-        assert_eq!(settings.discovers_peers(), expected, "{lines:?}");
+        assert_eq!(settings.expects_peers(), expected, "{lines:?}");
     }
 }

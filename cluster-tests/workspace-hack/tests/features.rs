@@ -29,6 +29,6 @@ fn small_node_has_the_features_of_the_full_suite() {
     assert_eq!(
         different,
         ["hearth", "providers-local", "workspace-hack"],
-        "any other package is compiled twice: enable its missing features in crates/workspace-hack/Cargo.toml"
+        "any other package is compiled twice: enable its missing features in cluster-tests/workspace-hack/Cargo.toml"
     );
 }

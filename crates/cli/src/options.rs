@@ -210,7 +210,7 @@ pub struct Options {
     #[arg(skip)]
     pub(crate) is_space_from_context: bool,
 
-    /// Checks standard input for unread data, if it is that of the process
+    /// Checks for unread data, if the command reads the real standard input
     #[arg(skip)]
     pub(crate) has_piped_input: Option<fn() -> bool>,
 

@@ -90,6 +90,7 @@ for group in "${groups[@]}"; do
       ;;
     quick)
       need etcd-server has etcd
+      need etcd-client has etcdctl
       ;;
     check)
       need etcd-server has etcd

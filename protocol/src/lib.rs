@@ -45,6 +45,7 @@ pub mod trust_rule;
 pub mod version;
 pub mod volume;
 pub mod workflow;
+pub mod workload;
 
 pub use code::{Answered, Component, Effect, ErrorCode, Failure};
 pub use cors::{CorsId, CorsRecord};
@@ -75,3 +76,4 @@ pub use subscription::{Subscription, SubscriptionId};
 pub use trust_rule::TrustRule;
 pub use version::{Alias, PublishedVersion, Qualifier, Version};
 pub use volume::Volume;
+pub use workload::Workload;

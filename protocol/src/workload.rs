@@ -1,0 +1,240 @@
+//! The kinds of workload that Hearth runs, and the policies that differ between them.
+//!
+//! A [`Workload`] is derived from a function record and is never stored. Matches have no wildcard, so that the compiler lists
+//! every policy that a new variant must decide.
+
+use crate::function::{Contract, Function};
+
+/// How a function record is run, replaced and placed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Workload {
+    /// What its instances do.
+    pub kind: Kind,
+    /// How a new instance replaces an old one.
+    pub rollout: Rollout,
+    /// Where its instances can run.
+    pub placement: Placement,
+}
+
+/// What the instances of a workload do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Kind {
+    /// Code that handles invocations and is not a server. This includes all remote functions.
+    Function {
+        /// Whether a domain is known to route to it.
+        has_domain: bool,
+    },
+    /// An HTTP server with a domain, a health check or volumes.
+    Server {
+        /// Whether a domain is known to route to it.
+        has_domain: bool,
+    },
+    /// A program that always runs and takes no calls, such as a queue consumer or a database.
+    Worker,
+}
+
+/// How a new instance replaces an old one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Rollout {
+    /// Both instances may run at the same time.
+    Overlap,
+    /// The old instance must stop before the new one starts.
+    StopFirst,
+}
+
+/// Where the instances of a workload can run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Placement {
+    /// On any node that meets the record's requirements.
+    AnyNode,
+    /// Only on the node that stores its volumes.
+    VolumeNode,
+}
+
+impl Workload {
+    /// Derives the workload from the record alone, as if it had no domain.
+    ///
+    /// Domains only affect `kind` and the policies that say they require [`Self::with_domain`].
+    pub fn of(function: &Function) -> Self {
+        Self::with_domain(function, false)
+    }
+
+    /// Derives the workload when the caller knows whether a domain routes to the function.
+    pub fn with_domain(function: &Function, has_domain: bool) -> Self {
+        let has_volumes = function.has_volumes();
+        let serves_domain = has_domain && function.contract() == Some(Contract::Http);
+        let kind = if function.worker {
+            Kind::Worker
+        } else if serves_domain || has_volumes || function.health.is_some() {
+            Kind::Server { has_domain }
+        } else {
+            Kind::Function { has_domain }
+        };
+        let rollout = if has_volumes || function.is_single_worker() {
+            Rollout::StopFirst
+        } else {
+            Rollout::Overlap
+        };
+        let placement = if has_volumes {
+            Placement::VolumeNode
+        } else {
+            Placement::AnyNode
+        };
+        Self {
+            kind,
+            rollout,
+            placement,
+        }
+    }
+
+    /// Whether clients can invoke it. Otherwise it finds its own work, so an instance without calls is not idle.
+    pub fn takes_calls(self) -> bool {
+        match self.kind {
+            Kind::Function { .. } | Kind::Server { .. } => true,
+            Kind::Worker => false,
+        }
+    }
+
+    /// Whether its instance and its calls must go to one particular node.
+    pub fn is_pinned(self) -> bool {
+        match self.placement {
+            Placement::AnyNode => false,
+            Placement::VolumeNode => true,
+        }
+    }
+
+    /// Whether the old instance must stop before its replacement starts.
+    pub fn stops_first(self) -> bool {
+        match self.rollout {
+            Rollout::Overlap => false,
+            Rollout::StopFirst => true,
+        }
+    }
+
+    /// Whether it is a worker that may only start while no node runs another instance of it.
+    pub fn is_exclusive_worker(self) -> bool {
+        match self.kind {
+            Kind::Function { .. } | Kind::Server { .. } => false,
+            Kind::Worker => self.stops_first(),
+        }
+    }
+
+    /// Whether an instance takes work or holds a disk even without calls. Such instances are counted until they have
+    /// stopped, and are not started ahead of a release.
+    pub fn is_resident(self) -> bool {
+        match self.kind {
+            Kind::Function { .. } | Kind::Server { .. } => self.is_pinned(),
+            Kind::Worker => true,
+        }
+    }
+
+    /// Whether a release gives it the defaults of a long-running program. A health check alone is not enough.
+    ///
+    /// Requires [`Self::with_domain`].
+    pub fn gets_server_defaults(self) -> bool {
+        match self.kind {
+            Kind::Function { .. } => false,
+            Kind::Server { has_domain } => has_domain || self.is_pinned(),
+            Kind::Worker => true,
+        }
+    }
+
+    /// Whether a new secret value is tried on an extra instance before it is stored. An extra worker would take real work,
+    /// and an extra server cannot mount volumes that are in use.
+    ///
+    /// Requires [`Self::with_domain`].
+    pub fn needs_secret_trial(self) -> bool {
+        match self.kind {
+            Kind::Function { .. } | Kind::Worker => false,
+            Kind::Server { .. } => !self.stops_first(),
+        }
+    }
+
+    /// Whether instances with an old secret value keep running until their replacements are ready.
+    ///
+    /// Requires [`Self::with_domain`].
+    pub fn rotates_secrets_gradually(self) -> bool {
+        match self.kind {
+            Kind::Function { has_domain } => has_domain,
+            Kind::Server { .. } | Kind::Worker => !self.stops_first(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn record(contract: &str, mut fields: Value) -> Function {
+        fields["type"] = json!("container");
+        fields["provider"] = json!({"image": "a", "contract": contract});
+        Function::parse("default", Some("f"), fields.to_string().as_bytes()).unwrap()
+    }
+
+    fn policies(workload: Workload) -> String {
+        let all = [
+            ("calls", workload.takes_calls()),
+            ("pinned", workload.is_pinned()),
+            ("stop-first", workload.stops_first()),
+            ("exclusive", workload.is_exclusive_worker()),
+            ("resident", workload.is_resident()),
+            ("defaults", workload.gets_server_defaults()),
+            ("trial", workload.needs_secret_trial()),
+            ("gradual", workload.rotates_secrets_gradually()),
+        ];
+        let names = all
+            .into_iter()
+            .filter_map(|(name, applies)| applies.then_some(name));
+        names.collect::<Vec<_>>().join(" ")
+    }
+
+    #[test]
+    fn record_and_domain_determine_policies() {
+        let volumes = json!({"data": {"path": "/data", "sizeMb": 64}});
+        let server = "calls defaults trial gradual";
+        let stateful = "calls pinned stop-first resident defaults";
+        let worker = "resident defaults gradual";
+        let single = "stop-first exclusive resident defaults";
+        let database = "pinned stop-first exclusive resident defaults";
+        for (contract, fields, without_domain, with_domain) in [
+            ("stdio", json!({}), "calls", "calls gradual"),
+            ("lambda", json!({}), "calls", "calls gradual"),
+            ("http", json!({}), "calls", server),
+            ("http", json!({"scaling": {"max": 1}}), "calls", server),
+            (
+                "http",
+                json!({"health": "/"}),
+                "calls trial gradual",
+                server,
+            ),
+            ("http", json!({"volumes": volumes}), stateful, stateful),
+            (
+                "http",
+                json!({"volumes": volumes, "health": "/"}),
+                stateful,
+                stateful,
+            ),
+            ("http", json!({"worker": true}), worker, worker),
+            (
+                "http",
+                json!({"worker": true, "scaling": {"max": 1}}),
+                single,
+                single,
+            ),
+            (
+                "http",
+                json!({"worker": true, "volumes": volumes}),
+                database,
+                database,
+            ),
+        ] {
+            let case = format!("{contract} {fields}");
+            let function = record(contract, fields);
+            assert_eq!(policies(Workload::of(&function)), without_domain, "{case}");
+            let routed = Workload::with_domain(&function, true);
+            assert_eq!(policies(routed), with_domain, "{case} with a domain");
+        }
+    }
+}

@@ -22,6 +22,8 @@ mod history;
 pub mod memory;
 mod records;
 pub mod retry;
+#[cfg(test)]
+mod tests;
 
 pub use embedded::EmbeddedStore;
 pub use etcd::EtcdStore;
@@ -49,6 +51,18 @@ pub struct Entry {
     pub value: Bytes,
     /// The revision of its last change.
     pub revision: Revision,
+}
+
+impl Entry {
+    /// Parses the value as JSON.
+    ///
+    /// # Errors
+    /// [`Error::Damaged`] with the key and the parser's message, which may quote the value.
+    pub fn decode<'a, T: Deserialize<'a>>(&'a self) -> Result<T, Error> {
+        serde_json::from_slice(&self.value).map_err(|error| Error::Damaged {
+            why: format!("record {}: {error}", self.key),
+        })
+    }
 }
 
 /// All records under a prefix at one revision.
@@ -139,6 +153,9 @@ pub type Watch = mpsc::Receiver<WatchEvent>;
 
 /// How many events a watch buffers before its source waits.
 pub const WATCH_BUFFER: usize = 256;
+
+/// The default limit of etcd on the operations in a transaction. Batches for a [`Store`] use [`OPERATIONS_MAX`].
+pub const ETCD_OPERATIONS_MAX: usize = 128;
 
 /// The operations that every store accepts in one request. They are nested in a request to etcd, which then accepts 125 by default.
 pub const OPERATIONS_MAX: usize = 120;
@@ -285,6 +302,29 @@ pub trait Store: Send + Sync + std::fmt::Debug + 'static {
         Ok(Comparison::new(known.as_ref(), current))
     }
 
+    /// Commits, and returns false if a precondition does not hold.
+    ///
+    /// # Errors
+    /// The other errors of [`Store::commit`].
+    async fn try_commit(&self, transaction: Transaction) -> Result<bool, Error> {
+        Ok(unless_conflict(self.commit(transaction).await)?.is_some())
+    }
+
+    /// Removes the records of distinct keys in order, [`OPERATIONS_MAX`] in each commit.
+    ///
+    /// # Errors
+    /// As [`Store::commit`]. Earlier batches stay removed, whatever the error's effect.
+    async fn delete_in_batches(&self, keys: Vec<String>) -> Result<(), Error> {
+        for batch in keys.chunks(OPERATIONS_MAX) {
+            let transaction = Transaction {
+                preconditions: Vec::new(),
+                writes: batch.iter().cloned().map(Write::Delete).collect(),
+            };
+            self.commit(transaction).await?;
+        }
+        Ok(())
+    }
+
     /// Stores one record under a precondition.
     ///
     /// # Errors
@@ -322,6 +362,17 @@ pub trait Store: Send + Sync + std::fmt::Debug + 'static {
             writes: vec![Write::Delete(key.to_owned())],
         })
         .await
+    }
+}
+
+/// Turns the failed precondition of a write into `None`.
+///
+/// # Errors
+/// Every other error of the write.
+pub fn unless_conflict<T>(written: Result<T, Error>) -> Result<Option<T>, Error> {
+    match written {
+        Err(Error::Precondition { .. }) => Ok(None),
+        written => written.map(Some),
     }
 }
 

@@ -57,6 +57,15 @@ impl FailureLog {
         })
     }
 
+    /// Records a failure, or ends the series after a success. Returns the error if a line is due.
+    pub fn observe<T, E>(&mut self, result: Result<T, E>) -> Option<(E, FailureSummary)> {
+        let Err(error) = result else {
+            self.reset(Instant::now());
+            return None;
+        };
+        Some((error, self.record(Instant::now())?))
+    }
+
     /// Ends a series of failures. Returns how many whole seconds it lasted, if there was one.
     pub fn reset(&mut self, now: Instant) -> Option<u64> {
         let since = std::mem::replace(self, Self::every(self.interval)).since?;

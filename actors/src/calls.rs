@@ -8,6 +8,7 @@ use catalog::{Reader, Registry};
 use foldhash::HashMap;
 use parking_lot::{Mutex, RwLock};
 use protocol::invocation::StartKind;
+use protocol::text::truncate_middle;
 use protocol::{ErrorCode, FunctionId, InvocationId, Phases, Space, Version};
 use support::clock::now_ms;
 
@@ -80,7 +81,7 @@ pub struct FailedCall {
     pub node: String,
     /// The error's code.
     pub code: ErrorCode,
-    /// The beginning of the error's message.
+    /// The error's message. The middle of a long message is omitted.
     pub message: String,
 }
 
@@ -143,7 +144,7 @@ impl CallMeter {
             version,
             node: node.to_owned(),
             code,
-            message: message.chars().take(MESSAGE_CHARS_MAX).collect(),
+            message: truncate_middle(message, MESSAGE_CHARS_MAX),
         };
         match outcome {
             Ok(completed) => {

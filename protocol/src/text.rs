@@ -1,4 +1,5 @@
 //! Decodes text as editors and shells write it: UTF-8, or UTF-16 that begins with a byte order mark or an ASCII character.
+//! Also shortens error messages.
 
 use std::borrow::Cow;
 
@@ -31,6 +32,21 @@ pub fn decode(bytes: &[u8]) -> Result<Cow<'_, [u8]>, InvalidText> {
     }
 }
 
+/// Shortens text to `chars_max` characters by replacing its middle with `…`. Both ends matter in a traceback: JavaScript names
+/// the exception first, and Python names it last.
+pub fn truncate_middle(text: &str, chars_max: usize) -> String {
+    if text.chars().nth(chars_max).is_none() {
+        return text.to_owned();
+    }
+    let Some(kept) = chars_max.checked_sub(1) else {
+        return String::new();
+    };
+    let head: String = text.chars().take(kept / 2).collect();
+    let tail = text.chars().rev().take(kept.div_ceil(2));
+    let tail_bytes: usize = tail.map(char::len_utf8).sum();
+    format!("{head}…{}", &text[text.len() - tail_bytes..])
+}
+
 /// Decodes UTF-16 that begins at byte `start` of the input.
 fn utf16(
     text: &[u8],
@@ -59,6 +75,18 @@ mod tests {
 
     fn units(to_bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
         TEXT.encode_utf16().flat_map(to_bytes).collect()
+    }
+
+    #[test]
+    fn truncation_keeps_lines_and_both_ends() {
+        for (text, chars_max, expected) in [
+            ("äöü", 3, "äöü"),
+            ("ä\nbcdef\nöü", 6, "ä\n…\nöü"),
+            ("ab", 1, "…"),
+            ("ab", 0, ""),
+        ] {
+            assert_eq!(truncate_middle(text, chars_max), expected);
+        }
     }
 
     #[test]

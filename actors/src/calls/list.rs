@@ -5,6 +5,7 @@ use std::time::UNIX_EPOCH;
 use catalog::{Reader, Registry};
 use log_store::{CALLER_LEFT, Call, Functions, LogStore};
 use protocol::application::Application;
+use protocol::text::truncate_middle;
 use protocol::{Failure, InvocationId, Version};
 
 use super::FunctionKey;
@@ -25,8 +26,8 @@ pub enum Trigger<'a> {
     Invoke,
     /// An asynchronous invocation.
     Execution,
-    /// A queued event.
-    Event,
+    /// A queued event, with its type.
+    Event(&'a str),
     /// A schedule.
     Schedule,
     /// A batch of SQS messages.
@@ -82,9 +83,9 @@ impl<'a> ListedCall<'a> {
 
     /// Lists it as failed.
     pub fn failed(mut self, failure: &Failure) {
-        let message = failure.message.chars().take(MESSAGE_CHARS_MAX);
-        let mut error = format!("{}: ", failure.code);
-        error.extend(message.map(|it| if it.is_control() { ' ' } else { it }));
+        let message = truncate_middle(&failure.message, MESSAGE_CHARS_MAX);
+        let is_unprintable = |character: char| character.is_control() && character != '\n';
+        let error = format!("{}: {}", failure.code, message.replace(is_unprintable, " "));
         let status = failure.answered.as_ref().map(|answered| answered.status);
         let node = failure.node.as_deref().unwrap_or_default();
         self.add(status, Some(&error), node);
@@ -103,10 +104,14 @@ impl<'a> ListedCall<'a> {
             Trigger::Http(http) => ("http", Some(http)),
             Trigger::Invoke => ("invoke", None),
             Trigger::Execution => ("execution", None),
-            Trigger::Event => ("event", None),
+            Trigger::Event(_) => ("event", None),
             Trigger::Schedule => ("schedule", None),
             Trigger::Sqs => ("sqs", None),
             Trigger::Release => ("release", None),
+        };
+        let path = match self.trigger {
+            Trigger::Event(event_type) => Some(cut(event_type, PATH_BYTES_MAX)),
+            _ => http.map(|http| listed_path(http.path)),
         };
         let call = Call {
             started_at_ms: self.started_us / 1_000,
@@ -115,7 +120,7 @@ impl<'a> ListedCall<'a> {
             version: self.version,
             trigger,
             method: http.map(|http| cut(http.method, METHOD_BYTES_MAX)),
-            path: http.map(|http| listed_path(http.path)),
+            path,
             status,
             error,
             node,

@@ -49,7 +49,7 @@ pub trait StartGate: Send + Sync {
     }
 
     /// What caused the job, for the list of calls.
-    fn trigger(&self) -> Trigger<'static> {
+    fn trigger(&self) -> Trigger<'_> {
         Trigger::Invoke
     }
 }
@@ -131,7 +131,7 @@ impl Invoker {
         if !gate.is_of_workflow() && registered.as_ref().is_ok_and(|it| it.function.is_durable()) {
             let started = match gate.trigger() {
                 // Each attempt would start a workflow. Its next lease starts the only one.
-                Trigger::Execution | Trigger::Event | Trigger::Schedule => Err(refusal(
+                Trigger::Execution | Trigger::Event(_) | Trigger::Schedule => Err(refusal(
                     ErrorCode::Overloaded,
                     Component::Queue,
                     "the function has just become durable",

@@ -138,7 +138,7 @@ fn row(call: ListedCall) -> [String; 8] {
         call.status.map_or_else(none, |status| status.to_string()),
         format!("{millis}.{}ms", micros / 100),
         call.invocation_id,
-        call.error.unwrap_or_default(),
+        call.error.unwrap_or_default().replace('\n', " "),
     ]
 }
 

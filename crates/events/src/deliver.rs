@@ -8,6 +8,7 @@ use actors::calls::Trigger;
 use actors::invoker::{Completed, Request, StartGate};
 use boxed_async::boxed_async;
 use protocol::invocation::{AnswerRule, Chain, RedirectRule, TraceContext};
+use protocol::text::truncate_middle;
 use protocol::{
     Answered, Component, Destination, Effect, ErrorCode, Event, Failure, Function, InvocationId,
     subscription,
@@ -107,7 +108,11 @@ impl Invocations {
                         workflows::start(&self.emitter, delivery, event, &request, member);
                     Box::pin(started).await
                 } else {
-                    let gate = EventGate(attempt, member);
+                    let gate = EventGate {
+                        attempt,
+                        member,
+                        event_type: event.event_type.as_str(),
+                    };
                     let outcome = self.emitter.node().invoke_job(request, &gate).await;
                     let outcome = outcome.map_err(|failed| failed.failure);
                     outcome.and_then(|completed| check_answer(function, completed))
@@ -374,27 +379,31 @@ impl Deliver for Invocations {
 }
 
 /// Records the start of an event's delivery in its queue, and in its group.
-struct EventGate<'a>(&'a Attempt<'a>, Option<&'a EventMember<'a>>);
+struct EventGate<'a> {
+    attempt: &'a Attempt<'a>,
+    member: Option<&'a EventMember<'a>>,
+    event_type: &'a str,
+}
 
 #[boxed_async]
 impl StartGate for EventGate<'_> {
     async fn start(&self) -> Result<(), Failure> {
         // First, so that the group records no attempt that a pause or a drain refuses.
-        self.0.start().await?;
-        if let Some(member) = self.1 {
+        self.attempt.start().await?;
+        if let Some(member) = self.member {
             member.start().await?;
         }
         Ok(())
     }
 
     fn is_stored(&self) -> bool {
-        self.1.is_some() || self.0.must_store()
+        self.member.is_some() || self.attempt.must_store()
     }
 
-    fn trigger(&self) -> Trigger<'static> {
-        match &self.0.leased.delivery.origin {
+    fn trigger(&self) -> Trigger<'_> {
+        match &self.attempt.leased.delivery.origin {
             Origin::Subscription(id) if id.schedule_id().is_some() => Trigger::Schedule,
-            _ => Trigger::Event,
+            _ => Trigger::Event(self.event_type),
         }
     }
 }
@@ -423,7 +432,7 @@ fn check_answer(function: &Function, completed: Completed) -> Result<Completed, 
         Ok(answer) if (200..300).contains(&answer.status) => return Ok(completed),
         Ok(answer) => {
             let excerpt = String::from_utf8_lossy(&answer.body);
-            let excerpt: String = excerpt.trim().chars().take(ANSWER_CHARS_MAX).collect();
+            let excerpt = truncate_middle(excerpt.trim(), ANSWER_CHARS_MAX);
             let status = answer.status;
             let message = format!("the function answered with statusCode {status}: {excerpt}");
             Failure {

@@ -50,7 +50,8 @@ pub struct Call<'a> {
     /// The method of an HTTP request.
     #[serde(borrow)]
     pub method: Option<&'a str>,
-    /// Its path, without the query.
+    /// Its path, without the query. With the trigger `event`, this holds the event's type, because the previous version could
+    /// not read a record with an additional field after a rollback.
     #[serde(borrow)]
     pub path: Option<&'a str>,
     /// The status of the answer, if there was one.

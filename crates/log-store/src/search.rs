@@ -99,6 +99,9 @@ pub struct FoundCall {
     pub release: Option<u64>,
     /// `http`, `invoke`, `execution`, `event`, `schedule` or `sqs`.
     pub trigger: String,
+    /// The event's type, if the trigger is `event`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub event_type: Option<String>,
     /// The method of an HTTP request.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub method: Option<String>,
@@ -108,7 +111,7 @@ pub struct FoundCall {
     /// The status that the function answered with; 499 if the caller left before.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub status: Option<u16>,
-    /// The code of its error, and the beginning of the message.
+    /// The code and message of its error. The middle of a long message is omitted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
     /// When it began, in milliseconds since 1970.
@@ -322,6 +325,7 @@ impl Search<'_> {
     }
 
     fn found_call(&self, batch: &Stored<'_>, call: &Call<'_>) -> FoundCall {
+        let is_event = call.trigger == "event";
         FoundCall {
             invocation_id: call.invocation.to_owned(),
             function_id: batch.function.to_owned(),
@@ -329,7 +333,8 @@ impl Search<'_> {
             release: batch.release,
             trigger: call.trigger.to_owned(),
             method: call.method.map(str::to_owned),
-            path: call.path.map(str::to_owned),
+            path: call.path.filter(|_| !is_event).map(str::to_owned),
+            event_type: call.path.filter(|_| is_event).map(str::to_owned),
             status: call.status,
             error: call.error.map(str::to_owned),
             started_at_ms: call.started_at_ms,

@@ -7,6 +7,7 @@ use http::header::{CONNECTION, CONTENT_LENGTH};
 use http::header::{CONTENT_TYPE, HOST, HeaderMap, HeaderName, HeaderValue};
 use http1::{RetryHints, write_field};
 use protocol::invocation::{Headers, is_hop_by_hop};
+use protocol::text::truncate_middle;
 use protocol::time::duration_ms;
 use protocol::{Answered, Function, Invocation, shown_origin};
 
@@ -152,10 +153,14 @@ pub fn answer_headers(headers: &HeaderMap, is_of_head: bool) -> Headers {
         .collect()
 }
 
-/// Builds the error of an answer with an unaccepted status: the status, the origin that a redirect leads to, and the beginning of the body.
+/// Builds the error of an answer with an unaccepted status: the status, the origin that a redirect leads to, and both ends of the body.
 pub fn status_failure(status: u16, retry_hints: Option<&RetryHints>, body: &[u8]) -> crate::Error {
-    let text = String::from_utf8_lossy(&body[..body.len().min(4 * MESSAGE_CHARS_MAX)]);
-    let message: String = text.trim().chars().take(MESSAGE_CHARS_MAX).collect();
+    // The body may be large, so only its ends are decoded.
+    let (head, rest) = body.split_at(body.len().min(4 * MESSAGE_CHARS_MAX));
+    let tail = &rest[rest.len().saturating_sub(4 * MESSAGE_CHARS_MAX)..];
+    let ends = [head, tail].concat();
+    let text = String::from_utf8_lossy(&ends);
+    let message = truncate_middle(text.trim(), MESSAGE_CHARS_MAX);
     let location = retry_hints.and_then(|retry_hints| retry_hints.location.as_deref());
     let mut why = format!("status {status}");
     if let Some(location) = location.filter(|_| (300..400).contains(&status)) {

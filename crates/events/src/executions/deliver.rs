@@ -31,7 +31,7 @@ struct RunGate<'a> {
 
 #[boxed_async]
 impl StartGate for RunGate<'_> {
-    fn trigger(&self) -> Trigger<'static> {
+    fn trigger(&self) -> Trigger<'_> {
         Trigger::Execution
     }
 

@@ -258,7 +258,7 @@ impl StartGate for BatchGate {
         false
     }
 
-    fn trigger(&self) -> Trigger<'static> {
+    fn trigger(&self) -> Trigger<'_> {
         Trigger::Sqs
     }
 }

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use protocol::Reply;
 use protocol::function::AwsLambdaProvider;
+use protocol::text::truncate_middle;
 
 use super::{Call, Service, check_size, percent_encode, url};
 use crate::Error;
@@ -46,7 +47,7 @@ pub(super) fn reply(response: ApiResponse) -> Result<Reply, Error> {
     };
     let kind = String::from_utf8_lossy(kind.as_bytes());
     let message = String::from_utf8_lossy(&response.body);
-    let message: String = message.chars().take(MESSAGE_CHARS_MAX).collect();
+    let message = truncate_middle(&message, MESSAGE_CHARS_MAX);
     Err(Error::Failed {
         why: format!("{kind}: {message}"),
         answered: None,

@@ -533,7 +533,7 @@ impl StartGate for Gate<'_> {
         true
     }
 
-    fn trigger(&self) -> Trigger<'static> {
+    fn trigger(&self) -> Trigger<'_> {
         Trigger::Execution
     }
 }

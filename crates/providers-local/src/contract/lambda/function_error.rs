@@ -6,6 +6,7 @@ use bytes::Bytes;
 use protocol::Answered;
 use protocol::Reply;
 use protocol::invocation::{AnswerRule, Body, Headers};
+use protocol::text::truncate_middle;
 use serde::Deserialize;
 use serde_json::json;
 
@@ -131,7 +132,7 @@ pub(super) fn describe(error: &FunctionError) -> String {
         (None, true) => "it gave no reason".to_owned(),
         (None, false) => message,
     };
-    line.chars().take(DESCRIPTION_CHARS_MAX).collect()
+    truncate_middle(&line, DESCRIPTION_CHARS_MAX)
 }
 
 /// The error of a function whose runtime has no program to start.

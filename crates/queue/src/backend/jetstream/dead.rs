@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use protocol::Failure;
+use protocol::text::truncate_middle;
 use tokio::time::timeout_at;
 
 use super::api::{Failed, Fenced, Stored};
@@ -137,8 +138,10 @@ impl Shared {
 
     /// Encodes a letter so that NATS accepts it: a function's answer that is too long is truncated.
     fn encode_dlq_entry(&self, delivery: &Delivery, attempts: u32, mut death: Death) -> Bytes {
-        let reason = death.reason.message.floor_char_boundary(REASON_BYTES_MAX);
-        death.reason.message.truncate(reason);
+        if death.reason.message.len() > REASON_BYTES_MAX {
+            // A character takes up to four bytes.
+            death.reason.message = truncate_middle(&death.reason.message, REASON_BYTES_MAX / 4);
+        }
         let write = |death: &Death| {
             let mut put = Put::accepted(std::slice::from_ref(delivery), 0);
             for row in &mut put.deliveries {

@@ -28,6 +28,7 @@ mod secrets;
 pub mod serving;
 pub mod supervisor;
 mod tasks;
+pub mod usage;
 pub mod view;
 pub mod volumes;
 

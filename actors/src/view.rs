@@ -16,6 +16,7 @@ use crate::instances::Pools;
 use crate::instances::pool::PoolStatus;
 use crate::invoker::Invoker;
 use crate::router::{Announcer, RouteTable};
+use crate::usage::{self, Measurement};
 
 /// Whether a load balancer should send requests to this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -120,6 +121,12 @@ impl View {
             (status.open > 0).then(|| (Arc::clone(&registered.function), status))
         });
         running.collect()
+    }
+
+    /// Measures the pooled instances of this node. Omits those whose provider does not respond in time.
+    pub async fn measure_instances(&self) -> Vec<Measurement> {
+        let pools = self.parts.pools.get();
+        usage::measure_all(&pools, &self.parts.announcer.launchers).await
     }
 
     /// The time since the store last answered; zero while it is reachable.

@@ -1,6 +1,7 @@
 //! The control group of a container: limits, freezing and reclaiming memory, with cgroup v2 or v1.
 
 mod mounts;
+mod usage;
 
 use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions, Permissions};

@@ -7,7 +7,7 @@ use protocol::time::unix_ms;
 use serde::{Deserialize, Serialize};
 use support::clock::now_ms;
 
-use crate::api::{Activity, FunctionActivity, NodeActivity, Placement, QueueDepth};
+use crate::api::{Activity, FunctionActivity, NodeActivity, Placement, QueueDepth, ResourceUsage};
 use crate::history::{Counts, round};
 use crate::query::Parts;
 use crate::{Monitor, Scope};
@@ -51,7 +51,9 @@ impl Monitor {
 
     pub(crate) fn node_report(&self) -> NodeReport {
         let mut functions = BTreeMap::<_, FunctionReport>::new();
-        for (key, placement) in self.placements() {
+        let usage = self.usage.lock().read();
+        for (key, mut placement) in self.placements() {
+            placement.usage = usage.get(&key).copied();
             functions.entry(key).or_default().placement = placement;
         }
         if let Ok(workflows) = self.emitter.workflows() {
@@ -201,6 +203,9 @@ fn merge_function(key: &FunctionKey, reports: &[(&str, &FunctionReport)]) -> Fun
         failed_workflows_last_hour: all().map(|report| report.failed_workflows_last_hour).sum(),
         nodes: placements.collect(),
         paused: false,
+        usage: all()
+            .filter_map(|report| report.placement.usage)
+            .reduce(ResourceUsage::merge),
         queue: all()
             .filter_map(|report| report.queue.clone())
             .reduce(|left, right| QueueDepth {
@@ -218,6 +223,23 @@ mod tests {
 
     fn report(queue: &str) -> FunctionReport {
         serde_json::from_str(&format!(r#"{{"queue":{queue}}}"#)).unwrap()
+    }
+
+    #[test]
+    fn usage_is_summed_over_the_nodes_that_report_it() {
+        let key: FunctionKey = ("default".parse().unwrap(), "f".parse().unwrap());
+        let earlier = r#"{"placement":{"warm":1,"frozen":0,"freeSlots":1,"runsPerSecond":0}}"#;
+        let earlier: FunctionReport = serde_json::from_str(earlier).unwrap();
+        let mut current = report("null");
+        current.placement.usage = Some(ResourceUsage {
+            memory_bytes: 5,
+            ..ResourceUsage::default()
+        });
+        let merged = merge_function(
+            &key,
+            &[("n1", &earlier), ("n2", &current), ("n3", &current)],
+        );
+        assert_eq!(merged.usage.unwrap().memory_bytes, 10);
     }
 
     #[test]

@@ -11,7 +11,7 @@ mod events;
 pub use self::events::{EventMatch, EventMatches, EventProbe, EventStep, EventSteps};
 pub use activity::{
     Activity, CallFailure, CallHistory, CallRates, FunctionActivity, HistoryRange, NodeActivity,
-    Placement, QueueDepth,
+    Placement, QueueDepth, ResourceUsage,
 };
 pub use dead_letters::{DeadLetterFilter, DeadLetterReason, DeadLetterSearch, DeadLettersChanged};
 

@@ -18,6 +18,7 @@ pub mod matching;
 mod monitor;
 mod oldest_lines;
 mod query;
+mod usage;
 
 pub use doctor::{CHECKS, DoctorArgs, MachineList};
 pub use export::call_duration_bounds;

@@ -18,6 +18,7 @@ use crate::doctor::{Doctor, DoctorArgs};
 use crate::export::Exporter;
 use crate::history::{History, Unsaved};
 use crate::live::Live;
+use crate::usage::UsageTable;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// Summing up a queue locks it, so each this many deliveries add a sample interval between two sums.
@@ -38,6 +39,7 @@ pub struct Monitor {
     pub(crate) live: Live,
     pub(crate) doctor: Doctor,
     pub(crate) sampled: Mutex<Sampled>,
+    pub(crate) usage: Mutex<UsageTable>,
 }
 
 /// What the sampler keeps.
@@ -78,15 +80,20 @@ impl Monitor {
             live: Live::new(),
             doctor: Doctor::new(doctor),
             sampled: Mutex::default(),
+            usage: Mutex::default(),
         });
         let handler = Arc::downgrade(&monitor);
         monitor.control.queries.add_handler(handler);
         monitor
     }
 
-    /// Moves the node's counts into the history and the metrics, until the future is dropped.
+    /// Moves the node's counts into the history and the metrics, and measures its instances, until the future is dropped.
     pub async fn run_sampler(self: Arc<Self>) {
-        let _save = SaveOnDrop(&self);
+        tokio::join!(self.sample_calls(), self.sample_usage());
+    }
+
+    async fn sample_calls(&self) {
+        let _save = SaveOnDrop(self);
         let mut exporter = Exporter::default();
         let mut interval = tokio::time::interval(SAMPLE_INTERVAL);
         interval.set_missed_tick_behavior(MissedTickBehavior::Delay);

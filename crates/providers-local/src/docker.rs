@@ -28,6 +28,7 @@ mod reach;
 mod run;
 mod sandbox;
 mod tmp;
+mod usage;
 mod volumes;
 mod watch;
 
@@ -44,7 +45,7 @@ use futures_util::stream::BoxStream;
 use protocol::image::StoredImage;
 use protocol::one_off::CommandExit;
 use protocol::{Failure, Function, Generation, InstanceId, Invocation, Phases, Reply};
-use providers::{Disks, Session};
+use providers::{Disks, InstanceUsage, Session};
 use tokio::sync::mpsc;
 
 use self::engine::{CallError, Engine};
@@ -265,6 +266,10 @@ impl Launch for Docker {
     async fn thaw(&self, id: &InstanceId) -> Result<(), Error> {
         let freezer = self.shared.instances.freezer(id)?;
         freezer.thaw(&self.shared.engine, id).await
+    }
+
+    async fn usage(&self, id: &InstanceId) -> Option<InstanceUsage> {
+        usage::measure(&self.shared.engine, id).await
     }
 
     async fn reclaim_memory(&self, id: &InstanceId) -> Option<u64> {

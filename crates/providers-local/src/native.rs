@@ -29,7 +29,7 @@ use parking_lot::Mutex;
 use protocol::image::StoredImage;
 use protocol::one_off::CommandExit;
 use protocol::{Failure, Function, InstanceId, Invocation, Phases, Reply};
-use providers::{Disks, Session};
+use providers::{Disks, InstanceUsage, Session};
 use tokio::sync::mpsc;
 
 use self::background::blocking;
@@ -213,6 +213,17 @@ impl Launch for Native {
     async fn thaw(&self, id: &InstanceId) -> Result<(), Error> {
         // One write to the kernel's memory, which costs less than a switch of threads.
         self.instance(id)?.cgroup.thaw().map_err(Error::unreachable)
+    }
+
+    async fn usage(&self, id: &InstanceId) -> Option<InstanceUsage> {
+        let cgroup = self.instance(id).ok()?.cgroup.clone();
+        let measure = move || {
+            Some(InstanceUsage {
+                cpu_time: cgroup.cpu_time(),
+                memory_bytes: cgroup.working_set_bytes()?,
+            })
+        };
+        blocking(&self.0.setup.tasks, measure).await
     }
 
     async fn reclaim_memory(&self, id: &InstanceId) -> Option<u64> {

@@ -19,7 +19,7 @@ use protocol::one_off::CommandExit;
 use protocol::{
     Function, FunctionId, Generation, InstanceId, InstanceKey, Invocation, Phases, Reply, Space,
 };
-use providers::Session;
+use providers::{InstanceUsage, Session};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -127,6 +127,12 @@ impl Launch for Process {
             Some(Contract::Lambda) => lambda::start(self, &spec).await,
             _ => launch::start(self, spec).await,
         }
+    }
+
+    async fn usage(&self, id: &InstanceId) -> Option<InstanceUsage> {
+        let guard_pid = self.shared.instances.lock().get(id)?.handle.guard?;
+        let measure = move || guard::usage::measure(guard_pid);
+        self.shared.setup.tasks.spawn_blocking(measure).await.ok()?
     }
 
     async fn run(

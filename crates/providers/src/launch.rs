@@ -171,6 +171,11 @@ pub trait Launch: Send + Sync + fmt::Debug + 'static {
         None
     }
 
+    /// Measures an instance without thawing it. Returns `None` if it is gone or cannot be measured. The caller limits the wait.
+    async fn usage(&self, _id: &InstanceId) -> Option<InstanceUsage> {
+        None
+    }
+
     /// Lists all instances of this cluster and node, whatever their generation and state.
     ///
     /// # Errors
@@ -279,6 +284,15 @@ pub fn import_failure(code: ErrorCode, why: impl fmt::Display) -> Failure {
 
 /// How long after its response a call may go on before its slot counts as busy again. Until then, the next call waits for it.
 pub const FINISH_GRACE: Duration = Duration::from_millis(500);
+
+/// The resources that all processes of an instance use.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct InstanceUsage {
+    /// CPU time since the instance started; `None` if the kernel does not account for it.
+    pub cpu_time: Option<Duration>,
+    /// Memory in use, excluding inactive page cache.
+    pub memory_bytes: u64,
+}
 
 /// A running instance.
 #[boxed_async]

@@ -93,6 +93,11 @@ pub(crate) async fn frozen_instance_thaws_and_stops(host: &Host) {
     );
     wait_until_frozen().await;
     assert!(marked_processes(host) > 0);
+    let memory_bytes = || host.node.metric("hearth_function_memory_bytes", "hello");
+    until("its memory use is measured", WAIT_MAX, || async {
+        memory_bytes().await > 0.0
+    })
+    .await;
     host.node.delete("hello").await;
     wait_until_gone(host).await;
 }

@@ -56,11 +56,11 @@ pub(super) async fn spaces(
 )]
 pub(super) async fn metrics(State(shared): State<Arc<Shared>>) -> Response {
     let content_type = HeaderValue::from_static("text/plain; version=0.0.4");
-    (
-        [(header::CONTENT_TYPE, content_type)],
-        (shared.render_metrics)(),
-    )
-        .into_response()
+    let mut text = (shared.render_metrics)();
+    if let Some(monitor) = shared.monitor.get() {
+        text.push_str(&monitor.render_usage_metrics());
+    }
+    ([(header::CONTENT_TYPE, content_type)], text).into_response()
 }
 
 /// Show this node's actors.

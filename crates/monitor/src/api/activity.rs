@@ -67,6 +67,9 @@ pub struct FunctionActivity {
     /// Its queued events and invocations; absent without any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub queue: Option<QueueDepth>,
+    /// The CPU and memory that its instances use on all nodes; absent if none was measured.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub usage: Option<ResourceUsage>,
 }
 
 /// A function on one node.
@@ -84,6 +87,24 @@ pub struct Placement {
     pub free_slots: u32,
     /// Calls that ran there, whichever node received them.
     pub runs_per_second: f64,
+    /// The CPU and memory that its instances use on this node; absent if none was measured.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub usage: Option<ResourceUsage>,
+}
+
+/// The measured CPU and memory use of a function's instances.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ResourceUsage {
+    /// The number of instances that were measured.
+    pub instances: u32,
+    /// Their total CPU use between the last two measurements, in cores; absent until one was measured twice.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cpu_cores: Option<f64>,
+    /// Their total memory use, excluding inactive page cache.
+    pub memory_bytes: u64,
+    /// The memory use of the largest instance.
+    pub instance_memory_bytes_max: u64,
 }
 
 /// The queued work of a function.
@@ -187,6 +208,6 @@ pub struct CallFailure {
     pub node: String,
     /// The error code.
     pub code: String,
-    /// The beginning of the error's message.
+    /// The error's message. The middle of a long message is omitted.
     pub message: String,
 }

@@ -6,6 +6,7 @@
 mod descendants;
 mod memory;
 pub(crate) mod report;
+pub(super) mod usage;
 
 use std::ffi::OsString;
 use std::io::{self, Read, Write};

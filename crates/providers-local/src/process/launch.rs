@@ -39,7 +39,7 @@ use crate::{Error, Invoke, LaunchSpec, Launched, ProviderEvent};
 pub(super) struct Handle {
     link: Mutex<Option<OwnedWriteHalf>>,
     state: watch::Receiver<State>,
-    guard: Option<u32>,
+    pub(super) guard: Option<u32>,
 }
 
 /// What the guard reported so far.

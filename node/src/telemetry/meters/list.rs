@@ -105,6 +105,16 @@ pub const METERS: &[Meter] = &[
         )
     },
     gauge(
+        "hearth_function_cpu_cores",
+        OF_FUNCTION,
+        "CPU cores that the function's instances use on this node",
+    ),
+    gauge(
+        "hearth_function_memory_bytes",
+        OF_FUNCTION,
+        "memory that the function's instances use on this node, excluding inactive page cache",
+    ),
+    gauge(
         "hearth_function_instances",
         &[("space", &[]), ("function", &[]), ("state", &[])],
         "instances on this node: `warm` or `frozen`",

@@ -1,4 +1,4 @@
-//! Finds and kills all descendants of this process.
+//! Finds and kills all descendants of a guard.
 
 use std::collections::{HashMap, HashSet};
 use std::thread;
@@ -14,7 +14,7 @@ const ROUND_PAUSE: Duration = Duration::from_millis(5);
 /// Kills the process group and every descendant until none is left. Another thread reaps them.
 pub(super) fn kill(group: Pid) {
     for _ in 0..ROUNDS_MAX {
-        let alive = all();
+        let alive = all(getpid());
         if alive.is_empty() {
             return;
         }
@@ -29,11 +29,12 @@ pub(super) fn kill(group: Pid) {
 
 /// The descendants, from the kernel's lists of children. These can miss a process while others exit, but cost nothing for the
 /// machine's other processes.
-pub(super) fn sample() -> Vec<Pid> {
+pub(super) fn sample(guard: Pid) -> Vec<Pid> {
     if !std::path::Path::new("/proc/thread-self/children").exists() {
-        return all();
+        return all(guard);
     }
-    let (mut found, mut pending) = (HashSet::new(), vec![getpid()]);
+    let mut found = HashSet::new();
+    let mut pending = vec![guard];
     while let Some(pid) = pending.pop() {
         let threads = std::fs::read_dir(format!("/proc/{pid}/task"));
         for thread in threads.into_iter().flatten().flatten() {
@@ -45,9 +46,9 @@ pub(super) fn sample() -> Vec<Pid> {
     found.into_iter().collect()
 }
 
-/// All descendants that are alive. This process is their subreaper, so the chain of parents always leads to it.
-pub(super) fn all() -> Vec<Pid> {
-    let guard = getpid().as_raw();
+/// All descendants that are alive. The guard is their subreaper, so the chain of parents always leads to it.
+pub(super) fn all(guard: Pid) -> Vec<Pid> {
+    let guard = guard.as_raw();
     let parents: HashMap<i32, i32> = processes().collect();
     let is_descendant = |pid: i32| {
         let mut pid = pid;

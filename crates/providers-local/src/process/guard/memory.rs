@@ -40,7 +40,7 @@ impl Memory {
     /// Measures the memory of all descendants, and returns why they must be killed if it is over the limit.
     pub(super) fn exceeded(&mut self) -> Option<String> {
         let limit_kib = self.limit_mb * 1024;
-        let pids = descendants::sample();
+        let pids = descendants::sample(Pid::this());
         // The sum counts pages that processes share more than once, so it only decides whether to measure exactly.
         let resident: u64 = pids
             .iter()
@@ -141,7 +141,7 @@ fn parent(cgroups: &str) -> Option<(PathBuf, Version)> {
 }
 
 /// A value in KiB from a file of a process; 0 when the process is gone.
-fn field_kib(pid: Pid, file: &str, name: &str) -> u64 {
+pub(super) fn field_kib(pid: Pid, file: &str, name: &str) -> u64 {
     let text = fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap_or_default();
     let value = text
         .lines()

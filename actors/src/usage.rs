@@ -1,0 +1,69 @@
+//! Measures the instances of this node through their providers, without involving an actor.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::{FutureExt, StreamExt, stream};
+use protocol::InstanceId;
+use providers::Launch;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::calls::FunctionKey;
+use crate::instances::{Kind, Launchers, Pools};
+
+const INSTANCE_TIMEOUT: Duration = Duration::from_secs(3);
+const ROUND_TIMEOUT: Duration = Duration::from_secs(10);
+const CONCURRENCY: usize = 8;
+
+/// The resource usage of one instance at one moment.
+#[derive(Debug, Clone)]
+pub struct Measurement {
+    /// The instance's function.
+    pub function: FunctionKey,
+    /// The instance.
+    pub instance: InstanceId,
+    /// When it was measured.
+    pub at: Instant,
+    /// CPU time since the instance started, if known.
+    pub cpu_time: Option<Duration>,
+    /// Memory in use.
+    pub memory_bytes: u64,
+}
+
+pub(crate) async fn measure_all(pools: &Pools, launchers: &Launchers) -> Vec<Measurement> {
+    let mut pending = Vec::new();
+    for (_, pool, registered) in pools.active() {
+        let function = &registered.function;
+        if let Some(pool) = pool.pool()
+            && let Some(launcher) = launchers.get(Kind::of(function))
+        {
+            for instance in pool.instance_ids() {
+                let key = (function.space.clone(), function.function_id.clone());
+                pending.push(measure(Arc::clone(launcher), key, instance));
+            }
+        }
+    }
+    let round = stream::iter(pending)
+        .buffer_unordered(CONCURRENCY)
+        .take_until(sleep(ROUND_TIMEOUT))
+        .collect::<Vec<_>>()
+        .boxed();
+    round.await.into_iter().flatten().collect()
+}
+
+async fn measure(
+    launcher: Arc<dyn Launch>,
+    function: FunctionKey,
+    instance: InstanceId,
+) -> Option<Measurement> {
+    let usage = timeout(INSTANCE_TIMEOUT, launcher.usage(&instance))
+        .await
+        .ok()??;
+    Some(Measurement {
+        function,
+        instance,
+        at: Instant::now(),
+        cpu_time: usage.cpu_time,
+        memory_bytes: usage.memory_bytes,
+    })
+}

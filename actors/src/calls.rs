@@ -12,13 +12,13 @@ use protocol::text::truncate_middle;
 use protocol::{ErrorCode, FunctionId, InvocationId, Phases, Space, Version};
 use support::clock::now_ms;
 
-use crate::request::{Completed, Failed};
+use crate::request::{CompletedInvocation, FailedInvocation};
 
 pub mod buckets;
 mod list;
 
 pub(crate) use list::RegisteredFunctions;
-pub use list::{HttpRequest, ListedCall, Trigger};
+pub use list::{CallLogGuard, HttpRequest, Trigger};
 
 /// The most functions that are counted one by one. Further ones share a meter.
 pub const FUNCTIONS_MAX: usize = 1_000;
@@ -136,7 +136,7 @@ impl CallMeter {
         &self,
         invocation: InvocationId,
         version: Option<Version>,
-        outcome: &Result<Completed, Box<Failed>>,
+        outcome: &Result<CompletedInvocation, Box<FailedInvocation>>,
     ) {
         let failed_call = |node: &str, code, message: &str| FailedCall {
             at_ms: now_ms(),

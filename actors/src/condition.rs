@@ -11,7 +11,7 @@ use protocol::{Function, FunctionId, Space};
 use providers::Error;
 use tokio::time::Instant;
 
-use crate::processors::{Pressure, ProcessorMeter};
+use crate::processors::{CpuMeter, Pressure};
 
 /// For how long after a failed start other nodes are preferred. Then this one is tried again.
 const PROBLEM_LASTS: Duration = Duration::from_secs(30);
@@ -22,7 +22,7 @@ pub(crate) struct Condition(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
-    meter: Arc<dyn ProcessorMeter>,
+    meter: Arc<dyn CpuMeter>,
     /// A copy for the warm path.
     is_saturated: AtomicBool,
     /// Whether the node shuts down. Never reset.
@@ -53,7 +53,7 @@ struct Fault {
 }
 
 impl Condition {
-    pub(crate) fn new(meter: Arc<dyn ProcessorMeter>) -> Self {
+    pub(crate) fn new(meter: Arc<dyn CpuMeter>) -> Self {
         let condition = Self(Arc::new(Shared {
             meter,
             is_saturated: AtomicBool::new(false),

@@ -9,7 +9,7 @@ use crate::invoker::Invoker;
 use crate::output::ClusterOutput;
 use crate::queries::PeerQueries;
 use crate::scaling_report::ScalingReports;
-use crate::view::View;
+use crate::view::NodeView;
 use crate::volumes::LocalVolumes;
 
 /// The services of a node that the HTTP edge uses; cheap to clone.
@@ -38,5 +38,5 @@ pub struct Control {
     /// The volumes of this node.
     pub volumes: LocalVolumes,
     /// Status and diagnostics.
-    pub view: View,
+    pub view: NodeView,
 }

@@ -14,7 +14,9 @@ use cluster::PeerClient;
 use config::settings::ExecutorSettings;
 use futures_util::future::BoxFuture;
 use protocol::{Failure, Generation, InstanceId, InstanceKey};
-use providers::{Error as ProviderError, FoundInstance, Invoke, Launched, Outputs, ProviderEvent};
+use providers::{
+    Error as ProviderError, FoundInstance, Invoke, LaunchedInstance, Outputs, ProviderEvent,
+};
 use ractor::{Actor, ActorProcessingErr, ActorRef, RpcReplyPort};
 use support::Backoff;
 use support::failure_log::{FailureLog, FailureSummary};
@@ -35,7 +37,7 @@ pub use crate::instances::{
 
 use crate::instances::THAW_TIMEOUT;
 use crate::log_sweep::LogSweep;
-use crate::remotes::Remotes;
+use crate::remotes::RemoteProviders;
 use crate::router::RouteTable;
 use crate::router::site_reader::SiteReader;
 use crate::secrets::SecretResolver;
@@ -60,7 +62,7 @@ pub(crate) struct Args {
     pub(crate) journal: Journal,
     pub(crate) outputs: Outputs,
     pub(crate) log_sweep: LogSweep,
-    pub(crate) remotes: Remotes,
+    pub(crate) remotes: RemoteProviders,
     pub(crate) secrets: SecretResolver,
     pub(crate) volumes: LocalVolumes,
     pub(crate) client: Arc<dyn PeerClient>,
@@ -88,7 +90,7 @@ pub(crate) enum Message {
     InstanceListens(InstanceKey),
     InstanceStarted(
         InstanceKey,
-        Box<Result<Launched, Failure>>,
+        Box<Result<LaunchedInstance, Failure>>,
         budget::Reservation,
     ),
     /// A worker that must run alone was not started, since a peer has a copy.

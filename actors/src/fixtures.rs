@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use boxed_async::boxed_async;
 use bytes::Bytes;
-use catalog::registry::{Registered, Registry};
+use catalog::registry::{RegisteredFunction, Registry};
 use cluster::membership::scripted::{local_state, members};
 use cluster::membership::{LocalState, Member};
 use cluster::peer::scripted::ScriptedPeer;
@@ -20,7 +20,7 @@ use protocol::{
     Function, Generation, InstanceId, InstanceKey, Invocation, NodeId, Phases, Reply, Space,
 };
 use providers::fake::FakeProvider;
-use providers::{Error, Invoke, Launched, Outputs};
+use providers::{Error, Invoke, LaunchedInstance, Outputs};
 use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -28,9 +28,9 @@ use tokio_util::task::TaskTracker;
 
 use crate::instances::{Journal, Launchers};
 use crate::invoker::Request;
-use crate::processors::{ProcessorMeter, ProcessorSample};
-use crate::router::announce::Announce;
-use crate::supervisor::{self, Running};
+use crate::processors::{CpuMeter, CpuSample};
+use crate::router::announce::StateAnnouncer;
+use crate::supervisor::{self, RunningControlPlane};
 
 /// How long a test waits for a condition, on the paused clock.
 const BOUND: Duration = Duration::from_secs(30);
@@ -44,9 +44,9 @@ pub(crate) fn function(id: &str, more: &Value) -> Function {
     serde_json::from_value(record).unwrap()
 }
 
-pub(crate) fn registered(id: &str, more: &Value) -> Arc<Registered> {
+pub(crate) fn registered(id: &str, more: &Value) -> Arc<RegisteredFunction> {
     let function = Arc::new(function(id, more));
-    Arc::new(Registered {
+    Arc::new(RegisteredFunction {
         key: function.instance_key(|_| None),
         secrets: Vec::new(),
         volumes: Vec::new(),
@@ -56,7 +56,7 @@ pub(crate) fn registered(id: &str, more: &Value) -> Arc<Registered> {
     })
 }
 
-pub(crate) fn registry(functions: &[&Arc<Registered>]) -> Registry {
+pub(crate) fn registry(functions: &[&Arc<RegisteredFunction>]) -> Registry {
     let mut registry = Registry {
         revision: Revision(1),
         is_loaded: true,
@@ -93,8 +93,8 @@ impl Invoke for Echo {
     }
 }
 
-pub(crate) fn launched(id: &str) -> Launched {
-    Launched {
+pub(crate) fn launched(id: &str) -> LaunchedInstance {
+    LaunchedInstance {
         id: instance_id(id),
         invoke: Arc::new(Echo),
         phases: Phases {
@@ -111,7 +111,7 @@ pub(crate) fn node_id(name: &str) -> NodeId {
 #[derive(Debug, Default)]
 struct RecordedState(Mutex<Option<LocalState>>);
 
-impl Announce for RecordedState {
+impl StateAnnouncer for RecordedState {
     fn publish(&self, state: LocalState) {
         *self.0.lock() = Some(state);
     }
@@ -127,26 +127,26 @@ impl Announce for RecordedState {
 
 /// Processors that a test sets; at first there are many, and all are idle.
 #[derive(Debug)]
-pub(crate) struct FakeMeter(pub(crate) Mutex<ProcessorSample>);
+pub(crate) struct FakeMeter(pub(crate) Mutex<CpuSample>);
 
 impl Default for FakeMeter {
     fn default() -> Self {
-        Self(Mutex::new(ProcessorSample {
+        Self(Mutex::new(CpuSample {
             processors: 64.0,
             utilization: 0.0,
         }))
     }
 }
 
-impl ProcessorMeter for FakeMeter {
-    fn sample(&self) -> ProcessorSample {
+impl CpuMeter for FakeMeter {
+    fn sample(&self) -> CpuSample {
         *self.0.lock()
     }
 }
 
 /// A node with a fake provider, a store in memory and scripted peers.
 pub(crate) struct TestNode {
-    pub(crate) running: Running,
+    pub(crate) running: RunningControlPlane,
     pub(crate) provider: FakeProvider,
     pub(crate) peers: ScriptedPeer,
     pub(crate) members: watch::Sender<Arc<Members>>,
@@ -178,7 +178,7 @@ impl TestNode {
         let (store, peers) = (Arc::new(MemoryStore::new()), ScriptedPeer::new());
         let (members, members_receiver) = watch::channel(Arc::default());
         let meter = Arc::new(FakeMeter::default());
-        let parts = supervisor::Parts {
+        let parts = supervisor::SupervisorArgs {
             node_id: node_id("n1"),
             generation: Generation(2),
             peer_address: SocketAddr::from(([127, 0, 0, 1], 1)),
@@ -189,14 +189,14 @@ impl TestNode {
                 container: None,
                 process: Some(Arc::new(provider.clone())),
             },
-            remotes: crate::Remotes::default(),
+            remotes: crate::RemoteProviders::default(),
             outputs: Outputs::new(&settings.logs, "n1"),
             members: members_receiver,
             announce: Arc::new(RecordedState::default()),
             client: Arc::new(peers.clone()) as Arc<dyn PeerClient>,
             journal: Journal::open_file(&dir.path().join("busy")).unwrap(),
             memory_max_mb: 10_000,
-            processors: Arc::clone(&meter) as Arc<dyn ProcessorMeter>,
+            processors: Arc::clone(&meter) as Arc<dyn CpuMeter>,
             snapshot_path: dir.path().join("functions"),
             quotas: None,
             packages: None,

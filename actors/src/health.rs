@@ -6,7 +6,7 @@ use std::time::Duration;
 use catalog::Registry;
 use protocol::invocation::{Body, Call, TraceContext};
 use protocol::{Deadline, Domain, Function, Hop, Invocation, InvocationId, Reply};
-use providers::{Error, Invoke, Launch, LaunchSpec, Launched};
+use providers::{Error, Invoke, Launch, LaunchSpec, LaunchedInstance};
 use support::Backoff;
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tokio_util::sync::CancellationToken;
@@ -132,7 +132,7 @@ pub(crate) async fn start_healthy(
     until: Instant,
     cancel: &CancellationToken,
     on_listening: impl FnOnce(),
-) -> Result<Launched, (Error, Option<Box<Launched>>)> {
+) -> Result<LaunchedInstance, (Error, Option<Box<LaunchedInstance>>)> {
     let Some(started) = cancel.run_until_cancelled(launch.start(spec)).await else {
         let why = GAVE_WAY.to_owned();
         return Err((Error::StartFailed { why }, None));

@@ -8,11 +8,11 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use catalog::Reader;
-use catalog::quotas::{Admitted, Quotas};
-use catalog::registry::{Registered, Registry, Unresolved};
+use catalog::quotas::{QuotaPermit, Quotas};
+use catalog::registry::{QualifierError, RegisteredFunction, Registry};
 use cluster::PeerClient;
 use futures_util::future::Either;
-use limits::{Exceeded, RateLimitStatus};
+use limits::{LimitExceeded, RateLimitStatus};
 use protocol::invocation::{Body, RequestStream, StartKind, TraceContext};
 use protocol::{
     Component, Deadline, Effect, ErrorCode, Failure, Function, FunctionId, InstanceId, Invocation,
@@ -51,8 +51,8 @@ pub use self::workflow::WorkflowRunner;
 use crate::function_log;
 pub use crate::in_flight::InFlight;
 use crate::instances::{Checkout, Launchers, Pools};
-use crate::remotes::Remotes;
-pub use crate::request::{Completed, Failed, Request};
+use crate::remotes::RemoteProviders;
+pub use crate::request::{CompletedInvocation, FailedInvocation, Request};
 use crate::router::RouteTable;
 use crate::router::pick::Choice;
 use crate::router::site_reader::SiteReader;
@@ -63,7 +63,7 @@ use crate::volumes::LocalVolumes;
 const CHECKOUT_ATTEMPTS_MAX: usize = 3;
 
 /// Connects spans with W3C trace context. Absent while no traces are exported, so that the warm path creates no spans.
-pub trait Propagate: Send + Sync + fmt::Debug + 'static {
+pub trait TracePropagator: Send + Sync + fmt::Debug + 'static {
     /// Makes the context the parent of the span.
     fn set_parent(&self, span: &tracing::Span, trace: &TraceContext);
     /// The context to send with calls made inside the span.
@@ -72,7 +72,7 @@ pub trait Propagate: Send + Sync + fmt::Debug + 'static {
 
 /// The invoker's dependencies.
 #[derive(Debug)]
-pub struct Parts {
+pub struct InvokerArgs {
     /// This node's id.
     pub node_id: NodeId,
     /// This node's name.
@@ -92,7 +92,7 @@ pub struct Parts {
     /// Describes this node and its peers.
     pub(crate) site_reader: SiteReader,
     /// This node's remote providers.
-    pub remotes: Remotes,
+    pub remotes: RemoteProviders,
     /// Calls peers.
     pub client: Arc<dyn PeerClient>,
     /// How long an instance may take until it is ready, unless its function says so.
@@ -112,7 +112,7 @@ pub struct Parts {
     /// Until when gossip may not have reported all peers, as this node has just started; `None` if it looks for none.
     pub joined_by: Option<Instant>,
     /// Connects spans with trace context.
-    pub propagate: Option<Arc<dyn Propagate>>,
+    pub propagate: Option<Arc<dyn TracePropagator>>,
     /// Runs the calls whose callers have left, and nothing else.
     pub tasks: TaskTracker,
 }
@@ -120,7 +120,7 @@ pub struct Parts {
 /// Runs functions, on this node or on a peer; cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Invoker {
-    parts: Arc<Parts>,
+    parts: Arc<InvokerArgs>,
     jobs: Arc<Jobs>,
     /// Weak, since it has the queue, which closes when it is dropped.
     workflows: Arc<OnceLock<Weak<dyn WorkflowRunner>>>,
@@ -128,7 +128,7 @@ pub struct Invoker {
 
 /// How one attempt ended.
 enum AttemptOutcome {
-    Done(Completed),
+    Done(CompletedInvocation),
     Failed(Failure),
     /// Nothing ran, or the function is idempotent: try again, or return this failure when no attempt is left.
     Retry(Failure),
@@ -136,7 +136,7 @@ enum AttemptOutcome {
 
 impl Invoker {
     /// Creates the invoker of a node.
-    pub fn new(parts: Parts) -> Self {
+    pub fn new(parts: InvokerArgs) -> Self {
         Self {
             parts: Arc::new(parts),
             jobs: Arc::default(),
@@ -149,7 +149,7 @@ impl Invoker {
     /// its end.
     ///
     /// # Errors
-    /// [`Failed`], with the code to answer with.
+    /// [`FailedInvocation`], with the code to answer with.
     ///
     /// # Cancel safety
     /// Dropping the future, or a streaming body, never costs the instance. It closes the connection to the function, or lets the
@@ -157,7 +157,7 @@ impl Invoker {
     pub fn invoke(
         &self,
         mut request: Request,
-    ) -> impl Future<Output = Result<Completed, Box<Failed>>> {
+    ) -> impl Future<Output = Result<CompletedInvocation, Box<FailedInvocation>>> {
         let chain = request.trace.chain.as_deref();
         let is_admitted = chain.is_some_and(|chain| chain.is_of_release);
         if let (None, Some(release)) = (request.version, chain.and_then(|it| it.release.as_ref())) {
@@ -187,10 +187,10 @@ impl Invoker {
     async fn invoke_as(
         &self,
         request: Request,
-        registered: Result<Arc<Registered>, Box<Failure>>,
+        registered: Result<Arc<RegisteredFunction>, Box<Failure>>,
         mode: Mode,
         is_admitted: bool,
-    ) -> Result<Completed, Box<Failed>> {
+    ) -> Result<CompletedInvocation, Box<FailedInvocation>> {
         let in_flight = self.parts.in_flight.track();
         let mut attempt = Attempt::new(mode);
         // Calls of unknown functions count towards no limit.
@@ -262,8 +262,8 @@ impl Invoker {
         failure: Failure,
         attempt: Attempt,
         rate_limit_status: Option<RateLimitStatus>,
-    ) -> Box<Failed> {
-        Box::new(Failed {
+    ) -> Box<FailedInvocation> {
+        Box::new(FailedInvocation {
             failure: attempt
                 .combined_failure(failure)
                 .at_node(&self.parts.node_name),
@@ -277,23 +277,23 @@ impl Invoker {
     /// function share the limits of its current record.
     async fn admit_call(
         &self,
-        registered: &Registered,
+        registered: &RegisteredFunction,
         is_admitted: bool,
-    ) -> Result<Admitted, Exceeded> {
+    ) -> Result<QuotaPermit, LimitExceeded> {
         let Some(quotas) = self.parts.quotas.as_ref().filter(|_| !is_admitted) else {
-            return Ok(Admitted::default());
+            return Ok(QuotaPermit::default());
         };
         let limits = match registered.function.version {
-            None => quotas.limits_of_call(&registered.function),
+            None => quotas.call_limits(&registered.function),
             Some(_) => {
                 let function = &registered.function;
                 let registry = self.parts.registry.load();
                 let newest = registry.function(&function.space, &function.function_id);
-                quotas.limits_of_call(newest.map_or(function, |newest| &newest.function))
+                quotas.call_limits(newest.map_or(function, |newest| &newest.function))
             }
         };
         match limits.is_empty() {
-            true => Ok(Admitted::default()),
+            true => Ok(QuotaPermit::default()),
             false => quotas.admit(limits).await,
         }
     }
@@ -305,7 +305,7 @@ impl Invoker {
         invocation: &Invocation,
         version: Option<Version>,
         attempt: &mut Attempt,
-    ) -> Result<Arc<Registered>, Failure> {
+    ) -> Result<Arc<RegisteredFunction>, Failure> {
         attempt.may_have_run |= failure.effect != Effect::Refused;
         let is_late = invocation
             .deadline
@@ -323,7 +323,7 @@ impl Invoker {
     /// Makes one attempt for which this node took no free slot at once.
     async fn route(
         &self,
-        registered: &Arc<Registered>,
+        registered: &Arc<RegisteredFunction>,
         invocation: &mut Invocation,
         attempt: &mut Attempt,
     ) -> AttemptOutcome {
@@ -336,7 +336,7 @@ impl Invoker {
 
     async fn route_by_load(
         &self,
-        registered: &Arc<Registered>,
+        registered: &Arc<RegisteredFunction>,
         invocation: &mut Invocation,
         attempt: &mut Attempt,
     ) -> AttemptOutcome {
@@ -389,7 +389,7 @@ impl Invoker {
         space: &Space,
         id: &FunctionId,
         version: Option<Version>,
-    ) -> Result<Arc<Registered>, Failure> {
+    ) -> Result<Arc<RegisteredFunction>, Failure> {
         let registry = self.parts.registry.load();
         match registry.callee(space, id, version) {
             Some(registered) => Ok(Arc::clone(registered)),
@@ -397,9 +397,9 @@ impl Invoker {
                 let (space, id) = (space.clone(), id.clone());
                 Err(match version {
                     Some(version) if registry.function(&space, &id).is_some() => {
-                        Unresolved::Version { space, id, version }
+                        QualifierError::Version { space, id, version }
                     }
-                    _ => Unresolved::Function { space, id },
+                    _ => QualifierError::Function { space, id },
                 }
                 .into())
             }
@@ -416,7 +416,7 @@ impl Invoker {
     /// Checks the payload's size and sets the invocation's deadline.
     fn apply_limits(
         &self,
-        registered: &Registered,
+        registered: &RegisteredFunction,
         invocation: &mut Invocation,
         begun: Instant,
     ) -> Result<(), Failure> {
@@ -455,7 +455,7 @@ impl Invoker {
     }
 
     /// Takes a free slot on this node.
-    fn free_slot(&self, registered: &Registered) -> Option<Checkout> {
+    fn free_slot(&self, registered: &RegisteredFunction) -> Option<Checkout> {
         let pools = self.parts.pools.load();
         let pool = pools.get(registered.key)?.pool()?;
         match registered.function.affinity {
@@ -465,7 +465,7 @@ impl Invoker {
     }
 
     /// Takes a free slot on this node, unless a peer's may be the better choice.
-    fn unshared_slot(&self, registered: &Registered) -> Option<Checkout> {
+    fn unshared_slot(&self, registered: &RegisteredFunction) -> Option<Checkout> {
         let pools = self.parts.pools.load();
         let pool = pools.get(registered.key)?.pool()?;
         match pool.shares_calls(self.parts.site_reader.condition.is_saturated()) {
@@ -486,8 +486,8 @@ impl Invoker {
         function_log::add_timeout(outputs, &registry, function, ran, failure, is_kept);
     }
 
-    fn completed(&self, reply: Reply, start: StartKind, attempt: &Attempt) -> Completed {
-        Completed {
+    fn completed(&self, reply: Reply, start: StartKind, attempt: &Attempt) -> CompletedInvocation {
+        CompletedInvocation {
             reply,
             node: Arc::clone(&self.parts.node_name),
             start,

@@ -34,4 +34,4 @@ pub mod volumes;
 
 pub use control::Control;
 pub use invoker::Invoker;
-pub use remotes::Remotes;
+pub use remotes::RemoteProviders;

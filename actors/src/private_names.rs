@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use boxed_async::boxed_async;
-use catalog::registry::Registered;
+use catalog::registry::RegisteredFunction;
 use catalog::{Reader, Registry};
 use cluster::PeerClient;
-use cluster::peer::relay::{Refusal, Request, Upstream, WorkerConnection};
+use cluster::peer::relay::{RelayRejection, Request, Upstream, WorkerConnection};
 use parking_lot::Mutex;
 use protocol::{FunctionId, NodeId, Space, Volume};
 use providers::PrivateNames;
@@ -81,7 +81,7 @@ impl Relay {
     pub(crate) async fn connect_for_peer(
         &self,
         request: &Request,
-    ) -> Result<WorkerConnection, Refusal> {
+    ) -> Result<WorkerConnection, RelayRejection> {
         let permit = Box::new(
             self.connections
                 .admit(&request.space, self.connections_max)?,
@@ -112,8 +112,8 @@ impl Relay {
                 Err(failure) => failure,
             };
             let patience = match refusal {
-                Refusal::Full(_) => Duration::ZERO,
-                Refusal::Unreachable(_) if volume.is_some() => AWAY_TIMEOUT,
+                RelayRejection::Full(_) => Duration::ZERO,
+                RelayRejection::Unreachable(_) if volume.is_some() => AWAY_TIMEOUT,
                 _ => records[0].function.start_timeout(self.start_timeout),
             };
             if began.elapsed() >= patience {
@@ -128,15 +128,20 @@ impl Relay {
         volume: &'a Volume,
         routes: &RouteTable,
         request: &Request,
-    ) -> Result<Upstream, (Refusal, &'a str)> {
+    ) -> Result<Upstream, (RelayRejection, &'a str)> {
         let away = |state| {
-            Refusal::Unreachable(format!("it has the volume {}, and is {state}", volume.name))
+            RelayRejection::Unreachable(format!(
+                "it has the volume {}, and is {state}",
+                volume.name
+            ))
         };
         let outcome = match routes.peers.get(&volume.node_id) {
             _ if volume.node_id == self.node_id => self.ask(None, request).await,
             None => Err(away("down")),
             Some(route) => match self.ask(Some(route), request).await {
-                Err(Refusal::NotReady) if route.state.drain.is_some() => Err(away("drained")),
+                Err(RelayRejection::NotReady) if route.state.drain.is_some() => {
+                    Err(away("drained"))
+                }
                 outcome => outcome,
             },
         };
@@ -145,11 +150,11 @@ impl Relay {
 
     async fn ask_any_node<'a>(
         &self,
-        records: &[&Arc<Registered>],
+        records: &[&Arc<RegisteredFunction>],
         routes: &'a RouteTable,
         mut request: Request,
-    ) -> Result<Upstream, (Refusal, &'a str)> {
-        let mut failure = (Refusal::NotReady, "");
+    ) -> Result<Upstream, (RelayRejection, &'a str)> {
+        let mut failure = (RelayRejection::NotReady, "");
         for (rank, record) in records.iter().enumerate() {
             request.versions = vec![record.function.version];
             let mut nodes = targets::known_nodes(routes, record, self.addresses(record).len());
@@ -159,7 +164,7 @@ impl Relay {
             for node in nodes {
                 match (self.ask(node, &request).await, node) {
                     (Ok(upstream), _) => return Ok(upstream),
-                    (Err(Refusal::NotReady), _) | (_, None) => {}
+                    (Err(RelayRejection::NotReady), _) | (_, None) => {}
                     (Err(refusal), Some(route)) => failure = (refusal, &route.peer.name),
                 }
             }
@@ -167,14 +172,18 @@ impl Relay {
         Err(failure)
     }
 
-    async fn ask(&self, node: Option<&PeerRoute>, request: &Request) -> Result<Upstream, Refusal> {
+    async fn ask(
+        &self,
+        node: Option<&PeerRoute>,
+        request: &Request,
+    ) -> Result<Upstream, RelayRejection> {
         match node {
             Some(route) => self.client.relay(&route.peer, request).await,
             None => self.connect_here(request).await.map(Upstream::Local),
         }
     }
 
-    async fn connect_here(&self, request: &Request) -> Result<TcpStream, Refusal> {
+    async fn connect_here(&self, request: &Request) -> Result<TcpStream, RelayRejection> {
         let registry = self.registry.get();
         for version in &request.versions {
             let record = registry.at(&request.space, &request.function_id, *version);
@@ -188,25 +197,25 @@ impl Relay {
                 }
             }
         }
-        Err(Refusal::NotReady)
+        Err(RelayRejection::NotReady)
     }
 
-    fn addresses(&self, record: &Registered) -> Vec<SocketAddr> {
+    fn addresses(&self, record: &RegisteredFunction) -> Vec<SocketAddr> {
         let pools = self.pools.load();
         let pool = pools.get(record.key).and_then(|it| it.pool());
         pool.map(|it| it.private_addresses()).unwrap_or_default()
     }
 }
 
-fn describe(refusal: &Refusal, node: &str) -> String {
+fn describe(refusal: &RelayRejection, node: &str) -> String {
     match refusal {
-        Refusal::NotReady => {
+        RelayRejection::NotReady => {
             "no instance accepted it within the worker's start timeout; see the worker's log"
                 .to_owned()
         }
-        Refusal::Full(max) => format!(
+        RelayRejection::Full(max) => format!(
             "the space has {max} connections on node {node}, its limit (containers.private_connections_max)"
         ),
-        Refusal::Unreachable(why) => format!("node {node} is unavailable: {why}"),
+        RelayRejection::Unreachable(why) => format!("node {node} is unavailable: {why}"),
     }
 }

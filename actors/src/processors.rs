@@ -10,14 +10,14 @@ const SATURATED_FROM: f64 = 0.9;
 const SATURATED_UNTIL: f64 = 0.6;
 
 /// Reads the use of a node's processors.
-pub trait ProcessorMeter: Send + Sync + fmt::Debug + 'static {
+pub trait CpuMeter: Send + Sync + fmt::Debug + 'static {
     /// Takes a sample, without blocking. It is called once in each gossip interval.
-    fn sample(&self) -> ProcessorSample;
+    fn sample(&self) -> CpuSample;
 }
 
 /// The processors of a node, and their use since the previous sample.
 #[derive(Debug, Clone, Copy)]
-pub struct ProcessorSample {
+pub struct CpuSample {
     /// The cores that it may use.
     pub processors: f64,
     /// The share of them that was in use, 0 to 1.

@@ -6,13 +6,13 @@ use boxed_async::boxed_async;
 use catalog::{Reader, Registry};
 use protocol::function::Provider;
 use protocol::{Function, FunctionId, Invocation, Reply, Space};
-use providers::{Error, Remote, Start};
+use providers::{Error, Remote, RemoteStartGate};
 
 use crate::secrets::SecretResolver;
 
 /// The remote providers of a node; none for types that it was built without.
 #[derive(Debug, Clone, Default)]
-pub struct Remotes {
+pub struct RemoteProviders {
     /// Calls functions of type `http`.
     pub http: Option<Arc<dyn Remote>>,
     /// Calls those among them whose headers have secrets. The supervisor makes it of `http`.
@@ -35,7 +35,7 @@ struct WithSecrets {
     registry: Reader<Registry>,
 }
 
-impl Remotes {
+impl RemoteProviders {
     /// Adds the provider for webhooks whose headers have secrets.
     pub(crate) fn with_secrets(self, secrets: SecretResolver, registry: Reader<Registry>) -> Self {
         let http_with_secrets = self.http.clone().map(|remote| {
@@ -90,7 +90,7 @@ impl Remotes {
 impl Remote for WithSecrets {
     async fn invoke_after(
         &self,
-        start: Option<Start<'_>>,
+        start: Option<RemoteStartGate<'_>>,
         function: &Function,
         invocation: &Invocation,
     ) -> Result<Reply, Error> {
@@ -127,7 +127,7 @@ mod tests {
     impl Remote for EchoSecret {
         async fn invoke_after(
             &self,
-            _: Option<Start<'_>>,
+            _: Option<RemoteStartGate<'_>>,
             _: &Function,
             _: &Invocation,
         ) -> Result<Reply, Error> {
@@ -137,7 +137,7 @@ mod tests {
         async fn invoke_with_secrets(
             &self,
             secrets: &HeaderSecrets,
-            _: Option<Start<'_>>,
+            _: Option<RemoteStartGate<'_>>,
             _: &Function,
             _: &Invocation,
         ) -> Result<Reply, Error> {
@@ -155,9 +155,9 @@ mod tests {
     async fn webhook_is_called_with_the_current_value_of_its_secret() {
         let store: Arc<dyn Store> = Arc::new(MemoryStore::new());
         let node = TestCatalog::start(Arc::clone(&store));
-        let remotes = Remotes {
+        let remotes = RemoteProviders {
             http: Some(Arc::new(EchoSecret)),
-            ..Remotes::default()
+            ..RemoteProviders::default()
         };
         let secrets = SecretResolver::new(vault(&store), Arc::clone(&store));
         let remotes = remotes.with_secrets(secrets, node.registry.clone());

@@ -35,7 +35,7 @@ pub struct Request {
 
 /// An invocation that the function answered. A streaming body may still be under way.
 #[derive(Debug)]
-pub struct Completed {
+pub struct CompletedInvocation {
     /// The function's reply.
     pub reply: Reply,
     /// The name of the node where it ran.
@@ -52,7 +52,7 @@ pub struct Completed {
 
 /// An invocation that the function did not answer.
 #[derive(Debug, Clone)]
-pub struct Failed {
+pub struct FailedInvocation {
     /// Why, where, and whether it may have run.
     pub failure: Failure,
     /// Whether it was forwarded to a peer.

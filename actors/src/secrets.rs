@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use catalog::registry::Registered;
+use catalog::registry::RegisteredFunction;
 use catalog::{Registry, Versioned};
 use config::Store;
 use protocol::secret::Target;
@@ -26,7 +26,10 @@ impl SecretResolver {
     ///
     /// # Errors
     /// [`Error::StartFailed`], naming the function, the secret and what to do.
-    pub(crate) async fn open(&self, registered: &Registered) -> Result<Arc<Secrets>, Error> {
+    pub(crate) async fn open(
+        &self,
+        registered: &RegisteredFunction,
+    ) -> Result<Arc<Secrets>, Error> {
         let mut opened = Secrets::default();
         let function = &registered.function;
         for secret in function.secrets() {

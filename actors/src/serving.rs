@@ -5,7 +5,7 @@ use std::sync::Arc;
 use boxed_async::boxed_async;
 use bytes::Bytes;
 use cluster::PeerHandler;
-use cluster::peer::relay::{Refusal, Request, WorkerConnection};
+use cluster::peer::relay::{RelayRejection, Request, WorkerConnection};
 use futures_util::stream::BoxStream;
 use protocol::api::NodeScaling;
 use protocol::invocation::Body;
@@ -60,7 +60,7 @@ impl PeerHandler for Serving {
         self.images.resolve_here(image).await
     }
 
-    async fn connect_worker(&self, request: &Request) -> Result<WorkerConnection, Refusal> {
+    async fn connect_worker(&self, request: &Request) -> Result<WorkerConnection, RelayRejection> {
         self.relay.connect_for_peer(request).await
     }
 

@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 pub mod handoff;
 pub mod start;
 
-pub use start::{Parts, Running, StartError, start};
+pub use start::{RunningControlPlane, StartError, SupervisorArgs, start};
 
 use crate::actor_table::{ActorTable, Name};
 use crate::executor::{self, Executor};

@@ -52,11 +52,11 @@ pub(crate) struct Parts {
 
 /// Status and diagnostics of a node; cheap to clone.
 #[derive(Debug, Clone)]
-pub struct View {
+pub struct NodeView {
     parts: Arc<Parts>,
 }
 
-impl View {
+impl NodeView {
     pub(crate) fn new(parts: Parts) -> Self {
         Self {
             parts: Arc::new(parts),
@@ -287,7 +287,10 @@ fn processors_of(state: &cluster::LocalState) -> Option<api::NodeProcessors> {
     })
 }
 
-fn cluster_hint(hint: &cluster::Hint, names: &BTreeMap<InstanceKey, String>) -> api::ClusterHint {
+fn cluster_hint(
+    hint: &cluster::CapacityHint,
+    names: &BTreeMap<InstanceKey, String>,
+) -> api::ClusterHint {
     api::ClusterHint {
         instance_key: hint.key.to_string(),
         function: names.get(&hint.key).cloned(),

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use crate::api::{Answer, client, function_path};
 use crate::engine::{Container, Engine};
 use crate::etcd::Etcd;
-use crate::nats::{Nats, Trio};
+use crate::nats::{Nats, NatsCluster};
 use crate::node::{Launch, Node, NodeOptions, NodePorts};
 use crate::ports::Ports;
 use crate::process;
@@ -62,7 +62,7 @@ pub struct Sandbox {
     nodes: Mutex<Vec<Node>>,
     etcd: Option<Etcd>,
     nats: Option<Nats>,
-    trio: Option<Trio>,
+    trio: Option<NatsCluster>,
     tap: Option<Tap>,
     engine: Option<Engine>,
     id: String,
@@ -170,7 +170,7 @@ impl Sandbox {
     ///
     /// # Panics
     /// When the sandbox has none.
-    pub fn trio_mut(&mut self) -> &mut Trio {
+    pub fn trio_mut(&mut self) -> &mut NatsCluster {
         self.trio.as_mut().expect("this sandbox has three NATS")
     }
 

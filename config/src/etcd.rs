@@ -33,7 +33,7 @@ pub mod testing;
 mod urls;
 
 pub use attempts::{Attempt, Attempts};
-pub use compaction::{CompactionSchedule, Storage};
+pub use compaction::{CompactionSchedule, StorageUsage};
 pub(crate) use fault::is_revision_gone;
 pub use fault::{Fault, FaultKind};
 pub use health::{MemberHealth, MemberStatus};

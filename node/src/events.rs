@@ -6,7 +6,7 @@ use cluster::Membership;
 use cluster::identity::Identity;
 use config::Settings;
 use config::settings::QueueSettings;
-use events::{Destinations, Emitter, Executions, Invocations};
+use events::{DeliveryInvoker, Destinations, Emitter, Executions};
 use queue::audit;
 use queue::backend::{Counters, Limits, memory};
 use queue::delivery::{self, Retry};
@@ -111,7 +111,7 @@ impl Queues {
         let start = |queue: Arc<dyn Queue>, permits, meters| {
             let guarantee = queue.guarantee();
             let deliver: Arc<dyn Deliver> =
-                Arc::new(Invocations::new(Arc::clone(&emitter), guarantee));
+                Arc::new(DeliveryInvoker::new(Arc::clone(&emitter), guarantee));
             DeliveryLoop::start(delivery::Args {
                 queue,
                 deliver,

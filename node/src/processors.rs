@@ -9,7 +9,7 @@ use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use actors::processors::{ProcessorMeter, ProcessorSample};
+use actors::processors::{CpuMeter, CpuSample};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -103,8 +103,8 @@ impl KernelMeter {
     }
 }
 
-impl ProcessorMeter for KernelMeter {
-    fn sample(&self) -> ProcessorSample {
+impl CpuMeter for KernelMeter {
+    fn sample(&self) -> CpuSample {
         let mut state = self.state.lock();
         if state.counters.read_at.elapsed() >= SAMPLE_INTERVAL_MIN {
             self.update(&mut state);
@@ -116,7 +116,7 @@ impl ProcessorMeter for KernelMeter {
         let quota = state.limits.quota.as_ref();
         let detected = quota.map_or(cores, |quota| quota.processors.min(cores));
         let processors = self.configured.unwrap_or(detected);
-        ProcessorSample {
+        CpuSample {
             processors,
             utilization: (state.utilization * (detected / processors)).min(1.0),
         }

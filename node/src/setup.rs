@@ -8,7 +8,9 @@ use cli::{MachineArgs, SetupCommand, SetupError};
 use config::Settings;
 use config::settings::Secret;
 use machines::Error;
-use machines::setup::{self, Init, NodeRestore, Recover, Recovery, Restored, Target};
+use machines::setup::{
+    self, InitOptions, NodeRestore, RecoverOptions, Recovery, RestoreSource, SetupOptions,
+};
 use protocol::api::MachineSetup;
 
 use crate::wire::backups;
@@ -28,7 +30,7 @@ pub fn run(
                 tls_name,
             } => Box::pin(setup::init(
                 &target(machine),
-                &Init {
+                &InitOptions {
                     etcd: etcd.clone(),
                     tls_names: tls_name,
                     check_move: Some(crate::wire::check_move),
@@ -59,7 +61,7 @@ pub fn run(
                 volume_password_file,
                 ..
             } => {
-                let options = Recover {
+                let options = RecoverOptions {
                     has_source: from.is_some(),
                     is_forced: force,
                     is_drill: drill,
@@ -95,7 +97,7 @@ fn warn_of_ignored_etcd(requested: &[String], setup: &MachineSetup) {
     }
 }
 
-fn target(machine: MachineArgs) -> Target {
+fn target(machine: MachineArgs) -> SetupOptions {
     let MachineArgs {
         advertise,
         name,
@@ -103,7 +105,7 @@ fn target(machine: MachineArgs) -> Target {
         dir,
         set,
     } = machine;
-    Target {
+    SetupOptions {
         dir,
         advertise,
         listen,
@@ -113,15 +115,15 @@ fn target(machine: MachineArgs) -> Target {
 }
 
 async fn recover(
-    target: &Target,
+    target: &SetupOptions,
     from: Option<String>,
-    options: Recover,
+    options: RecoverOptions,
     volume_password_file: Option<&Path>,
 ) -> Result<MachineSetup, Error> {
     let from = from.map(backup_of_file);
     let Some(location) = from.as_deref().filter(|from| !Path::new(from).is_file()) else {
         warn_of_unchecked_password(volume_password_file);
-        let snapshot = from.map(|file| Restored {
+        let snapshot = from.map(|file| RestoreSource {
             snapshot: file.clone().into(),
             origin: file,
             taken_at_ms: None,
@@ -132,7 +134,7 @@ async fn recover(
         return Box::pin(recovery.finish(snapshot)).await;
     };
     let single = NodeRestore::open(target, options.is_drill)?;
-    let is_single = Box::pin(backups::is_of_single_node(single.settings(), location)).await;
+    let is_single = Box::pin(backups::is_single_node_backup(single.settings(), location)).await;
     let is_single = is_single.map_err(|error| unusable_backup(&error))?;
     let volumes = Box::pin(backups::of_volumes(single.settings(), location)).await;
     let notes = match volumes {
@@ -216,10 +218,10 @@ async fn fetch(
     settings: &Settings,
     location: &str,
     into: &Path,
-) -> Result<(Restored, String), Error> {
+) -> Result<(RestoreSource, String), Error> {
     let fetched = Box::pin(backups::fetch(settings, location, into)).await;
     let fetched = fetched.map_err(|error| unusable_backup(&error))?;
-    let restored = Restored {
+    let restored = RestoreSource {
         snapshot: fetched.snapshot,
         origin: fetched.snapshot_origin,
         taken_at_ms: Some(fetched.taken_at_ms),

@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use actors::invoker::Propagate;
+use actors::invoker::TracePropagator;
 use config::Settings;
 use config::settings::LogFormat;
 use log_store::LogStore;
@@ -191,14 +191,14 @@ impl Metrics {
     }
 
     /// Links spans to trace context inside the node; `None` if no traces are exported.
-    pub fn propagate(&self) -> Option<Arc<dyn Propagate>> {
+    pub fn propagate(&self) -> Option<Arc<dyn TracePropagator>> {
         self.traces
             .as_ref()
-            .map(|_| Arc::new(OtelPropagate) as Arc<dyn Propagate>)
+            .map(|_| Arc::new(OtelPropagate) as Arc<dyn TracePropagator>)
     }
 
     /// Makes a request's span a child of the trace in its headers; `None` if no traces are exported.
-    pub fn request_context(&self) -> Option<gateway::Propagate> {
+    pub fn request_context(&self) -> Option<gateway::TracePropagator> {
         self.traces.as_ref()?;
         Some(Arc::new(continue_trace))
     }
@@ -210,7 +210,7 @@ fn continue_trace(headers: &http::HeaderMap, span: &tracing::Span) -> TraceConte
     OtelPropagate.context(span)
 }
 
-impl Propagate for OtelPropagate {
+impl TracePropagator for OtelPropagate {
     fn set_parent(&self, span: &tracing::Span, trace: &TraceContext) {
         let context = TraceContextPropagator::new().extract(&Headers(trace));
         // This fails only for a span that was already entered, and this one was not.

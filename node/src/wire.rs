@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 
 use accounts::Accounts;
 use actors::executor::{Journal, Launchers};
-use actors::supervisor::Parts;
+use actors::supervisor::SupervisorArgs;
 use boxed_async::boxed_async;
 use bytesize::ByteSize;
 use catalog::Quotas;
@@ -307,7 +307,7 @@ impl Backends<'_> {
         metrics: &Metrics,
         tracker: &TaskTracker,
         stop: &CancellationToken,
-    ) -> Result<Parts, StartError> {
+    ) -> Result<SupervisorArgs, StartError> {
         let settings = self.settings;
         let data_dir = settings.node.data_dir.clone();
         let journal_path = data_dir.join("busy");
@@ -361,9 +361,9 @@ impl Backends<'_> {
         #[cfg(feature = "http")]
         let remotes = Some(self.remotes(answer_limits, tracker, stop)?);
         #[cfg(not(feature = "http"))]
-        let remotes: Option<actors::Remotes> = None;
+        let remotes: Option<actors::RemoteProviders> = None;
         let remotes = remotes.filter(|_| self.runs_functions).unwrap_or_default();
-        Ok(Parts {
+        Ok(SupervisorArgs {
             settings: Arc::clone(settings),
             node_id: self.identity.node_id().clone(),
             generation: self.identity.generation(),
@@ -375,7 +375,8 @@ impl Backends<'_> {
             remotes,
             outputs,
             members: self.membership.members(),
-            announce: Arc::clone(self.membership) as Arc<dyn actors::router::announce::Announce>,
+            announce: Arc::clone(self.membership)
+                as Arc<dyn actors::router::announce::StateAnnouncer>,
             client: self.client,
             journal,
             memory_max_mb: settings

@@ -179,7 +179,7 @@ pub struct Failure {
     pub retry_after_ms: Option<u64>,
     /// The answer with which the function reported its failure.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub answered: Option<Box<Answered>>,
+    pub answered: Option<Box<FailureResponse>>,
     /// Whether automatic retries must stop: the function may still be running and is not idempotent.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_last: bool,
@@ -187,7 +187,7 @@ pub struct Failure {
 
 /// An answer with which a function reported its failure.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Answered {
+pub struct FailureResponse {
     /// Its status.
     pub status: u16,
     /// The beginning of its body.

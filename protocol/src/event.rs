@@ -25,8 +25,8 @@ mod time;
 pub use self::http::{HttpData, capitalize_header};
 pub use aws::AwsAccount;
 pub use compression::Compression;
-pub use content_coding::{ContentCoding, Undecodable};
-pub use encoded::{Encoded, Unencodable};
+pub use content_coding::{ContentCoding, DecompressError};
+pub use encoded::{EncodedEvent, Unencodable};
 pub use payload::{MalformedJson, Payload, is_json};
 pub use time::rfc3339;
 

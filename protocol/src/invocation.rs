@@ -20,7 +20,7 @@ pub use call::{AnswerRule, Call, RedirectRule, is_hop_by_hop};
 pub use chain::{Chain, WaitingCall};
 pub use deadline::Deadline;
 pub use headers::Headers;
-pub use request_stream::{RequestPieces, RequestStream, StreamKind};
+pub use request_stream::{RequestChunks, RequestStream, StreamKind};
 pub use run_exit::{Outcome, RunExit};
 
 /// A request to run a function, as every layer passes it on.

@@ -12,7 +12,7 @@ pub use exported::read_exported;
 /// A JSON value to deserialize into a record. JSON has one kind of number, so integer fields accept `4000.0` as 4000. Fields that
 /// store JSON as it was sent are not affected.
 #[derive(Debug, Clone, Copy)]
-pub struct Sent<'a>(pub &'a Value);
+pub struct LenientJson<'a>(pub &'a Value);
 
 /// Deserializes integers.
 macro_rules! deserialize_integers {
@@ -57,20 +57,20 @@ pub(crate) fn with_integer(value: &Value) -> Value {
     }
 }
 
-impl<'de> Deserializer<'de> for Sent<'de> {
+impl<'de> Deserializer<'de> for LenientJson<'de> {
     type Error = Error;
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         match self.0 {
             Value::Array(items) => {
-                let mut items = SeqDeserializer::new(items.iter().map(Sent));
+                let mut items = SeqDeserializer::new(items.iter().map(LenientJson));
                 let read = visitor.visit_seq(&mut items)?;
                 items.end().map(|()| read)
             }
             Value::Object(fields) => {
                 let fields = fields
                     .iter()
-                    .map(|(name, value)| (name.as_str(), Sent(value)));
+                    .map(|(name, value)| (name.as_str(), LenientJson(value)));
                 let mut fields = MapDeserializer::new(fields);
                 let read = visitor.visit_map(&mut fields)?;
                 fields.end().map(|()| read)
@@ -109,7 +109,7 @@ impl<'de> Deserializer<'de> for Sent<'de> {
             Value::Object(fields) if fields.len() == 1 => {
                 let fields = fields
                     .iter()
-                    .map(|(name, value)| (name.as_str(), Sent(value)));
+                    .map(|(name, value)| (name.as_str(), LenientJson(value)));
                 visitor.visit_enum(MapAccessDeserializer::new(MapDeserializer::new(fields)))
             }
             // The name of a variant, or an error that says what was expected.
@@ -123,7 +123,7 @@ impl<'de> Deserializer<'de> for Sent<'de> {
     }
 }
 
-impl<'de> IntoDeserializer<'de, Error> for Sent<'de> {
+impl<'de> IntoDeserializer<'de, Error> for LenientJson<'de> {
     type Deserializer = Self;
 
     fn into_deserializer(self) -> Self {
@@ -234,7 +234,7 @@ mod tests {
     }
 
     fn read(value: &Value) -> Result<Record, String> {
-        Record::deserialize(Sent(value)).map_err(|error| error.to_string())
+        Record::deserialize(LenientJson(value)).map_err(|error| error.to_string())
     }
 
     #[test]

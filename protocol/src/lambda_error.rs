@@ -88,14 +88,14 @@ mod tests {
     use serde_json::Value;
 
     use super::*;
-    use crate::{Answered, Effect, Failure};
+    use crate::{Effect, Failure, FailureResponse};
 
     fn of_run(code: ErrorCode, message: &str) -> Failure {
         Failure::new(code, Component::Function, Effect::Interrupted, message)
     }
 
     fn of_start(said: Option<&str>) -> Failure {
-        let answered = said.map(|said| Answered {
+        let answered = said.map(|said| FailureResponse {
             status: 500,
             said: said.to_owned(),
             retry_after_ms: None,

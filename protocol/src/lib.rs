@@ -47,7 +47,7 @@ pub mod volume;
 pub mod workflow;
 pub mod workload;
 
-pub use code::{Answered, Component, Effect, ErrorCode, Failure};
+pub use code::{Component, Effect, ErrorCode, Failure, FailureResponse};
 pub use cors::{CorsId, CorsRecord};
 pub use destination::Destination;
 pub use domain::{Domain, DomainName};

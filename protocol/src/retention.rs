@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Values by owner, which is a space, and by key. A smaller key is older. Each change takes logarithmic time.
 #[derive(Debug)]
-pub struct Retained<O, K, V> {
+pub struct RetentionIndex<O, K, V> {
     parts: BTreeMap<O, Part<K, V>>,
     by_len: BTreeSet<Rank<O, K>>,
     by_bytes: BTreeSet<Rank<O, K>>,
@@ -25,7 +25,7 @@ struct Part<K, V> {
 /// How much an owner has, and its oldest key. The greatest loses next: of two that have as much, the one with the older value.
 type Rank<O, K> = (u64, Reverse<K>, O);
 
-impl<O: Ord + Clone, K: Ord + Copy, V> Retained<O, K, V> {
+impl<O: Ord + Clone, K: Ord + Copy, V> RetentionIndex<O, K, V> {
     /// Adds a value that counts for this many bytes.
     pub fn insert(&mut self, owner: &O, key: K, value: V, bytes: u64) {
         self.change(owner, |part| {
@@ -117,14 +117,14 @@ pub fn excess<O: Ord + Clone, V>(
     len_max: usize,
     bytes_max: u64,
 ) -> Vec<V> {
-    let mut retained = Retained::default();
+    let mut retained = RetentionIndex::default();
     for (index, (owner, value, bytes)) in values.into_iter().enumerate() {
         retained.insert(&owner, index, value, bytes);
     }
     std::iter::from_fn(|| retained.pop_excess(len_max, bytes_max)).collect()
 }
 
-impl<O, K, V> Default for Retained<O, K, V> {
+impl<O, K, V> Default for RetentionIndex<O, K, V> {
     fn default() -> Self {
         Self {
             parts: BTreeMap::new(),
@@ -167,7 +167,7 @@ mod tests {
 
     #[test]
     fn removed_values_leave_nothing() {
-        let mut retained = Retained::default();
+        let mut retained = RetentionIndex::default();
         retained.insert(&"a", 1, "old", 5);
         retained.insert(&"a", 1, "new", 7);
         assert_eq!((retained.len, retained.bytes), (1, 7));
@@ -198,7 +198,7 @@ mod tests {
     proptest! {
         #[test]
         fn rule_holds_in_any_order_of_changes(changes in vec((0..4_u8, 0..12_u64, 0..60_usize), 0..60)) {
-            let (mut retained, mut all) = (Retained::default(), BTreeMap::new());
+            let (mut retained, mut all) = (RetentionIndex::default(), BTreeMap::new());
             for (key, (owner, bytes, removed)) in changes.into_iter().enumerate() {
                 retained.insert(&owner, key, key, bytes);
                 all.insert(key, (owner, bytes));

@@ -7,7 +7,9 @@ use boxed_async::boxed_async;
 use bytes::{Buf, Bytes};
 use protocol::{Function, Generation, InstanceId, Invocation, Phases, Reply};
 use providers::fake::FakeProvider;
-use providers::{Error, FoundInstance, Invoke, Launch, LaunchSpec, Launched, ProviderEvent};
+use providers::{
+    Error, FoundInstance, Invoke, Launch, LaunchSpec, LaunchedInstance, ProviderEvent,
+};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
@@ -72,7 +74,7 @@ impl Instances {
 
 #[boxed_async]
 impl Launch for Instances {
-    async fn start(&self, spec: LaunchSpec) -> Result<Launched, Error> {
+    async fn start(&self, spec: LaunchSpec) -> Result<LaunchedInstance, Error> {
         let mut launched = self.provider.start(spec).await?;
         launched.invoke = self.instance();
         Ok(launched)

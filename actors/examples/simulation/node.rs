@@ -5,10 +5,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use actors::executor::{Journal, Launchers};
-use actors::processors::ProcessorMeter;
-use actors::router::announce::Announce;
-use actors::supervisor::{self, Parts};
-use actors::{Invoker, Remotes};
+use actors::processors::CpuMeter;
+use actors::router::announce::StateAnnouncer;
+use actors::supervisor::{self, SupervisorArgs};
+use actors::{Invoker, RemoteProviders};
 use anyhow::Context;
 use cluster::membership::in_memory::InMemoryGossip;
 use cluster::membership::scripted::local_state;
@@ -103,14 +103,14 @@ impl Node {
         let membership = Arc::new(joined.await?);
         let processors = Arc::new(Processors::new());
         let instances = Arc::new(Instances::new(generation, Arc::clone(&processors)));
-        let meter: Arc<dyn ProcessorMeter> = match environment.placement {
-            Placement::ByLoad => Arc::clone(&processors) as Arc<dyn ProcessorMeter>,
+        let meter: Arc<dyn CpuMeter> = match environment.placement {
+            Placement::ByLoad => Arc::clone(&processors) as Arc<dyn CpuMeter>,
             Placement::HomeOnly => Arc::new(IdleMeter),
         };
         let dir = environment.dir.join(&peer.name);
         std::fs::create_dir(&dir).with_context(|| format!("create {}", dir.display()))?;
         let network = Arc::clone(&environment.network);
-        let parts = Parts {
+        let parts = SupervisorArgs {
             node_id: peer.id.clone(),
             generation,
             peer_address: peer.address,
@@ -122,10 +122,10 @@ impl Node {
                 process: Some(Arc::clone(&instances) as Arc<dyn Launch>),
             },
             processors: meter,
-            remotes: Remotes::default(),
+            remotes: RemoteProviders::default(),
             outputs: Outputs::new(&settings.logs, &peer.name),
             members: membership.members(),
-            announce: Arc::clone(&membership) as Arc<dyn Announce>,
+            announce: Arc::clone(&membership) as Arc<dyn StateAnnouncer>,
             client: Arc::clone(&network) as Arc<dyn PeerClient>,
             journal: Journal::open_file(&dir.join("busy")).context("open a node's journal")?,
             memory_max_mb: environment.memory_mb,

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use actors::processors::{ProcessorMeter, ProcessorSample};
+use actors::processors::{CpuMeter, CpuSample};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
@@ -51,20 +51,20 @@ impl Processors {
     }
 }
 
-impl ProcessorMeter for Processors {
-    fn sample(&self) -> ProcessorSample {
+impl CpuMeter for Processors {
+    fn sample(&self) -> CpuSample {
         let (now, used) = (Instant::now(), self.used());
         let (then, used_then) = std::mem::replace(&mut *self.sampled.lock(), (now, used));
-        ProcessorSample {
+        CpuSample {
             processors: f64::from(PROCESSORS),
             utilization: utilization(used - used_then, now - then),
         }
     }
 }
 
-impl ProcessorMeter for IdleMeter {
-    fn sample(&self) -> ProcessorSample {
-        ProcessorSample {
+impl CpuMeter for IdleMeter {
+    fn sample(&self) -> CpuSample {
+        CpuSample {
             processors: 1000.0,
             utilization: 0.0,
         }

@@ -49,7 +49,7 @@ pub struct HttpRequest<'a> {
 
 /// A call that has begun. If it is dropped, it is listed as one whose caller has left.
 #[derive(Debug)]
-pub struct ListedCall<'a> {
+pub struct CallLogGuard<'a> {
     disk: &'a LogStore,
     /// `None` once it has ended.
     function: Option<FunctionKey>,
@@ -63,7 +63,7 @@ pub struct ListedCall<'a> {
 #[derive(Debug, Clone)]
 pub(crate) struct RegisteredFunctions(pub(crate) Reader<Registry>);
 
-impl<'a> ListedCall<'a> {
+impl<'a> CallLogGuard<'a> {
     /// Begins a call now.
     pub fn begin(disk: &'a LogStore, request: &Request, trigger: Trigger<'a>) -> Self {
         Self {
@@ -129,7 +129,7 @@ impl<'a> ListedCall<'a> {
     }
 }
 
-impl Drop for ListedCall<'_> {
+impl Drop for CallLogGuard<'_> {
     fn drop(&mut self) {
         self.add(Some(CALLER_LEFT), None, "");
     }

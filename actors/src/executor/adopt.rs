@@ -1,6 +1,6 @@
 //! The task that adopts an instance.
 
-use catalog::registry::Registered;
+use catalog::registry::RegisteredFunction;
 use protocol::Failure;
 use providers::{Error as ProviderError, FoundInstance};
 use tokio::time::Instant;
@@ -9,7 +9,7 @@ use super::{Incarnation, Kind, Message, state};
 use crate::health::{CHECK_TIMEOUT, HealthRequest};
 
 impl Incarnation {
-    pub(super) fn adopt(&self, kind: Kind, found: FoundInstance, registered: &Registered) {
+    pub(super) fn adopt(&self, kind: Kind, found: FoundInstance, registered: &RegisteredFunction) {
         let Some(launch) = self.args.launchers.get(kind).cloned() else {
             return;
         };

@@ -1,6 +1,6 @@
 //! The tasks that check the health of running instances.
 
-use catalog::registry::Registered;
+use catalog::registry::RegisteredFunction;
 use tokio::time::Instant;
 
 use super::Incarnation;
@@ -9,7 +9,7 @@ use crate::instances::pool::HealthCheck;
 
 impl Incarnation {
     /// The tasks outlive this incarnation, as the pool does, which waits for their results.
-    pub(super) fn check_health(&self, registered: &Registered, checks: Vec<HealthCheck>) {
+    pub(super) fn check_health(&self, registered: &RegisteredFunction, checks: Vec<HealthCheck>) {
         let Some(request) = HealthRequest::of(&registered.function, &self.args.registry.load())
         else {
             return;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use catalog::Reader;
-use catalog::registry::Registered;
+use catalog::registry::RegisteredFunction;
 use protocol::{Function, InstanceKey};
 
 use super::Message;
@@ -29,7 +29,7 @@ impl InstancePlacement for Routes<'_> {
         self.routes.instances(key)
     }
 
-    fn plan(&self, registered: &Registered, pool: &PoolKind, adopting: u32) -> Plan {
+    fn plan(&self, registered: &RegisteredFunction, pool: &PoolKind, adopting: u32) -> Plan {
         let (site_reader, function) = (self.site_reader, &registered.function);
         if function.has_volumes() {
             let (min, status) = (function.scaling().min.min(1), pool.status());
@@ -51,7 +51,7 @@ impl InstancePlacement for Routes<'_> {
         plan
     }
 
-    fn allows(&self, registered: &Registered) -> bool {
+    fn allows(&self, registered: &RegisteredFunction) -> bool {
         if registered.function.has_volumes() {
             return registered
                 .placed_volume()

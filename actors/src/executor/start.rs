@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use catalog::registry::Registered;
+use catalog::registry::RegisteredFunction;
 use cluster::PeerClient;
 use futures_util::future::join_all;
 use protocol::{Deadline, Failure, Function, InstanceId, InstanceKey};
@@ -24,7 +24,7 @@ impl Incarnation {
     pub(super) fn start(
         &self,
         key: InstanceKey,
-        registered: Arc<Registered>,
+        registered: Arc<RegisteredFunction>,
         reservation: budget::Reservation,
         is_for_min: bool,
         cancel: CancellationToken,

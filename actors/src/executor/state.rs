@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use catalog::registry::Registered;
+use catalog::registry::RegisteredFunction;
 use config::settings::ExecutorSettings;
 use protocol::{Failure, Function, FunctionId, Generation, InstanceId, InstanceKey, Space};
-use providers::{FoundInstance, Launched};
+use providers::{FoundInstance, LaunchedInstance};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -51,7 +51,7 @@ pub(super) enum Action {
     /// Start an instance.
     Start {
         key: InstanceKey,
-        registered: Arc<Registered>,
+        registered: Arc<RegisteredFunction>,
         reservation: Reservation,
         /// Whether the cluster has fewer instances than `scaling.min` without it.
         is_for_min: bool,
@@ -70,10 +70,10 @@ pub(super) enum Action {
     Adopt {
         kind: Kind,
         found: FoundInstance,
-        registered: Arc<Registered>,
+        registered: Arc<RegisteredFunction>,
     },
     /// Send health checks to instances of a record.
-    CheckHealth(Arc<Registered>, Vec<HealthCheck>),
+    CheckHealth(Arc<RegisteredFunction>, Vec<HealthCheck>),
     /// Freeze or thaw an instance, or take memory back from it.
     Freezer { kind: Kind, task: FreezerTask },
     /// Delete what is kept of a function that is gone; with `keeps_logs`, not its logs and calls on the disk.
@@ -132,7 +132,7 @@ pub(super) struct State {
 #[derive(Debug)]
 struct PoolEntry {
     pool: PoolKind,
-    registered: Arc<Registered>,
+    registered: Arc<RegisteredFunction>,
     is_current: bool,
     starting: u32,
     /// When each of those starts began, and what cancels it.
@@ -222,7 +222,7 @@ impl State {
     }
 
     /// Returns whether the function of a record was deleted.
-    fn clear_history_if_deleted(&self, registered: &Registered) -> bool {
+    fn clear_history_if_deleted(&self, registered: &RegisteredFunction) -> bool {
         let name = name_of(registered);
         let is_deleted = !self.known.contains(&name.0, &name.1);
         if is_deleted && let Some((history, _)) = self.histories.get(&name) {
@@ -290,7 +290,7 @@ impl State {
     pub(super) fn on_started(
         &mut self,
         key: InstanceKey,
-        result: Result<Launched, Failure>,
+        result: Result<LaunchedInstance, Failure>,
         reservation: Reservation,
         now: Instant,
         placement: &dyn InstancePlacement,
@@ -498,7 +498,7 @@ impl State {
         up + self.starting.len() + self.warming.len() + self.adopting.len() + self.stopping.len()
     }
 
-    fn open(&mut self, registered: &Registered) -> PoolKind {
+    fn open(&mut self, registered: &RegisteredFunction) -> PoolKind {
         let limits = registered.function.limits();
         let (key, waiters_max) = (registered.key, self.dependencies.settings.waiters_max);
         let pool_checks = self.dependencies.pool_checks.clone();
@@ -531,13 +531,13 @@ impl State {
     }
 }
 
-fn name_of(registered: &Registered) -> (Space, FunctionId) {
+fn name_of(registered: &RegisteredFunction) -> (Space, FunctionId) {
     let function = &registered.function;
     (function.space.clone(), function.function_id.clone())
 }
 
 /// The record's function, for the provider.
-pub(super) fn function_of(registered: &Registered) -> Arc<Function> {
+pub(super) fn function_of(registered: &RegisteredFunction) -> Arc<Function> {
     Arc::clone(&registered.function)
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use catalog::persistent_map::PersistentMap;
-use catalog::registry::Registered;
+use catalog::registry::RegisteredFunction;
 use protocol::InstanceKey;
 
 use super::pool::{Pool, PoolStatus};
@@ -13,7 +13,7 @@ use super::runs::Runs;
 #[derive(Debug, Clone, Default)]
 pub struct Pools {
     /// The pools and the records they were opened for.
-    pub pools: PersistentMap<InstanceKey, (PoolKind, Arc<Registered>)>,
+    pub pools: PersistentMap<InstanceKey, (PoolKind, Arc<RegisteredFunction>)>,
     pub(crate) active: PersistentMap<InstanceKey, ()>,
 }
 
@@ -34,7 +34,9 @@ impl Pools {
 
     /// The pools that may have instances or waiting invocations, in no order; visits no others. An idle pool joins them once the
     /// executor has handled the check that its first invocation requests.
-    pub fn active(&self) -> impl Iterator<Item = (InstanceKey, &PoolKind, &Arc<Registered>)> {
+    pub fn active(
+        &self,
+    ) -> impl Iterator<Item = (InstanceKey, &PoolKind, &Arc<RegisteredFunction>)> {
         self.active.keys().filter_map(move |key| {
             let (pool, registered) = self.pools.get(key)?;
             Some((*key, pool, registered))

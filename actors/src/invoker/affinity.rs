@@ -4,7 +4,7 @@ use std::hash::BuildHasher;
 use std::sync::Arc;
 use std::time::Duration;
 
-use catalog::registry::Registered;
+use catalog::registry::RegisteredFunction;
 use protocol::{Function, InstanceId, InstanceKey, Invocation, NodeId, Reply};
 use tokio::time::Instant;
 
@@ -30,7 +30,7 @@ impl Invoker {
     /// Makes one attempt on the visitor's instance or, if that is gone, on any.
     pub(super) async fn attempt_sticky(
         &self,
-        registered: &Arc<Registered>,
+        registered: &Arc<RegisteredFunction>,
         invocation: &mut Invocation,
         attempt: &mut Attempt,
     ) -> AttemptOutcome {
@@ -57,7 +57,7 @@ impl Invoker {
     /// Takes a slot of the visitor's instance, if that is on this node.
     pub(super) async fn sticky_slot(
         &self,
-        registered: &Registered,
+        registered: &RegisteredFunction,
         invocation: &Invocation,
     ) -> Option<Checkout> {
         let place = place_of(&registered.function, invocation)?;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use catalog::registry::Registered;
+use catalog::registry::RegisteredFunction;
 use protocol::{Component, ErrorCode, Failure};
 use tokio::time::timeout_at;
 
@@ -25,7 +25,7 @@ impl Invoker {
     /// Chooses where an invocation runs, leaving out the nodes that refused it.
     pub(super) fn choose(
         &self,
-        registered: &Registered,
+        registered: &RegisteredFunction,
         pool: &PoolKind,
         attempt: &Attempt,
     ) -> Choice {
@@ -45,7 +45,7 @@ impl Invoker {
     /// Safe: dropping the future changes nothing.
     pub(super) async fn choose_after_joining(
         &self,
-        registered: &Registered,
+        registered: &RegisteredFunction,
         pool: &PoolKind,
         attempt: &Attempt,
     ) -> Choice {
@@ -71,7 +71,7 @@ impl Invoker {
     pub(super) fn shed_here(
         &self,
         why: ShedReason,
-        registered: &Registered,
+        registered: &RegisteredFunction,
         pool: &PoolKind,
     ) -> Failure {
         if why == ShedReason::NoSite && self.parts.site_reader.condition.is_drained() {
@@ -84,7 +84,7 @@ impl Invoker {
     /// The inputs of `pick`: this node, the peers and the request.
     pub(super) fn view(
         &self,
-        registered: &Registered,
+        registered: &RegisteredFunction,
         pool: &PoolKind,
         attempt: &Attempt,
         detail: Detail,
@@ -163,14 +163,18 @@ fn narrow(local: &mut Local, peers: &mut [Remote], attempt: &Attempt) {
 
 /// The failure for an invocation that no node takes, although this node could start an instance. When starts fail here, it says
 /// why.
-pub(super) fn shed_at(why: ShedReason, registered: &Registered, pool: &PoolKind) -> Failure {
+pub(super) fn shed_at(
+    why: ShedReason,
+    registered: &RegisteredFunction,
+    pool: &PoolKind,
+) -> Failure {
     let pool = pool.pool().filter(|_| why != ShedReason::NoSite);
     let failure = pool.and_then(|pool| pool.start_failure());
     failure.unwrap_or_else(|| shed(why, registered))
 }
 
 /// The failure for an invocation that no node takes.
-pub(super) fn shed(why: ShedReason, registered: &Registered) -> Failure {
+pub(super) fn shed(why: ShedReason, registered: &RegisteredFunction) -> Failure {
     let function = &registered.function;
     let (id, space) = (&function.function_id, &function.space);
     match why {

@@ -1,7 +1,7 @@
 //! Lets an overloaded node decline forwarded calls. In a large cluster, gossip tells of its load too late: until then all nodes
 //! would go on sending it their calls.
 
-use catalog::registry::Registered;
+use catalog::registry::RegisteredFunction;
 use protocol::{Component, ErrorCode, Failure, NodeId};
 
 use super::{Attempt, Invoker, refusal};
@@ -16,7 +16,7 @@ impl Invoker {
         &self,
         peer: &NodeId,
         may_start: bool,
-        registered: &Registered,
+        registered: &RegisteredFunction,
         attempt: &Attempt,
     ) -> bool {
         let routes = self.parts.routes.load();
@@ -36,7 +36,7 @@ impl Invoker {
     }
 
     /// The refusal of a forwarded invocation, if this node is overloaded with its function.
-    pub(super) fn decline(&self, registered: &Registered) -> Option<Failure> {
+    pub(super) fn decline(&self, registered: &RegisteredFunction) -> Option<Failure> {
         let (site_reader, pools) = (&self.parts.site_reader, self.parts.pools.load());
         let here = site_reader.slots_here(pools.get(registered.key)?);
         is_overloaded(&here, &site_reader.needs(&registered.function)).then(|| {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use catalog::registry::Registered;
+use catalog::registry::RegisteredFunction;
 use protocol::api;
 use serde_json::json;
 
@@ -13,7 +13,7 @@ use crate::router::site::Site;
 
 impl Invoker {
     /// What `pick` would choose now for a function, and why.
-    pub(crate) fn explain(&self, registered: &Registered) -> api::Route {
+    pub(crate) fn explain(&self, registered: &RegisteredFunction) -> api::Route {
         let own_name = self.parts.node_name.to_string();
         if registered.function.contract().is_none() {
             let why = "a remote function is called by the node that gets the request".to_owned();

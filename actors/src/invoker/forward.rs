@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use catalog::registry::Registered;
+use catalog::registry::RegisteredFunction;
 use cluster::peer::Error as PeerError;
 use protocol::invocation::Body;
 use protocol::peer::{InvokeHead, ReplyHead, ReplyOutcome};
@@ -14,7 +14,7 @@ use tracing::Instrument;
 
 use super::decline::{DECLINES_MAX, is_declined};
 use super::request_stream::is_upload;
-use super::{Attempt, AttemptOutcome, Completed, Invoker, micros, transient_failure};
+use super::{Attempt, AttemptOutcome, CompletedInvocation, Invoker, micros, transient_failure};
 use crate::instances::PoolKind;
 use crate::outlier;
 use crate::router::PeerRoute;
@@ -26,7 +26,7 @@ impl Invoker {
         &self,
         id: &NodeId,
         may_start: bool,
-        registered: &Registered,
+        registered: &RegisteredFunction,
         invocation: &Invocation,
         attempt: &mut Attempt,
     ) -> AttemptOutcome {
@@ -176,7 +176,7 @@ impl Invoker {
         head: ReplyHead,
         body: Body,
         took_us: u64,
-        registered: &Registered,
+        registered: &RegisteredFunction,
         attempt: &mut Attempt,
     ) -> AttemptOutcome {
         let ReplyHead {
@@ -197,7 +197,7 @@ impl Invoker {
                 headers,
                 start,
                 ended,
-            } => AttemptOutcome::Done(Completed {
+            } => AttemptOutcome::Done(CompletedInvocation {
                 reply: Reply {
                     status,
                     content_type,

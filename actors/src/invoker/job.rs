@@ -15,7 +15,7 @@ use protocol::{
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-use super::{Attempt, Completed, Failed, Invoker, Mode, Request, refusal};
+use super::{Attempt, CompletedInvocation, FailedInvocation, Invoker, Mode, Request, refusal};
 use crate::calls::Trigger;
 use crate::router::PeerRoute;
 
@@ -118,7 +118,7 @@ impl Invoker {
     /// Runs a job like [`Invoker::invoke`], once it has a slot and the gate lets it start.
     ///
     /// # Errors
-    /// [`Failed`]; its effect is `Refused` unless the gate let the job start.
+    /// [`FailedInvocation`]; its effect is `Refused` unless the gate let the job start.
     ///
     /// # Cancel safety
     /// Dropping the future stops the job; an instance that had received the payload is recycled.
@@ -126,7 +126,7 @@ impl Invoker {
         &self,
         request: Request,
         gate: &dyn StartGate,
-    ) -> Result<Completed, Box<Failed>> {
+    ) -> Result<CompletedInvocation, Box<FailedInvocation>> {
         let registered = self.registered(&request.space, &request.function_id, request.version);
         if !gate.is_of_workflow() && registered.as_ref().is_ok_and(|it| it.function.is_durable()) {
             let started = match gate.trigger() {

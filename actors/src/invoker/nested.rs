@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use catalog::registry::Registered;
+use catalog::registry::RegisteredFunction;
 use protocol::invocation::WaitingCall;
 use protocol::{Component, Effect, ErrorCode, Failure, Invocation};
 
@@ -18,7 +18,7 @@ impl Invoker {
     pub(super) async fn attempt_nested(
         &self,
         caller: &dyn WaitingCall,
-        registered: &Arc<Registered>,
+        registered: &Arc<RegisteredFunction>,
         invocation: &mut Invocation,
         attempt: &mut Attempt,
     ) -> AttemptOutcome {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use catalog::Versioned;
-use catalog::registry::Registered;
+use catalog::registry::RegisteredFunction;
 use protocol::invocation::Body;
 use protocol::one_off::OneOff;
 use protocol::{
@@ -89,7 +89,10 @@ impl Invoker {
     }
 
     /// The node for a command that gets the function's volumes; `None` is this one.
-    fn node_with_volumes(&self, registered: &Registered) -> Result<Option<NodeId>, Failure> {
+    fn node_with_volumes(
+        &self,
+        registered: &RegisteredFunction,
+    ) -> Result<Option<NodeId>, Failure> {
         let function = &registered.function;
         if !function.has_volumes() {
             let why = format!(
@@ -108,7 +111,7 @@ impl Invoker {
     /// The nodes to try, the best first; `None` is this one.
     async fn one_off_nodes(
         &self,
-        registered: &Registered,
+        registered: &RegisteredFunction,
         attempt: &mut Attempt,
     ) -> Result<Vec<Option<NodeId>>, Failure> {
         let deadline = Deadline::at((attempt.begun + REPLY_MARGIN).into_std());
@@ -141,7 +144,7 @@ impl Invoker {
     /// Starts the instance on this node.
     pub(super) async fn start_one_off(
         &self,
-        registered: &Registered,
+        registered: &RegisteredFunction,
         invocation: &Invocation,
     ) -> Result<Reply, Failure> {
         let invalid = |why| refusal(ErrorCode::InvalidRequest, Component::Gateway, why);
@@ -181,7 +184,7 @@ impl Invoker {
 
     async fn check_secrets(
         &self,
-        registered: &Registered,
+        registered: &RegisteredFunction,
         new: &[SecretRecord],
     ) -> Result<(), Failure> {
         let mut candidate = registered.clone();
@@ -218,7 +221,7 @@ impl Invoker {
 
     async fn prepare(
         &self,
-        registered: &Registered,
+        registered: &RegisteredFunction,
         function: Arc<Function>,
         is_check: bool,
     ) -> Result<Prepared, Failure> {

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use catalog::registry::Registered;
+use catalog::registry::RegisteredFunction;
 use protocol::{Component, Deadline, ErrorCode};
 use tokio::time::Instant;
 
@@ -18,7 +18,7 @@ impl Invoker {
     /// that is no longer current.
     pub(super) async fn open_pool(
         &self,
-        registered: &Registered,
+        registered: &RegisteredFunction,
         deadline: Deadline,
         attempt: &mut Attempt,
     ) -> Result<PoolKind, AttemptOutcome> {
@@ -67,7 +67,7 @@ impl Invoker {
         )))
     }
 
-    fn is_current(&self, registered: &Registered) -> bool {
+    fn is_current(&self, registered: &RegisteredFunction) -> bool {
         let function = &registered.function;
         let registry = self.parts.registry.load();
         let newest = registry.at(&function.space, &function.function_id, function.version);

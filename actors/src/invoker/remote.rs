@@ -1,6 +1,6 @@
 //! Calls a function that has no instances: a webhook, or a function of another cloud.
 
-use catalog::registry::Registered;
+use catalog::registry::RegisteredFunction;
 use protocol::invocation::StartKind;
 use protocol::{Component, ErrorCode, Invocation};
 
@@ -9,7 +9,7 @@ use super::{Attempt, AttemptOutcome, Invoker, micros, refusal};
 impl Invoker {
     pub(super) async fn call_remote(
         &self,
-        registered: &Registered,
+        registered: &RegisteredFunction,
         invocation: &mut Invocation,
         attempt: &mut Attempt,
     ) -> AttemptOutcome {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use catalog::registry::Registered;
+use catalog::registry::RegisteredFunction;
 use protocol::function::Contract;
 use protocol::invocation::{Body, StartKind};
 use protocol::{
@@ -23,7 +23,7 @@ impl Invoker {
     pub(super) async fn wait_and_run(
         &self,
         pool: &PoolKind,
-        registered: &Arc<Registered>,
+        registered: &Arc<RegisteredFunction>,
         invocation: &mut Invocation,
         attempt: &mut Attempt,
     ) -> AttemptOutcome {
@@ -62,7 +62,7 @@ impl Invoker {
     pub(super) async fn run(
         &self,
         mut checkout: Checkout,
-        registered: &Registered,
+        registered: &RegisteredFunction,
         invocation: &mut Invocation,
         attempt: &mut Attempt,
     ) -> AttemptOutcome {
@@ -180,7 +180,7 @@ impl Invoker {
     async fn thaw(
         &self,
         checkout: &mut Checkout,
-        registered: &Registered,
+        registered: &RegisteredFunction,
         attempt: &mut Attempt,
     ) -> Result<(), Failure> {
         let unreachable = |why| refusal(ErrorCode::Unreachable, Component::Provider, why);
@@ -200,7 +200,7 @@ impl Invoker {
         &self,
         runs: &Arc<Runs>,
         until: Instant,
-        registered: &Arc<Registered>,
+        registered: &Arc<RegisteredFunction>,
         invocation: &mut Invocation,
         attempt: &mut Attempt,
     ) -> AttemptOutcome {
@@ -343,7 +343,7 @@ impl Attempt {
     pub(super) fn on_wait_error(
         &mut self,
         error: WaitError,
-        registered: &Registered,
+        registered: &RegisteredFunction,
         waited_us: u64,
     ) -> AttemptOutcome {
         self.phases.queue = Some(waited_us);

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use catalog::registry::Registered;
+use catalog::registry::RegisteredFunction;
 use protocol::invocation::{Body, BodyStream, StartKind};
 use protocol::peer::{InvokeHead, ReplyHead, ReplyOutcome, StreamHead};
 use protocol::time::duration_ms;
@@ -129,7 +129,7 @@ impl Invoker {
         invocation: &Invocation,
         version: Option<Version>,
         key: protocol::InstanceKey,
-    ) -> Result<Arc<Registered>, Failure> {
+    ) -> Result<Arc<RegisteredFunction>, Failure> {
         if self.parts.is_draining.load(Ordering::Acquire)
             || self.parts.site_reader.condition.is_drained()
         {
@@ -163,7 +163,7 @@ impl Invoker {
 
     async fn serve_here(
         &self,
-        registered: &Arc<Registered>,
+        registered: &Arc<RegisteredFunction>,
         mut invocation: Invocation,
         may_start: bool,
         attempt: &mut Attempt,
@@ -224,7 +224,7 @@ impl Invoker {
     async fn wait_here(
         &self,
         pool: &PoolKind,
-        registered: &Arc<Registered>,
+        registered: &Arc<RegisteredFunction>,
         invocation: &mut Invocation,
         may_start: bool,
         attempt: &mut Attempt,

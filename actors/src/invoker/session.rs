@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
-use protocol::invocation::{BodyStream, RequestPieces, RequestStream};
+use protocol::invocation::{BodyStream, RequestChunks, RequestStream};
 use protocol::one_off::{JsonLines, RunInput, RunOutput, json_line};
 use protocol::{Deadline, Invocation};
 use providers::Session;
@@ -90,7 +90,7 @@ async fn run(prepared: Prepared, invocation: Invocation, output: mpsc::Sender<Ru
 }
 
 async fn read_input(
-    mut pieces: RequestPieces,
+    mut pieces: RequestChunks,
     sender: mpsc::Sender<RunInput>,
 ) -> Result<(), String> {
     let mut lines = JsonLines::default();

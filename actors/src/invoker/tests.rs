@@ -25,7 +25,7 @@ mod spreading;
 mod starts;
 mod streams;
 
-type Outcome = Result<Completed, Box<Failed>>;
+type Outcome = Result<CompletedInvocation, Box<FailedInvocation>>;
 
 fn called_peers(node: &TestNode) -> Vec<String> {
     node.peers
@@ -470,9 +470,9 @@ async fn function_not_found_requires_loaded_registry() {
     );
 }
 
-fn parts_with(invoker: &Invoker, registry: Reader<Registry>) -> Parts {
+fn parts_with(invoker: &Invoker, registry: Reader<Registry>) -> InvokerArgs {
     let parts = &invoker.parts;
-    Parts {
+    InvokerArgs {
         stream_grace: Duration::from_secs(10),
         node_id: parts.node_id.clone(),
         node_name: Arc::clone(&parts.node_name),
@@ -483,7 +483,7 @@ fn parts_with(invoker: &Invoker, registry: Reader<Registry>) -> Parts {
         secrets: parts.secrets.clone(),
         volumes: parts.volumes.clone(),
         site_reader: parts.site_reader.clone(),
-        remotes: Remotes::default(),
+        remotes: RemoteProviders::default(),
         client: Arc::clone(&parts.client),
         start_timeout: parts.start_timeout,
         refusals_max: parts.refusals_max,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use catalog::registry::{Registered, Registry};
+use catalog::registry::{RegisteredFunction, Registry};
 use protocol::invocation::RequestStream;
 use protocol::{Component, Effect, ErrorCode, Failure, Function, Hop, Invocation, Volume};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -20,7 +20,7 @@ impl Invoker {
     /// Makes one attempt, for a call that has entered the cluster here or was forwarded.
     pub(super) async fn route_to_volumes(
         &self,
-        called: &Registered,
+        called: &RegisteredFunction,
         invocation: &mut Invocation,
         attempt: &mut Attempt,
     ) -> AttemptOutcome {
@@ -106,7 +106,7 @@ impl Invoker {
     /// An error means that nothing ran, and that the call is routed again.
     async fn forward_to_volumes(
         &self,
-        target: &Registered,
+        target: &RegisteredFunction,
         volume: &Volume,
         invocation: &Invocation,
         attempt: &mut Attempt,
@@ -162,7 +162,7 @@ impl Invoker {
     /// An error means that nothing ran, and that the call is routed again.
     async fn run_on_volumes(
         &self,
-        target: &Arc<Registered>,
+        target: &Arc<RegisteredFunction>,
         volume: &Volume,
         invocation: &mut Invocation,
         attempt: &mut Attempt,
@@ -215,7 +215,7 @@ impl Invoker {
         })
     }
 
-    fn why_stopped(&self, target: &Registered) -> Option<&'static str> {
+    fn why_stopped(&self, target: &RegisteredFunction) -> Option<&'static str> {
         let (registry, function) = (self.parts.registry.load(), &target.function);
         let active = registry.active_record(&function.space, &function.function_id);
         if active.is_some_and(|it| it.key != target.key) {
@@ -247,7 +247,7 @@ fn target_of(
     registry: &Registry,
     called: &Function,
     invocation: &Invocation,
-) -> Option<Arc<Registered>> {
+) -> Option<Arc<RegisteredFunction>> {
     let (space, id) = (&called.space, &called.function_id);
     if invocation
         .trace

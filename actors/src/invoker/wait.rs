@@ -4,7 +4,7 @@
 use std::future::pending;
 use std::sync::Arc;
 
-use catalog::registry::Registered;
+use catalog::registry::RegisteredFunction;
 use protocol::{Component, ErrorCode, InstanceKey, NodeId};
 use tokio::time::Instant;
 
@@ -14,7 +14,7 @@ use crate::router::slots::Counts;
 
 impl Invoker {
     /// Whether the invocation could go to a node with instances instead of waiting for a start.
-    pub(super) fn may_return(&self, registered: &Registered, attempt: &Attempt) -> bool {
+    pub(super) fn may_return(&self, registered: &RegisteredFunction, attempt: &Attempt) -> bool {
         let pools = self.parts.pools.load();
         let runs_here = (pools.get(registered.key)).is_some_and(|pool| pool.instances() > 0);
         let has_instances = |counts: Counts| counts.instances > 0;

@@ -6,7 +6,7 @@ use std::sync::Weak;
 use boxed_async::boxed_async;
 use protocol::{Component, ErrorCode, Failure};
 
-use super::{Attempt, Completed, Failed, Invoker, Mode, Request, refusal};
+use super::{Attempt, CompletedInvocation, FailedInvocation, Invoker, Mode, Request, refusal};
 
 /// Runs workflows for callers that wait.
 #[boxed_async]
@@ -15,7 +15,7 @@ pub trait WorkflowRunner: Send + Sync + fmt::Debug + 'static {
     ///
     /// # Errors
     /// When it does not start, fails, or takes too long.
-    async fn run(&self, request: Request) -> Result<Completed, Failure>;
+    async fn run(&self, request: Request) -> Result<CompletedInvocation, Failure>;
 }
 
 impl Invoker {
@@ -25,7 +25,10 @@ impl Invoker {
     }
 
     /// It takes no slot and no permit, which the invocations of the workflow need.
-    pub(super) async fn run_workflow(&self, request: Request) -> Result<Completed, Box<Failed>> {
+    pub(super) async fn run_workflow(
+        &self,
+        request: Request,
+    ) -> Result<CompletedInvocation, Box<FailedInvocation>> {
         let outcome = match self.workflows.get().and_then(Weak::upgrade) {
             Some(workflows) => workflows.run(request).await,
             None => Err(refusal(

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use cluster::peer::relay::Refusal;
+use cluster::peer::relay::RelayRejection;
 use parking_lot::Mutex;
 use protocol::Space;
 
@@ -15,11 +15,15 @@ pub(crate) struct ConnectionCounts(Mutex<HashMap<Space, usize>>);
 pub(super) struct Permit(Arc<ConnectionCounts>, Space);
 
 impl ConnectionCounts {
-    pub(super) fn admit(self: &Arc<Self>, space: &Space, max: usize) -> Result<Permit, Refusal> {
+    pub(super) fn admit(
+        self: &Arc<Self>,
+        space: &Space,
+        max: usize,
+    ) -> Result<Permit, RelayRejection> {
         let mut counts = self.0.lock();
         let count = counts.get(space).copied().unwrap_or(0);
         if count >= max {
-            return Err(Refusal::Full(max));
+            return Err(RelayRejection::Full(max));
         }
         counts.insert(space.clone(), count + 1);
         metrics::gauge!("hearth_private_connections").increment(1);
@@ -46,7 +50,7 @@ mod tests {
         let counts = Arc::new(ConnectionCounts::default());
         let admit = |space: &str| counts.admit(&space.parse().unwrap(), 2);
         let held = [admit("one").unwrap(), admit("one").unwrap()];
-        assert_eq!(admit("one").unwrap_err(), Refusal::Full(2));
+        assert_eq!(admit("one").unwrap_err(), RelayRejection::Full(2));
         assert!(admit("two").is_ok());
         drop(held);
         assert!(counts.0.lock().is_empty());

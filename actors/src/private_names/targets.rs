@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use catalog::Registry;
-use catalog::registry::Registered;
+use catalog::registry::RegisteredFunction;
 use protocol::{FunctionId, Space};
 use rand::seq::SliceRandom;
 
@@ -21,7 +21,7 @@ pub(super) fn records<'a>(
     space: &Space,
     id: &FunctionId,
     port: u16,
-) -> Result<Vec<&'a Arc<Registered>>, String> {
+) -> Result<Vec<&'a Arc<RegisteredFunction>>, String> {
     let current = registry
         .function(space, id)
         .ok_or_else(|| format!("the function {id} was deleted"))?;
@@ -51,7 +51,7 @@ pub(super) fn records<'a>(
 /// The nodes with instances of a record, in a random order in which each instance is equally likely to come first. `None` is this node.
 pub(super) fn known_nodes<'a>(
     routes: &'a RouteTable,
-    record: &Registered,
+    record: &RegisteredFunction,
     instances_here: usize,
 ) -> Vec<Option<&'a PeerRoute>> {
     let mut copies = vec![None; instances_here];
@@ -65,7 +65,10 @@ pub(super) fn known_nodes<'a>(
 }
 
 /// Peers that may have an instance which gossip does not show yet. Those that have reported the record come first.
-pub(super) fn guessed_nodes<'a>(routes: &'a RouteTable, record: &Registered) -> Vec<&'a PeerRoute> {
+pub(super) fn guessed_nodes<'a>(
+    routes: &'a RouteTable,
+    record: &RegisteredFunction,
+) -> Vec<&'a PeerRoute> {
     let peers = routes.peers.values().map(|it| &**it);
     let mut able: Vec<_> = peers
         .filter(|it| it.is_usable() && it.can_run(&record.function) && instances(it, record) == 0)
@@ -77,7 +80,7 @@ pub(super) fn guessed_nodes<'a>(routes: &'a RouteTable, record: &Registered) -> 
 }
 
 /// The number comes from a peer, so it is bounded here.
-fn instances(route: &PeerRoute, record: &Registered) -> u8 {
+fn instances(route: &PeerRoute, record: &RegisteredFunction) -> u8 {
     let count = route
         .slots(record.key)
         .map_or(0, |it| it.counts().instances);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use catalog::Reader;
-use cluster::hint::Hint;
+use cluster::hint::CapacityHint;
 use cluster::membership::{Load, LocalState, Membership};
 
 use crate::condition::Condition;
@@ -14,7 +14,7 @@ use crate::in_flight::InFlight;
 use crate::instances::{Budget, Kind, Launchers, Pools};
 
 /// Publishes this node's state to its peers.
-pub trait Announce: Send + Sync + fmt::Debug + 'static {
+pub trait StateAnnouncer: Send + Sync + fmt::Debug + 'static {
     /// Replaces the published state. Cheap, as it is called often.
     fn publish(&self, state: LocalState);
 
@@ -25,7 +25,7 @@ pub trait Announce: Send + Sync + fmt::Debug + 'static {
     fn delivery_problem(&self) -> Option<String>;
 }
 
-impl Announce for Membership {
+impl StateAnnouncer for Membership {
     fn publish(&self, state: LocalState) {
         Membership::publish(self, state);
     }
@@ -61,7 +61,7 @@ pub struct Announcer {
     /// The node's processors and problems.
     pub(crate) condition: Condition,
     /// Takes the state.
-    pub announce: Arc<dyn Announce>,
+    pub announce: Arc<dyn StateAnnouncer>,
 }
 
 impl Announcer {
@@ -108,7 +108,7 @@ impl Announcer {
     }
 
     /// Keys with instances or starts: those with calls first, then those with most free slots.
-    fn hints(&self) -> Vec<Hint> {
+    fn hints(&self) -> Vec<CapacityHint> {
         let pools = self.pools.load();
         let needs_help = self.condition.is_saturated() || self.condition.is_leaving();
         let hints = pools.active().filter_map(|(key, pool, registered)| {
@@ -117,7 +117,7 @@ impl Announcer {
             // The instances of other releases give way to such calls.
             let is_waiting =
                 status.waiters > 0 && registered.release.is_some() && pool.pool().is_some();
-            (status.open > 0 || status.starting > 0 || is_waiting).then_some(Hint {
+            (status.open > 0 || status.starting > 0 || is_waiting).then_some(CapacityHint {
                 key,
                 free_slots: status.free_slots,
                 instances: status.open,
@@ -127,7 +127,7 @@ impl Announcer {
                 busy: if tells_calls { status.calls() } else { 0 },
             })
         });
-        let mut hints: Vec<Hint> = hints.collect();
+        let mut hints: Vec<CapacityHint> = hints.collect();
         hints.sort_by_key(|hint| (hint.busy == 0, std::cmp::Reverse(hint.free_slots), hint.key));
         hints.splice(..0, worker_copies(&pools));
         hints.truncate(self.hints_max);
@@ -136,7 +136,7 @@ impl Announcer {
 }
 
 /// The copies of each worker, from their start to the end of their stop, as instances that take no work yet.
-fn worker_copies(pools: &Pools) -> Vec<Hint> {
+fn worker_copies(pools: &Pools) -> Vec<CapacityHint> {
     let mut copies = BTreeMap::new();
     for (_, pool, registered) in pools.active().filter(|(.., it)| it.function.worker) {
         let count: &mut u32 = copies.entry(registered.function.copies_key()).or_default();
@@ -144,9 +144,9 @@ fn worker_copies(pools: &Pools) -> Vec<Hint> {
     }
     let running = copies.into_iter().filter(|(_, count)| *count > 0);
     running
-        .map(|(key, starting)| Hint {
+        .map(|(key, starting)| CapacityHint {
             starting,
-            ..Hint::new(key, 0, 0)
+            ..CapacityHint::new(key, 0, 0)
         })
         .collect()
 }

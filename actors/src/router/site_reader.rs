@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::hash::BuildHasher;
 use std::sync::Arc;
 
-use catalog::registry::Registered;
+use catalog::registry::RegisteredFunction;
 use cluster::LocalState;
 use cluster::membership::Processors;
 use protocol::{Function, InstanceKey, NodeId};
@@ -35,7 +35,7 @@ impl SiteReader {
     /// This node and its usable peers, in this order, with all that is known.
     pub(crate) fn sites(
         &self,
-        registered: &Registered,
+        registered: &RegisteredFunction,
         pool: &PoolKind,
         routes: &RouteTable,
     ) -> Vec<Site> {
@@ -63,7 +63,7 @@ impl SiteReader {
     }
 
     /// Adds what a start needs to know of this node.
-    pub(crate) fn complete_here(&self, site: Site, registered: &Registered) -> Site {
+    pub(crate) fn complete_here(&self, site: Site, registered: &RegisteredFunction) -> Site {
         let function = &registered.function;
         let kind = Kind::of(function);
         Site {
@@ -89,7 +89,7 @@ impl SiteReader {
 /// What a choice among free slots needs to know of a peer. One of an earlier version is assumed to have these processors.
 pub(crate) fn slots_of(
     route: &PeerRoute,
-    registered: &Registered,
+    registered: &RegisteredFunction,
     needs: &Needs,
     assumed_processors: f64,
 ) -> Site {
@@ -122,7 +122,7 @@ pub(crate) fn slots_of(
 }
 
 /// Adds what a start needs to know of a peer.
-pub(crate) fn complete(site: Site, route: &PeerRoute, registered: &Registered) -> Site {
+pub(crate) fn complete(site: Site, route: &PeerRoute, registered: &RegisteredFunction) -> Site {
     let (function, state) = (&registered.function, &route.state);
     let load = &state.load;
     let memory_mb = load

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
-use cluster::Hint;
+use cluster::CapacityHint;
 use protocol::time::duration_ms;
 use tokio::time::Instant;
 
@@ -60,7 +60,7 @@ impl Drop for Sent {
 
 impl Slots {
     /// Combines a hint, if there is one, with what was known before.
-    pub(super) fn new(known: Option<Self>, hint: Option<&Hint>) -> Self {
+    pub(super) fn new(known: Option<Self>, hint: Option<&CapacityHint>) -> Self {
         let learned = known.map(|known| known.learned).unwrap_or_else(|| {
             Arc::new(Learned {
                 epoch: Instant::now(),

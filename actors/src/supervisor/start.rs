@@ -30,21 +30,21 @@ use crate::executor;
 use crate::images::Images;
 use crate::instances::pool_checks::PoolChecks;
 use crate::instances::{Budget, Journal, Launchers, Pools};
-use crate::invoker::{self, InFlight, Invoker, Propagate};
+use crate::invoker::{self, InFlight, Invoker, TracePropagator};
 use crate::log_sweep::LogSweep;
 use crate::output::ClusterOutput;
 use crate::private_names::Relay;
-use crate::processors::ProcessorMeter;
+use crate::processors::CpuMeter;
 use crate::queries::PeerQueries;
 use crate::registry_cache;
-use crate::remotes::Remotes;
-use crate::router::announce::{Announce, Announcer};
+use crate::remotes::RemoteProviders;
+use crate::router::announce::{Announcer, StateAnnouncer};
 use crate::router::site_reader::{SiteReader, zone_hash};
 use crate::router::{self, RouteTable};
 use crate::scaling_report::ScalingReports;
 use crate::secrets::SecretResolver;
 use crate::serving::Serving;
-use crate::view::{self, View};
+use crate::view::{self, NodeView};
 use crate::volumes::{self, LocalVolumes};
 
 /// How long after its start a node of a cluster may not know all its peers; gossip settles within 1.3 s.
@@ -52,7 +52,7 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The dependencies of a node's control plane; the caller chooses the backends.
 #[derive(Debug)]
-pub struct Parts {
+pub struct SupervisorArgs {
     /// The node's settings.
     pub settings: Arc<Settings>,
     /// The node's permanent id.
@@ -70,13 +70,13 @@ pub struct Parts {
     /// The pooled providers.
     pub launchers: Launchers,
     /// The remote providers.
-    pub remotes: Remotes,
+    pub remotes: RemoteProviders,
     /// The output of functions.
     pub outputs: Outputs,
     /// The members that gossip reports.
     pub members: watch::Receiver<Arc<Members>>,
     /// Publishes this node's state to gossip.
-    pub announce: Arc<dyn Announce>,
+    pub announce: Arc<dyn StateAnnouncer>,
     /// Calls peers.
     pub client: Arc<dyn PeerClient>,
     /// Records which instances hold a payload.
@@ -84,7 +84,7 @@ pub struct Parts {
     /// The memory for all instances together, in MiB.
     pub memory_max_mb: u64,
     /// Measures the node's processors.
-    pub processors: Arc<dyn ProcessorMeter>,
+    pub processors: Arc<dyn CpuMeter>,
     /// Where the snapshot of the functions is kept.
     pub snapshot_path: PathBuf,
     /// Rate and concurrency limits; `None` for no limits.
@@ -92,14 +92,14 @@ pub struct Parts {
     /// The zip archives of functions and layers; `None` to store none.
     pub packages: Option<blob_store::Packages>,
     /// Connects spans with trace context.
-    pub propagate: Option<Arc<dyn Propagate>>,
+    pub propagate: Option<Arc<dyn TracePropagator>>,
     /// Tracks every task.
     pub tracker: TaskTracker,
 }
 
 /// A running control plane.
 #[derive(Debug, Clone)]
-pub struct Running {
+pub struct RunningControlPlane {
     /// For the HTTP edge.
     pub control: Control,
     /// For peers.
@@ -119,7 +119,7 @@ pub struct StartError(String);
 ///
 /// # Errors
 /// When an actor cannot start.
-pub async fn start(parts: Parts) -> Result<Running, StartError> {
+pub async fn start(parts: SupervisorArgs) -> Result<RunningControlPlane, StartError> {
     let startup = Startup::new(parts);
     let announcer = startup.announcer();
     let relay = startup.relay();
@@ -129,7 +129,7 @@ pub async fn start(parts: Parts) -> Result<Running, StartError> {
 
 /// The parts, and the state that the actors share with their readers.
 struct Startup {
-    parts: Parts,
+    parts: SupervisorArgs,
     node_name: Arc<str>,
     registry: Publisher<Registry>,
     pools: Publisher<Pools>,
@@ -144,7 +144,7 @@ struct Startup {
 }
 
 impl Startup {
-    fn new(parts: Parts) -> Self {
+    fn new(parts: SupervisorArgs) -> Self {
         let settings = &parts.settings;
         let instances_max = u32::try_from(settings.executor.instances_max).unwrap_or(u32::MAX);
         let budget = Budget::new(parts.memory_max_mb, instances_max);
@@ -304,7 +304,12 @@ impl Startup {
     }
 
     /// Builds what clients and peers call.
-    fn connect(self, announcer: Announcer, handle: Handle, relay: Arc<Relay>) -> Running {
+    fn connect(
+        self,
+        announcer: Announcer,
+        handle: Handle,
+        relay: Arc<Relay>,
+    ) -> RunningControlPlane {
         let (parts, settings) = (&self.parts, &self.parts.settings);
         let (routes, client) = (&self.routes, &parts.client);
         let invoker = self.invoker();
@@ -366,7 +371,7 @@ impl Startup {
             quotas: parts.quotas.clone(),
             view,
         };
-        Running {
+        RunningControlPlane {
             control,
             serving,
             handle,
@@ -376,7 +381,7 @@ impl Startup {
 
     fn invoker(&self) -> Invoker {
         let (parts, settings) = (&self.parts, &self.parts.settings);
-        Invoker::new(invoker::Parts {
+        Invoker::new(invoker::InvokerArgs {
             node_id: parts.node_id.clone(),
             node_name: Arc::clone(&self.node_name),
             registry: self.registry.reader(),
@@ -427,9 +432,9 @@ impl Startup {
         .with_quotas(parts.quotas.clone())
     }
 
-    fn view(&self, invoker: &Invoker, announcer: Announcer) -> View {
+    fn view(&self, invoker: &Invoker, announcer: Announcer) -> NodeView {
         let (parts, settings) = (&self.parts, &self.parts.settings);
-        View::new(view::Parts {
+        NodeView::new(view::Parts {
             cluster_id: settings.cluster.id.clone(),
             node_name: Arc::clone(&self.node_name),
             node_id: parts.node_id.clone(),

@@ -4,7 +4,7 @@
 use std::io;
 use std::path::PathBuf;
 
-use catalog::registry::Registered;
+use catalog::registry::RegisteredFunction;
 use config::store::retry::STORE_TIMEOUT;
 use config::store::{Entry, Precondition};
 use protocol::{Deadline, DiskId, Function, Record, Volume};
@@ -20,7 +20,7 @@ impl LocalVolumes {
     /// disks of new volumes.
     pub(crate) async fn mounts(
         &self,
-        registered: &Registered,
+        registered: &RegisteredFunction,
         function: &Function,
         deadline: Deadline,
     ) -> Result<Vec<VolumeMount>, Error> {

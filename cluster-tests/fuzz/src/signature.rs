@@ -10,7 +10,7 @@ use http::request::Parts;
 use http::{HeaderValue, Method, Request};
 use percent_encoding::percent_decode_str;
 use sha2::{Digest, Sha256};
-use sigv4::{Claim, Error};
+use sigv4::{Error, RequestSignature};
 
 use crate::target::{Target, expand, text_seeds};
 
@@ -87,8 +87,14 @@ fn check_signed(signed: &Parts) {
     }
 }
 
-fn verify(parts: &Parts, secret: &str, body_hash: &str, now: u64) -> Result<Claim, Error> {
-    let claim = Claim::read(parts)?.ok_or_else(|| Error::Incomplete("unsigned".to_owned()))?;
+fn verify(
+    parts: &Parts,
+    secret: &str,
+    body_hash: &str,
+    now: u64,
+) -> Result<RequestSignature, Error> {
+    let claim =
+        RequestSignature::read(parts)?.ok_or_else(|| Error::Incomplete("unsigned".to_owned()))?;
     let now = UNIX_EPOCH + Duration::from_secs(now);
     claim.check("lambda", &parts.headers, now, Duration::from_secs(SKEW_MAX))?;
     claim.verify(secret, parts, body_hash)?;

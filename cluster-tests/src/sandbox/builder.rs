@@ -155,7 +155,7 @@ impl Builder {
             nats = Some(server);
         }
         if self.has_nats_trio {
-            let servers = Trio::start(dir.path(), host, &ports).await;
+            let servers = NatsCluster::start(dir.path(), host, &ports).await;
             use_nats(servers.urls(), "3");
             trio = Some(servers);
         }

@@ -13,7 +13,7 @@ use nix::sys::signal::Signal;
 use reqwest::tls::TlsInfo;
 use reqwest::{Certificate, Client, Method};
 use serde_json::{Value, json};
-use test_servers::Authority;
+use test_servers::CertificateAuthority;
 use test_servers::process::Process;
 
 const HOST: &str = "shop.hearth.test";
@@ -29,7 +29,7 @@ struct Cluster {
     root: String,
     sandbox: Sandbox,
     _site: Webhook,
-    _directory_ca: Authority,
+    _directory_ca: CertificateAuthority,
     _ports: Ports,
 }
 
@@ -68,7 +68,7 @@ impl Cluster {
         command.arg(format!("-management=127.0.0.1:{dns_management_port}"));
         let dns = Process::spawn("DNS", command, &sandbox.dir().join("dns.log"));
 
-        let directory_ca = Authority::new("directory");
+        let directory_ca = CertificateAuthority::new("directory");
         let (certificate, key) = directory_ca.issue("pebble");
         let settings = json!({"pebble": {
             "listenAddress": format!("127.0.0.1:{directory_port}"),

@@ -30,7 +30,7 @@ pub struct CompactionSchedule {
 
 /// The space that a member uses, in bytes.
 #[derive(Debug, Clone, Copy)]
-pub struct Storage {
+pub struct StorageUsage {
     /// Of records and their history.
     pub used: u64,
     /// Of its files, which is what the quota limits.
@@ -87,10 +87,10 @@ impl Members {
     ///
     /// # Errors
     /// When none answers in time.
-    pub async fn storage(&self) -> Result<Storage, Error> {
+    pub async fn storage(&self) -> Result<StorageUsage, Error> {
         let status = async |member: Arc<Member>| member.maintenance().await?.status().await;
         let status = self.read(status).await?;
-        Ok(Storage {
+        Ok(StorageUsage {
             used: u64::try_from(status.raft_used_db_size()).unwrap_or_default(),
             size: u64::try_from(status.db_size()).unwrap_or_default(),
         })

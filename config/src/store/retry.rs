@@ -26,13 +26,13 @@ const ATTEMPTS_MAX: u32 = 64;
 /// Concurrent changes of what it names came first in every attempt. Each crate's error gives it a code.
 #[derive(Debug, thiserror::Error)]
 #[error("too many concurrent changes of {0}")]
-pub struct Contended(pub String);
+pub struct ContentionError(pub String);
 
 /// Repeats a block that reads, changes and commits records, until it returns from the enclosing async function.
 ///
 /// The block reaches its end, or `continue`, to ask for another attempt after a failed precondition. It must return every other
 /// error of a commit, since that write may have happened. After the last attempt, the macro evaluates to an `Err` converted from
-/// [`Contended`], and only then evaluates `$what`.
+/// [`ContentionError`], and only then evaluates `$what`.
 ///
 /// It is a macro because attempts change their caller's variables, which takes an async closure, and the future of one cannot be
 /// required to be `Send`.
@@ -41,7 +41,7 @@ macro_rules! retry_on_conflict {
     ($what:expr, $attempt:block) => {{
         let mut attempts = $crate::store::retry::Attempts::default();
         while attempts.begin().await $attempt
-        Err($crate::store::retry::Contended($what.into()).into())
+        Err($crate::store::retry::ContentionError($what.into()).into())
     }};
 }
 
@@ -102,7 +102,7 @@ mod tests {
     async fn endless_conflicts_fail_without_a_last_pause() {
         let mut times = Vec::new();
         let error = change(usize::MAX, Ok(()), &mut times).await.unwrap_err();
-        assert_eq!(error.downcast::<Contended>().unwrap().0, "function f");
+        assert_eq!(error.downcast::<ContentionError>().unwrap().0, "function f");
         assert_eq!(times.len(), ATTEMPTS_MAX as usize);
         assert_eq!(times.last(), Some(&Instant::now()));
         assert!(times[0].elapsed() < Duration::from_secs(3));

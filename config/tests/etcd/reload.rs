@@ -2,13 +2,16 @@
 
 use std::fs;
 
-use test_servers::Authority;
+use test_servers::CertificateAuthority;
 
 use super::*;
 
 #[tokio::test]
 async fn operations_and_watches_follow_changed_files() {
-    let (trusted, other) = (Authority::new("trusted"), Authority::new("other"));
+    let (trusted, other) = (
+        CertificateAuthority::new("trusted"),
+        CertificateAuthority::new("other"),
+    );
     let (server, server_key) = trusted.issue("server");
     let etcd = Etcd::temporary_with_tls(&trusted.ca_file, &server, &server_key);
     let (first, second) = (

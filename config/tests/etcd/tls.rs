@@ -1,12 +1,12 @@
 //! TLS with a CA and certificates that the test creates.
 
-use test_servers::Authority;
+use test_servers::CertificateAuthority;
 
 use super::*;
 
 #[tokio::test]
 async fn tls_works_with_an_authority_and_a_client_certificate() {
-    let trusted = Authority::new("trusted");
+    let trusted = CertificateAuthority::new("trusted");
     let (server, server_key) = trusted.issue("server");
     let (client, client_key) = trusted.issue("client");
     let etcd = Etcd::temporary_with_tls(&trusted.ca_file, &server, &server_key);
@@ -40,7 +40,7 @@ async fn tls_works_with_an_authority_and_a_client_certificate() {
     .await
     .unwrap();
     refused.get("a").await.unwrap_err();
-    let other = Authority::new("other");
+    let other = CertificateAuthority::new("other");
     let wrong = EtcdSettings {
         ca_file: Some(other.ca_file.clone()),
         operation_timeout: short,

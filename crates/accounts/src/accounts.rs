@@ -22,7 +22,7 @@ use crate::password::Passwords;
 use crate::replica::{Kind, Replica};
 use crate::signing::SigningKeyCache;
 use crate::sweep;
-use crate::{Caller, Denied, Error, UserId};
+use crate::{Caller, CredentialError, Error, UserId};
 
 /// How long a write waits until this node's replica has it; it is stored by then.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(2);
@@ -74,13 +74,13 @@ pub(crate) struct Inner {
 
 /// The result of checking a credential.
 #[derive(Debug, Clone)]
-pub enum Verdict {
+pub enum CredentialVerdict {
     /// It is valid.
     Known(Caller),
     /// It may be so new that only the store has it: use [`Accounts::verify_in_store`].
     Unknown,
     /// It is refused.
-    Denied(Denied),
+    Denied(CredentialError),
 }
 
 /// The result of a login or a refresh.

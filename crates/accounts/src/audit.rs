@@ -11,7 +11,7 @@ use config::settings::{AuthMode, AuthSettings};
 use config::store::Entry;
 use parking_lot::Mutex;
 use protocol::Space;
-use protocol::retention::Retained;
+use protocol::retention::RetentionIndex;
 use protocol::time::duration_ms;
 use serde::Serialize;
 use support::clock::retention_ms;
@@ -61,7 +61,7 @@ struct Inner {
 struct Pending {
     /// Each with its key, by id.
     entries: BTreeMap<u128, (String, AuditEntry)>,
-    shares: Retained<Share, u128, u128>,
+    shares: RetentionIndex<Share, u128, u128>,
     drops: FailureLog,
 }
 

@@ -55,7 +55,7 @@ pub enum EmailConflict {
 /// Replaces the account that an admin made in order to import with the document's account of the same email. That one owns the
 /// keys and the personal space. It gets the password of the replaced one, which the admin is known to have.
 #[derive(Debug)]
-pub struct Replacement {
+pub struct AccountReplacement {
     /// The email of both accounts.
     pub email: String,
     /// The prefixes of the keys and sessions of the replaced account, which go with it.
@@ -120,7 +120,7 @@ pub fn index_emails(records: &mut Records) -> Result<(), EmailConflict> {
     Ok(())
 }
 
-impl Replacement {
+impl AccountReplacement {
     /// Takes the account with the email of `importer` out of a document, if that is another account.
     ///
     /// # Errors

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use support::clock::now_ms;
 
 use crate::records::Millis;
-use crate::{Accounts, Caller, Denied, Error, SpaceSettings, UserId, secrets};
+use crate::{Accounts, Caller, CredentialError, Error, SpaceSettings, UserId, secrets};
 
 const RULES_MAX: usize = 20;
 const REPOSITORY_BYTES_MAX: usize = 256;
@@ -173,9 +173,9 @@ impl Accounts {
         found
     }
 
-    pub(crate) async fn recheck_job(&self, job: &CiJob) -> Result<(), Denied> {
+    pub(crate) async fn recheck_job(&self, job: &CiJob) -> Result<(), CredentialError> {
         if now_ms() >= job.ends_at_ms {
-            return Err(Denied::Expired);
+            return Err(CredentialError::Expired);
         }
         if self
             .replica()
@@ -189,8 +189,10 @@ impl Accounts {
         let settings = self
             .space(&job.space)
             .await
-            .map_err(|_| Denied::Unavailable)?;
-        job.has_rule(&settings).then_some(()).ok_or(Denied::Ended)
+            .map_err(|_| CredentialError::Unavailable)?;
+        job.has_rule(&settings)
+            .then_some(())
+            .ok_or(CredentialError::Ended)
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::caller::{Account, Credential};
-use crate::{Accounts, Caller, Denied, Role, UserId};
+use crate::{Accounts, Caller, CredentialError, Role, UserId};
 
 impl Caller {
     /// `session/<user>/<id>` or `key/<user>/<id>`; `None` for a caller without a user.
@@ -20,9 +20,9 @@ impl Accounts {
     /// Like [`Self::recheck`], for the caller with this [`Caller::credential_id`].
     ///
     /// # Errors
-    /// As [`Self::recheck`]; [`Denied::Invalid`] for a form that this version does not know.
-    pub async fn recheck_credential(&self, credential_id: &str) -> Result<Caller, Denied> {
-        let caller = without_permissions(credential_id).ok_or(Denied::Invalid)?;
+    /// As [`Self::recheck`]; [`CredentialError::Invalid`] for a form that this version does not know.
+    pub async fn recheck_credential(&self, credential_id: &str) -> Result<Caller, CredentialError> {
+        let caller = without_permissions(credential_id).ok_or(CredentialError::Invalid)?;
         self.recheck(&caller).await
     }
 }

@@ -8,7 +8,7 @@ use protocol::{Component, Effect, ErrorCode, Failure};
 
 /// Why a credential is refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Denied {
+pub enum CredentialError {
     /// It is neither a token of this cluster nor a key.
     #[error("the credential is not valid here: log in, or create a new key")]
     Invalid,
@@ -31,7 +31,7 @@ pub enum Denied {
     Busy,
 }
 
-impl Denied {
+impl CredentialError {
     /// Its name in metrics.
     fn label(self) -> &'static str {
         match self {
@@ -60,10 +60,10 @@ impl Denied {
     }
 }
 
-impl From<Denied> for Failure {
-    fn from(denied: Denied) -> Self {
+impl From<CredentialError> for Failure {
+    fn from(denied: CredentialError) -> Self {
         let component = match denied {
-            Denied::Unavailable => Component::Store,
+            CredentialError::Unavailable => Component::Store,
             _ => Component::Gateway,
         };
         Self::new(
@@ -189,7 +189,7 @@ pub enum Error {
     Conflict,
     /// Concurrent changes came first in every attempt.
     #[error(transparent)]
-    Contended(#[from] store::retry::Contended),
+    Contended(#[from] store::retry::ContentionError),
     /// There is no key to sign with yet.
     #[error("this node cannot sign tokens yet: it did not reach the config store")]
     NoSigningKey,

@@ -28,10 +28,10 @@ mod tests;
 mod users;
 mod verify;
 
-pub use accounts::{Accounts, Args, Tokens, Verdict};
+pub use accounts::{Accounts, Args, CredentialVerdict, Tokens};
 pub use caller::{Caller, Scope};
 pub use ci::CiToken;
-pub use error::{Denied, Error};
+pub use error::{CredentialError, Error};
 pub use records::key::{Key, NewKey};
 pub use records::space::{Events, SpaceSettings};
 pub use records::user::{Identity, InvalidUserId, Role, User, UserId, UserState};

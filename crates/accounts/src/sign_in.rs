@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use config::retry_on_conflict;
 use config::settings::OidcSettings;
 use config::store::{Precondition, Transaction, Write};
-use oidc::Person;
+use oidc::AuthenticatedUser;
 use protocol::Space;
 use protocol::time::duration_ms;
 use serde::Serialize;
@@ -69,7 +69,7 @@ impl Accounts {
     /// [`Error::NoGroup`], [`Error::Deleting`], [`Error::NoSigningKey`], [`Error::Store`].
     pub async fn sign_in(
         &self,
-        person: &Person,
+        person: &AuthenticatedUser,
         settings: &OidcSettings,
     ) -> Result<(User, Tokens), Error> {
         let identity = Identity {

@@ -19,7 +19,9 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 use vault::Vault;
 
-use crate::{Accounts, Args, Caller, Denied, Error, NewKey, Scope, User, Verdict};
+use crate::{
+    Accounts, Args, Caller, CredentialError, CredentialVerdict, Error, NewKey, Scope, User,
+};
 
 const HERE: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 const EMAIL: &str = "ada@example.com";
@@ -115,17 +117,17 @@ async fn login(accounts: &Accounts, email: &str) -> crate::Tokens {
 }
 
 /// Checks a credential as the gateway does.
-async fn check(accounts: &Accounts, credential: &Secret) -> Result<Caller, Denied> {
+async fn check(accounts: &Accounts, credential: &Secret) -> Result<Caller, CredentialError> {
     let credential = credential.expose().as_bytes();
     match accounts.verify(credential) {
-        Verdict::Known(caller) => Ok(caller),
-        Verdict::Unknown => accounts.verify_in_store(credential).await,
-        Verdict::Denied(denied) => Err(denied),
+        CredentialVerdict::Known(caller) => Ok(caller),
+        CredentialVerdict::Unknown => accounts.verify_in_store(credential).await,
+        CredentialVerdict::Denied(denied) => Err(denied),
     }
 }
 
 /// Waits until a node refuses a credential, which takes no longer than the watch's delay.
-async fn refused(accounts: &Accounts, credential: &Secret) -> Denied {
+async fn refused(accounts: &Accounts, credential: &Secret) -> CredentialError {
     let refused = async {
         loop {
             match check(accounts, credential).await {

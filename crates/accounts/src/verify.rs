@@ -14,7 +14,7 @@ use crate::records::user::{UserId, UserState};
 use crate::records::{self, Millis, key, session, signing as signing_records};
 use crate::replica::{Member, Replica};
 use crate::secrets::{AccessKeyId, ApiKey, RefreshToken};
-use crate::{Accounts, Caller, Denied, Verdict, jwt, signing};
+use crate::{Accounts, Caller, CredentialError, CredentialVerdict, jwt, signing};
 
 /// Credentials younger than this may not have reached this node yet. It allows for some difference between clocks.
 const PROPAGATION_WINDOW: Duration = Duration::from_secs(30);
@@ -36,7 +36,7 @@ struct ValidAccessKey {
 enum CheckFailure {
     /// A record is missing. The credential may still be valid, if it was just created.
     Missing,
-    Denied(Denied),
+    Denied(CredentialError),
 }
 
 /// Whether a bearer token has the form of a credential of a cluster, valid or not. This needs no record.
@@ -47,26 +47,28 @@ pub fn has_form_of_credential(token: &[u8]) -> bool {
 
 impl Accounts {
     /// Checks a credential: a token or an API key. Runs on every request, so it must be cheap.
-    pub fn verify(&self, credential: &[u8]) -> Verdict {
+    pub fn verify(&self, credential: &[u8]) -> CredentialVerdict {
         let now = now_ms();
         let digest = records::digest(credential);
         if let Some(caller) = self.inner.cache.find(&digest, now) {
-            return Verdict::Known(caller);
+            return CredentialVerdict::Known(caller);
         }
         let Some(parsed) = ParsedCredential::from(credential) else {
-            return Verdict::Denied(Denied::Invalid.record_denial());
+            return CredentialVerdict::Denied(CredentialError::Invalid.record_denial());
         };
         match parsed.check(&self.replica(), &self.inner.cluster_id, now) {
             Ok(checked) => {
                 let caller = checked.caller.clone();
                 self.inner.cache.insert(digest, checked, now);
-                Verdict::Known(caller)
+                CredentialVerdict::Known(caller)
             }
             Err(CheckFailure::Missing) if !self.is_loaded() || parsed.is_recent(now) => {
-                Verdict::Unknown
+                CredentialVerdict::Unknown
             }
-            Err(CheckFailure::Missing) => Verdict::Denied(Denied::Ended.record_denial()),
-            Err(CheckFailure::Denied(denied)) => Verdict::Denied(denied.record_denial()),
+            Err(CheckFailure::Missing) => {
+                CredentialVerdict::Denied(CredentialError::Ended.record_denial())
+            }
+            Err(CheckFailure::Denied(denied)) => CredentialVerdict::Denied(denied.record_denial()),
         }
     }
 
@@ -75,7 +77,10 @@ impl Accounts {
     ///
     /// # Errors
     /// When there is no such key, it is not valid, or the store is needed and does not answer.
-    pub async fn access_key(&self, access_key_id: &str) -> Result<(Caller, Secret), Denied> {
+    pub async fn access_key(
+        &self,
+        access_key_id: &str,
+    ) -> Result<(Caller, Secret), CredentialError> {
         let result = self.find_access_key(access_key_id).await;
         let (
             key,
@@ -83,15 +88,15 @@ impl Accounts {
                 caller,
                 sealed_secret,
             },
-        ) = result.map_err(Denied::record_denial)?;
+        ) = result.map_err(CredentialError::record_denial)?;
         let secret = self.secret_access_key(&key.user, &key.id, sealed_secret.as_deref());
         match secret.await {
             Ok(secret) => Ok((caller, secret)),
             Err(error) => {
                 tracing::warn!(%error, user = %key.user, "access key cannot be checked");
                 let denied = match error {
-                    vault::Error::Store(_) => Denied::Unavailable,
-                    _ => Denied::Unreadable,
+                    vault::Error::Store(_) => CredentialError::Unavailable,
+                    _ => CredentialError::Unreadable,
                 };
                 Err(denied.record_denial())
             }
@@ -101,28 +106,30 @@ impl Accounts {
     async fn find_access_key(
         &self,
         access_key_id: &str,
-    ) -> Result<(AccessKeyId, ValidAccessKey), Denied> {
-        let key = AccessKeyId::read(access_key_id).ok_or(Denied::Invalid)?;
+    ) -> Result<(AccessKeyId, ValidAccessKey), CredentialError> {
+        let key = AccessKeyId::read(access_key_id).ok_or(CredentialError::Invalid)?;
         let now = now_ms();
         let result = check_access_key(&key, &self.replica(), now);
         let is_recent = now.abs_diff(key.made_at_ms) < duration_ms(PROPAGATION_WINDOW);
         match result {
             Ok(valid) => Ok((key, valid)),
             Err(CheckFailure::Denied(denied)) => Err(denied),
-            Err(CheckFailure::Missing) if self.is_loaded() && !is_recent => Err(Denied::Ended),
+            Err(CheckFailure::Missing) if self.is_loaded() && !is_recent => {
+                Err(CredentialError::Ended)
+            }
             Err(CheckFailure::Missing) => {
                 let _permit = self
                     .inner
                     .store_lookups
                     .try_acquire()
-                    .map_err(|_| Denied::Busy)?;
+                    .map_err(|_| CredentialError::Busy)?;
                 let mut fetched = Replica::default();
                 let record = key::record_key(&key.user, &key.id);
                 self.fetch(&mut fetched, record).await?;
                 self.fetch(&mut fetched, key.user.record_key()).await?;
                 match check_access_key(&key, &fetched, now_ms()) {
                     Ok(valid) => Ok((key, valid)),
-                    Err(CheckFailure::Missing) => Err(Denied::Ended),
+                    Err(CheckFailure::Missing) => Err(CredentialError::Ended),
                     Err(CheckFailure::Denied(denied)) => Err(denied),
                 }
             }
@@ -133,10 +140,10 @@ impl Accounts {
     ///
     /// # Errors
     /// When it is not valid, or the store does not answer.
-    pub async fn verify_in_store(&self, credential: &[u8]) -> Result<Caller, Denied> {
+    pub async fn verify_in_store(&self, credential: &[u8]) -> Result<Caller, CredentialError> {
         self.query_store(credential)
             .await
-            .map_err(Denied::record_denial)
+            .map_err(CredentialError::record_denial)
     }
 
     /// The caller of a request that is under way, with the permissions that it has now. The expiry of its token does not count, as
@@ -144,7 +151,7 @@ impl Accounts {
     ///
     /// # Errors
     /// When its session, key or user has ended, or only the store could show that it has not, and does not answer.
-    pub async fn recheck(&self, caller: &Caller) -> Result<Caller, Denied> {
+    pub async fn recheck(&self, caller: &Caller) -> Result<Caller, CredentialError> {
         if let Some(job) = caller.ci_job() {
             return self.recheck_job(job).await.map(|()| caller.clone());
         }
@@ -164,18 +171,18 @@ impl Accounts {
             result = check_account(account, &fetched, now_ms());
         }
         result.map_err(|failure| match failure {
-            CheckFailure::Missing => Denied::Ended,
+            CheckFailure::Missing => CredentialError::Ended,
             CheckFailure::Denied(denied) => denied,
         })
     }
 
-    async fn query_store(&self, credential: &[u8]) -> Result<Caller, Denied> {
+    async fn query_store(&self, credential: &[u8]) -> Result<Caller, CredentialError> {
         let _permit = self
             .inner
             .store_lookups
             .try_acquire()
-            .map_err(|_| Denied::Busy)?;
-        let parsed = ParsedCredential::from(credential).ok_or(Denied::Invalid)?;
+            .map_err(|_| CredentialError::Busy)?;
+        let parsed = ParsedCredential::from(credential).ok_or(CredentialError::Invalid)?;
         // These records are used for this call only: they may be older than the next update of the watch.
         let mut fetched = Replica::default();
         let (user, record_key) = match &parsed {
@@ -183,9 +190,12 @@ impl Accounts {
                 self.fetch(&mut fetched, signing_records::record_key(token.key))
                     .await?;
                 // Verify the signature before reading more records for an unknown caller.
-                let public = fetched.signing.get(&token.key).ok_or(Denied::Invalid)?;
+                let public = fetched
+                    .signing
+                    .get(&token.key)
+                    .ok_or(CredentialError::Invalid)?;
                 if !token.is_signed_by_record(public) {
-                    return Err(Denied::Invalid);
+                    return Err(CredentialError::Invalid);
                 }
                 let claims = &token.claims;
                 match &claims.ci {
@@ -199,19 +209,19 @@ impl Accounts {
         self.fetch(&mut fetched, user.record_key()).await?;
         match parsed.check(&fetched, &self.inner.cluster_id, now_ms()) {
             Ok(checked) => Ok(checked.caller),
-            Err(CheckFailure::Missing) => Err(Denied::Ended),
+            Err(CheckFailure::Missing) => Err(CredentialError::Ended),
             Err(CheckFailure::Denied(denied)) => Err(denied),
         }
     }
 
-    async fn fetch(&self, replica: &mut Replica, key: String) -> Result<(), Denied> {
+    async fn fetch(&self, replica: &mut Replica, key: String) -> Result<(), CredentialError> {
         match self.inner.store.get(&key).await {
             Ok(Some(entry)) => {
                 replica.on_entry(&entry);
                 Ok(())
             }
             Ok(None) => Ok(()),
-            Err(_) => Err(Denied::Unavailable),
+            Err(_) => Err(CredentialError::Unavailable),
         }
     }
 }
@@ -258,11 +268,11 @@ fn check_token(
         .ok_or(CheckFailure::Missing)?;
     let claims = &token.claims;
     if !token.is_signed_by_record(record) || claims.iss != cluster_id {
-        return Err(CheckFailure::Denied(Denied::Invalid));
+        return Err(CheckFailure::Denied(CredentialError::Invalid));
     }
     let expires_at_ms = claims.exp.saturating_mul(1000);
     if now >= expires_at_ms || !signing::is_valid(record, now) {
-        return Err(CheckFailure::Denied(Denied::Expired));
+        return Err(CheckFailure::Denied(CredentialError::Expired));
     }
     if let Some(job) = &claims.ci {
         if !replica
@@ -286,7 +296,7 @@ fn check_token(
     let session = sessions.get(&claims.sid).ok_or(CheckFailure::Missing)?;
     let member = member(replica, &claims.sub)?;
     if now >= session.record.0 {
-        return Err(CheckFailure::Denied(Denied::Expired));
+        return Err(CheckFailure::Denied(CredentialError::Expired));
     }
     let credential = Credential::Session(claims.sid.clone());
     Ok(VerifiedCredential {
@@ -305,11 +315,11 @@ fn check_key(
     let entry = keys.get(key.id).ok_or(CheckFailure::Missing)?;
     let record = &entry.record;
     if !bool::from(key.hash.as_bytes().ct_eq(record.hash.as_bytes())) {
-        return Err(CheckFailure::Denied(Denied::Invalid));
+        return Err(CheckFailure::Denied(CredentialError::Invalid));
     }
     let expires_at_ms = record.expires_at_ms.unwrap_or(Millis::MAX);
     if now >= expires_at_ms {
-        return Err(CheckFailure::Denied(Denied::Expired));
+        return Err(CheckFailure::Denied(CredentialError::Expired));
     }
     let member = member(replica, &key.user)?;
     Ok(VerifiedCredential {
@@ -327,10 +337,10 @@ fn check_access_key(
     let keys = replica.keys.get(&key.user).ok_or(CheckFailure::Missing)?;
     let record = &keys.get(&key.id).ok_or(CheckFailure::Missing)?.record;
     if !record.aws {
-        return Err(CheckFailure::Denied(Denied::Invalid));
+        return Err(CheckFailure::Denied(CredentialError::Invalid));
     }
     if now >= record.expires_at_ms.unwrap_or(Millis::MAX) {
-        return Err(CheckFailure::Denied(Denied::Expired));
+        return Err(CheckFailure::Denied(CredentialError::Expired));
     }
     let member = member(replica, &key.user)?;
     Ok(ValidAccessKey {
@@ -362,7 +372,7 @@ fn check_account(
     };
     let (expires_at_ms, credential) = current.ok_or(CheckFailure::Missing)?;
     if now >= expires_at_ms {
-        return Err(CheckFailure::Denied(Denied::Expired));
+        return Err(CheckFailure::Denied(CredentialError::Expired));
     }
     Ok(caller(user, member(replica, user)?, credential))
 }
@@ -380,7 +390,7 @@ fn member<'a>(replica: &'a Replica, user: &UserId) -> Result<&'a Member, CheckFa
     let member = replica.users.get(user).ok_or(CheckFailure::Missing)?;
     match member.state {
         UserState::Active => Ok(member),
-        UserState::Deleting => Err(CheckFailure::Denied(Denied::Ended)),
+        UserState::Deleting => Err(CheckFailure::Denied(CredentialError::Ended)),
     }
 }
 

@@ -11,7 +11,7 @@ use protocol::package::Digest;
 use sha2::{Digest as _, Sha256};
 
 use crate::Error;
-use crate::location::{Location, Pieces};
+use crate::location::{ChunkStream, Location};
 
 /// Which side of a copy failed.
 #[derive(Debug)]
@@ -28,14 +28,14 @@ struct Progress {
 }
 
 struct Reader {
-    from: Pieces,
+    from: ChunkStream,
     expected: Option<Blob>,
     progress: Arc<Mutex<Progress>>,
 }
 
 /// Writes a file, and returns its digest and size. Nothing is written if they differ from the expected ones.
 pub(crate) async fn copy(
-    from: Pieces,
+    from: ChunkStream,
     to: &Location,
     expected: Option<Blob>,
 ) -> Result<Blob, CopyError> {
@@ -96,7 +96,7 @@ impl Progress {
 }
 
 impl Reader {
-    fn into_pieces(self) -> Pieces {
+    fn into_pieces(self) -> ChunkStream {
         stream::try_unfold(self, Self::next_piece).boxed()
     }
 

@@ -11,7 +11,7 @@ use futures_util::TryStreamExt;
 use support::files::{NewFile, sync_parent};
 
 use crate::Error;
-use crate::location::{Pieces, Storage};
+use crate::location::{ChunkStream, Storage};
 
 #[derive(Debug)]
 pub(crate) struct FileSystem;
@@ -34,7 +34,7 @@ impl Storage for FileSystem {
         .await
     }
 
-    async fn write(&self, path: &str, mut content: Pieces) -> io::Result<()> {
+    async fn write(&self, path: &str, mut content: ChunkStream) -> io::Result<()> {
         let path = PathBuf::from(path);
         let begun = blocking(move || {
             create_parent(&path)?;

@@ -1,6 +1,6 @@
 //! Why a backup was not scheduled, taken or read.
 
-use config::store::retry::Contended;
+use config::store::retry::ContentionError;
 use protocol::{Component, Effect, ErrorCode, Failure};
 
 use crate::manifest::FORMAT;
@@ -87,8 +87,8 @@ impl Error {
     }
 }
 
-impl From<Contended> for Error {
-    fn from(error: Contended) -> Self {
+impl From<ContentionError> for Error {
+    fn from(error: ContentionError) -> Self {
         Self::Unavailable(error.to_string())
     }
 }

@@ -13,7 +13,7 @@ use crate::series::{Series, backup_number};
 use crate::{Error, Storage, single_node};
 
 /// A backup on this machine.
-pub struct Fetched {
+pub struct FetchedBackup {
     /// The snapshot of etcd, or the directory with the files of a single node.
     pub snapshot: PathBuf,
     /// Where the backup has that file.
@@ -29,7 +29,7 @@ pub struct Fetched {
 }
 
 /// Leaves out the state, which has the cluster's keys.
-impl fmt::Debug for Fetched {
+impl fmt::Debug for FetchedBackup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Fetched")
             .field("snapshot", &self.snapshot)
@@ -49,7 +49,7 @@ pub async fn fetch(
     s3: &Arc<dyn Storage>,
     into: &Path,
     packages_dir: &Path,
-) -> Result<Fetched, Error> {
+) -> Result<FetchedBackup, Error> {
     let (series, backup, manifest) = open(location, s3).await?;
     let mut state = None;
     if let Some(expected) = manifest.state {
@@ -70,7 +70,7 @@ pub async fn fetch(
         let path = code.path_in(packages_dir);
         download(&series.code_file(code), code.content(), &path).await?;
     }
-    Ok(Fetched {
+    Ok(FetchedBackup {
         snapshot,
         snapshot_origin: origin.to_string(),
         state,
@@ -84,7 +84,7 @@ pub async fn fetch(
 ///
 /// # Errors
 /// When there is no backup or those of several clusters, or a later version wrote it.
-pub async fn is_of_single_node(location: &str, s3: &Arc<dyn Storage>) -> Result<bool, Error> {
+pub async fn is_single_node_backup(location: &str, s3: &Arc<dyn Storage>) -> Result<bool, Error> {
     let (.., manifest) = open(location, s3).await?;
     Ok(manifest.is_single_node)
 }
@@ -92,7 +92,7 @@ pub async fn is_of_single_node(location: &str, s3: &Arc<dyn Storage>) -> Result<
 /// The directories of the cluster whose backup [`fetch`] would read, and of those that it was recovered from.
 ///
 /// # Errors
-/// As [`is_of_single_node`].
+/// As [`is_single_node_backup`].
 pub async fn directories_of(location: &str, s3: &Arc<dyn Storage>) -> Result<Vec<Location>, Error> {
     let (series, _, manifest) = open(location, s3).await?;
     Ok(series.with_ancestors(&manifest.lineage))

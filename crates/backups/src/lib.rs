@@ -14,7 +14,7 @@ mod source;
 mod testing;
 
 pub use error::Error;
-pub use fetch::{Fetched, directories_of, fetch, is_of_single_node};
-pub use location::{Location, Pieces, Storage};
+pub use fetch::{FetchedBackup, directories_of, fetch, is_single_node_backup};
+pub use location::{ChunkStream, Location, Storage};
 pub use service::{Args, Backups, Machines};
 pub use source::{ClusterSource, Source};

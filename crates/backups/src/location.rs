@@ -18,7 +18,7 @@ const TEXT_LEN_MAX: usize = 700;
 const PIECE_BYTES: u64 = 8 << 20;
 
 /// The content of a file.
-pub type Pieces = BoxStream<'static, io::Result<Bytes>>;
+pub type ChunkStream = BoxStream<'static, io::Result<Bytes>>;
 
 /// A file system, or S3, where a path is `BUCKET/KEY`.
 #[boxed_async]
@@ -39,7 +39,7 @@ pub trait Storage: fmt::Debug + Send + Sync {
     ///
     /// # Errors
     /// That of the content, or when the file may not be stored durably.
-    async fn write(&self, path: &str, content: Pieces) -> io::Result<()>;
+    async fn write(&self, path: &str, content: ChunkStream) -> io::Result<()>;
 
     /// Removes a file, if there is one.
     ///
@@ -158,7 +158,7 @@ impl Location {
     }
 
     /// Reads up to `size` bytes.
-    pub fn read(&self, size: u64) -> Pieces {
+    pub fn read(&self, size: u64) -> ChunkStream {
         let pieces = stream::try_unfold((self.clone(), 0), move |(file, offset)| {
             file.read_piece(offset, size)
         });
@@ -169,7 +169,7 @@ impl Location {
     ///
     /// # Errors
     /// When the storage fails.
-    pub async fn write(&self, content: Pieces) -> Result<(), Error> {
+    pub async fn write(&self, content: ChunkStream) -> Result<(), Error> {
         let written = self.storage.write(&self.path, content).await;
         written.map_err(|error| self.failed("writing", &error))
     }
@@ -245,7 +245,7 @@ impl fmt::Display for Location {
 }
 
 /// Content that is in memory.
-pub(crate) fn whole(bytes: Vec<u8>) -> Pieces {
+pub(crate) fn whole(bytes: Vec<u8>) -> ChunkStream {
     stream::iter([Ok(Bytes::from(bytes))]).boxed()
 }
 

@@ -22,7 +22,7 @@ use crate::location::{Location, whole};
 use crate::manifest::{
     FORMAT, Lineage, MANIFEST, Manifest, NODE_SNAPSHOT, SNAPSHOT, STATE, snapshot_name,
 };
-use crate::{Error, Pieces, Source};
+use crate::{ChunkStream, Error, Source};
 
 const CODE: &str = "code";
 /// The directory of the code that belongs to no space. The name of a space is longer.
@@ -235,7 +235,7 @@ fn code_path(code: &Code) -> String {
     format!("{space}/{}", code.content().sha256)
 }
 
-async fn write_file(content: Pieces, file: &Location) -> Result<Blob, Error> {
+async fn write_file(content: ChunkStream, file: &Location) -> Result<Blob, Error> {
     let copied = copy(content, file, None).await;
     copied.map_err(|error| match error {
         CopyError::Read(error) => file.failed("reading the content of", &error),

@@ -10,7 +10,7 @@ use boxed_async::boxed_async;
 use config::Store;
 use config::etcd::{Member, Members, save_snapshot};
 
-use crate::{Error, Pieces, single_node};
+use crate::{ChunkStream, Error, single_node};
 
 /// The file in the data directory that has a snapshot until it is open.
 const SCRATCH_FILE: &str = "backup-snapshot.db";
@@ -34,7 +34,7 @@ pub trait Source: Debug + Send + Sync {
     ///
     /// # Errors
     /// When the store or the disk fails.
-    async fn snapshot(&self) -> Result<Pieces, Error>;
+    async fn snapshot(&self) -> Result<ChunkStream, Error>;
 
     /// The machines and keys of the cluster; `None` if it was set up by hand.
     ///
@@ -52,7 +52,7 @@ pub trait Source: Debug + Send + Sync {
     ///
     /// # Errors
     /// When no live node has it.
-    async fn read_code(&self, code: &Code) -> io::Result<Pieces>;
+    async fn read_code(&self, code: &Code) -> io::Result<ChunkStream>;
 }
 
 /// A running cluster, as one node reaches it.
@@ -96,7 +96,7 @@ impl Source for ClusterSource {
         Ok(header.cluster_id())
     }
 
-    async fn snapshot(&self) -> Result<Pieces, Error> {
+    async fn snapshot(&self) -> Result<ChunkStream, Error> {
         // Before the snapshot, which must have their records.
         if let Err(error) = Box::pin(self.packages.adopt_used_images()).await {
             tracing::warn!(%error, "storing the images of this node for a backup failed");
@@ -134,7 +134,7 @@ impl Source for ClusterSource {
         listed.map_err(|error| Error::Unavailable(error.to_string()))
     }
 
-    async fn read_code(&self, code: &Code) -> io::Result<Pieces> {
+    async fn read_code(&self, code: &Code) -> io::Result<ChunkStream> {
         let pieces = self.packages.stream_code(code).await;
         pieces.map_err(io::Error::other)
     }

@@ -13,7 +13,7 @@ use protocol::Space;
 use crate::copy::describe;
 use crate::directory::FileSystem;
 use crate::location::whole;
-use crate::{Error, Pieces, Source, Storage};
+use crate::{ChunkStream, Error, Source, Storage};
 
 #[derive(Debug, Default)]
 pub(crate) struct FakeSource(pub(crate) Mutex<Content>);
@@ -41,7 +41,7 @@ impl Source for FakeSource {
         Ok(self.0.lock().etcd_id)
     }
 
-    async fn snapshot(&self) -> Result<Pieces, Error> {
+    async fn snapshot(&self) -> Result<ChunkStream, Error> {
         let snapshot = self.0.lock().snapshot;
         if snapshot.is_empty() {
             return Err(Error::Unavailable("etcd is down".to_owned()));
@@ -58,7 +58,7 @@ impl Source for FakeSource {
         Ok(texts.into_iter().map(blob).collect())
     }
 
-    async fn read_code(&self, code: &Code) -> io::Result<Pieces> {
+    async fn read_code(&self, code: &Code) -> io::Result<ChunkStream> {
         let mut content = self.0.lock();
         let found = content.code.iter().find(|text| blob(text) == *code);
         let text = *found.unwrap();

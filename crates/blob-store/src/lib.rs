@@ -18,5 +18,5 @@ pub use record::{ArchiveRecord, archives_of};
 pub use remote::{ImageRuntime, ImageUse, ObjectStore, Peers};
 pub use runtimes::{base_image, base_images};
 pub use store::{
-    Args, Code, Compiler, FoundImage, Packages, Tree, Unpacked, digests_of, stream_file,
+    Args, Code, Compiler, FoundImage, Packages, Tree, UnpackedPackage, digests_of, stream_file,
 };

@@ -37,7 +37,7 @@ pub use blobs::stream_file;
 pub use bytecode::{Compiler, Tree};
 pub use code::Code;
 pub use images::{FoundImage, digests_of};
-pub use trees::Unpacked;
+pub use trees::UnpackedPackage;
 
 /// How many archives a node receives at once from users, and how many from peers or the bucket. Each is in memory meanwhile.
 const TRANSFERS_MAX: usize = 4;

@@ -8,11 +8,11 @@ use protocol::{Alias, Function, FunctionUrl, PublishedVersion, Record, Version};
 
 use crate::registry::Registry;
 use crate::versions::{describe_versions, keys_of};
-use crate::{Catalog, Change, Error, Guarded, VersionError, Versioned, Written, guards};
+use crate::{Catalog, Change, Error, Guarded, VersionError, Versioned, WrittenRecord, guards};
 
 /// The precondition for setting an alias.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Expected {
+pub enum AliasPrecondition {
     /// None: the alias is created or replaced.
     Any,
     /// The alias does not exist.
@@ -32,8 +32,8 @@ impl Catalog {
     pub async fn set_alias(
         &self,
         alias: Alias,
-        expected: Expected,
-    ) -> Result<Written<Alias>, Error> {
+        expected: AliasPrecondition,
+    ) -> Result<WrittenRecord<Alias>, Error> {
         if let Some(target) = &alias.target {
             target.check().map_err(VersionError::Invalid)?;
         }
@@ -44,12 +44,12 @@ impl Catalog {
         retry_on_conflict!(describe_versions(id), {
             let (before, entry, change) = self.alias_before(space, id, name).await?;
             match (&before, expected) {
-                (Some(_), Expected::Absent) => {
+                (Some(_), AliasPrecondition::Absent) => {
                     let (function, name) = (id.to_owned(), alias.name.clone());
                     return Err(VersionError::AliasExists { function, name }.into());
                 }
-                (None, Expected::At(_)) => return Err(not_found(id, name)),
-                (Some(before), Expected::At(at)) if at != before.revision => {
+                (None, AliasPrecondition::At(_)) => return Err(not_found(id, name)),
+                (Some(before), AliasPrecondition::At(at)) if at != before.revision => {
                     return Err(changed(id, name));
                 }
                 (None, _) => self.check_room_for_alias(space, id).await?,
@@ -73,7 +73,7 @@ impl Catalog {
                 function: id.to_owned(),
             };
             if let Some(stored) = self.put_alias(next, entry, change, unknown).await? {
-                return Ok(Written {
+                return Ok(WrittenRecord {
                     stored,
                     is_new: before.is_none(),
                 });

@@ -8,10 +8,10 @@ use serde::{Deserialize, Serialize};
 
 /// A kind of attached setting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Attached {
+pub enum AttachedSetting {
     /// The statements of a resource policy, in JSON.
     Policy,
-    /// [`Provisioned`], in JSON.
+    /// [`ProvisionedConcurrency`], in JSON.
     Provisioned,
     /// The value of `UpdateRuntimeOn`.
     RuntimeUpdates,
@@ -21,7 +21,7 @@ pub enum Attached {
 
 /// The provisioned concurrency of a version or an alias.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Provisioned {
+pub struct ProvisionedConcurrency {
     /// Instances that are kept running.
     pub instances: u32,
     /// When it was set, in AWS's format.
@@ -33,7 +33,7 @@ pub const INSTANCES_MAX: u32 = 10_000;
 
 const PREFIX: &str = "aws:attached:";
 
-impl Attached {
+impl AttachedSetting {
     /// Reads the setting. Without a qualifier it is that of the function itself.
     pub fn get<'a>(self, function: &'a Function, qualifier: Option<&Qualifier>) -> Option<&'a str> {
         function
@@ -71,10 +71,10 @@ impl Attached {
     }
 }
 
-impl Provisioned {
+impl ProvisionedConcurrency {
     /// All that a function has, sorted by the text of their qualifiers.
     pub fn all(function: &Function) -> impl Iterator<Item = (Qualifier, Self)> {
-        let prefix = Attached::Provisioned.key(None);
+        let prefix = AttachedSetting::Provisioned.key(None);
         function
             .metadata
             .iter()
@@ -97,7 +97,7 @@ pub fn reserve_concurrency(function: &mut Function, reserved: Option<u32>) {
         let max = reserved.clamp(1, INSTANCES_MAX).max(function.scaling().min);
         let replaced = function.scaling.get_or_insert_default().max.replace(max);
         let replaced = replaced.map(|max| max.to_string()).unwrap_or_default();
-        Attached::ReplacedMax.set(function, None, Some(replaced));
+        AttachedSetting::ReplacedMax.set(function, None, Some(replaced));
     }
 }
 
@@ -116,7 +116,7 @@ pub(crate) fn provisioned_instances<'a>(
     aliases: impl Iterator<Item = &'a Alias> + Clone,
 ) -> BTreeMap<Version, u32> {
     let mut instances = BTreeMap::new();
-    for (qualifier, provisioned) in Provisioned::all(function) {
+    for (qualifier, provisioned) in ProvisionedConcurrency::all(function) {
         let mut add = |version: Version, share: f64| {
             // Without the small amount, 10 * (1 - 0.7) would be rounded up to 4.
             #[expect(clippy::cast_possible_truncation, reason = "a share is at most 1")]
@@ -142,10 +142,10 @@ pub(crate) fn provisioned_instances<'a>(
 }
 
 fn restore_max(function: &mut Function) {
-    if let Some(replaced) = Attached::ReplacedMax.get(function, None) {
+    if let Some(replaced) = AttachedSetting::ReplacedMax.get(function, None) {
         let max = replaced.parse::<u32>().ok();
         let max = max.map(|max| max.min(INSTANCES_MAX).max(function.scaling().min));
         function.scaling.get_or_insert_default().max = max;
-        Attached::ReplacedMax.set(function, None, None);
+        AttachedSetting::ReplacedMax.set(function, None, None);
     }
 }

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use accounts::backup::{EmailConflict, Replacement, index_emails, is_access_key};
+use accounts::backup::{AccountReplacement, EmailConflict, index_emails, is_access_key};
 use blob_store::{ArchiveRecord, archives_of};
 use config::Store;
 use config::store::{self, Entry, Precondition, Transaction, Write};
@@ -17,7 +17,7 @@ use vault::Vault;
 
 use crate::features::require_features;
 use crate::kinds::BACKUP_KINDS;
-use crate::{Capabilities, Catalog, Unsupported};
+use crate::{Capabilities, Catalog, UnsupportedFeature};
 
 pub(crate) mod kinds;
 mod seal;
@@ -81,7 +81,7 @@ pub enum Error {
     Email(#[from] EmailConflict),
     /// Some nodes lack a feature that the document uses.
     #[error(transparent)]
-    Unsupported(#[from] Unsupported),
+    Unsupported(#[from] UnsupportedFeature),
     /// The cluster has other records than the document.
     #[error(
         "the cluster is not empty: it has {count} records that the document does not have, or has with another value, such as {}; import into an empty cluster", .named.join(", ")
@@ -241,7 +241,7 @@ impl Backup {
         }
         let all = records.len();
         let replacement = match importer {
-            Some(importer) => Replacement::take(&mut records, &existing, importer)?,
+            Some(importer) => AccountReplacement::take(&mut records, &existing, importer)?,
             None => None,
         };
         let mut imported = Imported {

@@ -1,7 +1,7 @@
 //! Why a record was not read or changed.
 
 use config::store::Error as StoreError;
-use config::store::retry::Contended;
+use config::store::retry::ContentionError;
 use protocol::path::PathConflict;
 use protocol::{ErrorCode, Failure, Function, Record, Space};
 
@@ -130,10 +130,10 @@ pub enum Error {
     Vault(#[from] vault::Error),
     /// Concurrent changes came first in every attempt.
     #[error(transparent)]
-    Contended(#[from] Contended),
+    Contended(#[from] ContentionError),
     /// Some nodes lack a feature that the record uses.
     #[error(transparent)]
-    Unsupported(#[from] crate::Unsupported),
+    Unsupported(#[from] crate::UnsupportedFeature),
     /// No node may run functions of type `process`.
     #[error("type process is off: no node of the cluster was started with --allow-process")]
     ProcessesOff,

@@ -11,7 +11,7 @@ use crate::{Capabilities, Catalog};
     .feature.name(),
     .nodes.join(", ")
 )]
-pub struct Unsupported {
+pub struct UnsupportedFeature {
     feature: Feature,
     nodes: Vec<String>,
 }
@@ -20,13 +20,13 @@ pub struct Unsupported {
 pub(crate) fn require_features(
     cluster: &dyn Capabilities,
     features: impl IntoIterator<Item = Feature>,
-) -> Result<(), Unsupported> {
+) -> Result<(), UnsupportedFeature> {
     features.into_iter().try_for_each(|feature| {
         let nodes = cluster.nodes_without(feature);
         if nodes.is_empty() {
             return Ok(());
         }
-        Err(Unsupported { feature, nodes })
+        Err(UnsupportedFeature { feature, nodes })
     })
 }
 
@@ -47,7 +47,7 @@ impl Catalog {
         &self,
         record: &R,
         previous: Option<&R>,
-    ) -> Result<(), Unsupported> {
+    ) -> Result<(), UnsupportedFeature> {
         let mut features = record.features();
         let used = previous.map(R::features).unwrap_or_default();
         features.retain(|feature| !used.contains(feature));

@@ -47,7 +47,7 @@ pub mod testing;
 #[cfg(test)]
 mod tests;
 
-pub use aliases::Expected;
+pub use aliases::AliasPrecondition;
 pub use backup::Backup;
 pub use capabilities::{Capabilities, VolumeNode};
 use catalog::CATCH_UP;
@@ -55,11 +55,11 @@ pub use catalog::Catalog;
 pub use change::Change;
 pub use domains::DomainError;
 pub use error::Error;
-pub use features::Unsupported;
+pub use features::UnsupportedFeature;
 pub use quotas::Quotas;
 pub use registry::Registry;
 pub use rules::{Guarded, Index, Previous, Rules};
 pub use snapshot::Reader;
 pub use stored_images::ListedImage;
-pub use versioned::{Versioned, Written};
+pub use versioned::{Versioned, WrittenRecord};
 pub use versions::VersionError;

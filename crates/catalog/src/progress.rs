@@ -19,16 +19,16 @@ pub struct Progress {
     pub until_ms: u64,
     /// The node that is firing the slot of that moment; `None` when its event is queued.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub claim: Option<Claim>,
+    pub claim: Option<SlotClaim>,
     /// The slot that was fired last.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub fired: Option<Fired>,
+    pub fired: Option<FiredSlot>,
 }
 
 /// A node that is firing a slot.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Claim {
+pub struct SlotClaim {
     /// The node.
     pub node: NodeId,
     /// Its incarnation; a later one knows nothing of the claim.
@@ -40,7 +40,7 @@ pub struct Claim {
 /// A slot that was fired.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Fired {
+pub struct FiredSlot {
     /// The slot.
     pub slot_ms: u64,
     /// When it was queued.

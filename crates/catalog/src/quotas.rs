@@ -6,7 +6,7 @@ use std::sync::Arc;
 use accounts::{Accounts, Caller};
 use config::settings::QuotasSettings;
 use config::store;
-use limits::{Exceeded, ExternalUsage, Limits, Permit, Rate, RateLimitStatus, Subject};
+use limits::{ExternalUsage, LimitExceeded, Limits, Permit, Rate, RateLimitStatus, Subject};
 use protocol::{Function, RateSpec, Record, Space};
 use tokio::time::Instant;
 
@@ -35,13 +35,13 @@ struct SubjectLimits {
 
 /// An admitted invocation or request; to be dropped when it has ended.
 #[derive(Debug, Default)]
-pub struct Admitted {
+pub struct QuotaPermit {
     permits: [Option<Permit>; 2],
     /// The status of the tightest rate limit that applied.
     pub rate_limit_status: Option<RateLimitStatus>,
 }
 
-impl Admitted {
+impl QuotaPermit {
     /// Whether it has a permit that is returned when it is dropped.
     pub fn holds_permit(&self) -> bool {
         self.permits.iter().any(Option::is_some)
@@ -143,7 +143,7 @@ impl Quotas {
     }
 
     /// The limits of an invocation: those of its function and of its space. Runs on every invocation, so it must be cheap.
-    pub fn limits_of_call(&self, function: &Function) -> ApplicableLimits {
+    pub fn call_limits(&self, function: &Function) -> ApplicableLimits {
         let (space, id) = (&function.space, &function.function_id);
         let of_function = function.limits.as_ref().and_then(|spec| {
             let subject = || Subject::Function(space.clone(), id.clone());
@@ -179,9 +179,9 @@ impl Quotas {
     /// Admits within all limits, or waits a bounded time for capacity that other nodes may return.
     ///
     /// # Errors
-    /// [`Exceeded`], for the first limit that is used up.
-    pub async fn admit(&self, limits: ApplicableLimits) -> Result<Admitted, Exceeded> {
-        let mut admitted = Admitted::default();
+    /// [`LimitExceeded`], for the first limit that is used up.
+    pub async fn admit(&self, limits: ApplicableLimits) -> Result<QuotaPermit, LimitExceeded> {
+        let mut admitted = QuotaPermit::default();
         match self.admit_now(&limits, &mut admitted)? {
             STEPS => Ok(admitted),
             // Boxed, so that the future stays small for those that need not wait.
@@ -193,8 +193,8 @@ impl Quotas {
     fn admit_now(
         &self,
         limits: &ApplicableLimits,
-        admitted: &mut Admitted,
-    ) -> Result<usize, Exceeded> {
+        admitted: &mut QuotaPermit,
+    ) -> Result<usize, LimitExceeded> {
         for step in 0..STEPS {
             match limits.step(step) {
                 None => {}
@@ -220,8 +220,8 @@ impl Quotas {
         &self,
         limits: ApplicableLimits,
         passed: usize,
-        mut admitted: Admitted,
-    ) -> Result<Admitted, Exceeded> {
+        mut admitted: QuotaPermit,
+    ) -> Result<QuotaPermit, LimitExceeded> {
         for step in passed..STEPS {
             match limits.step(step) {
                 None => {}
@@ -238,7 +238,7 @@ impl Quotas {
 
     /// Admits a queued job within all limits; `None` if they do not allow it by `until`. While it waits for a rate, it holds no
     /// permits, which other calls may need.
-    pub async fn admit_job(&self, limits: ApplicableLimits, until: Instant) -> Option<Admitted> {
+    pub async fn admit_job(&self, limits: ApplicableLimits, until: Instant) -> Option<QuotaPermit> {
         let mut admitted = Some(self.wait_for_permits(&limits, until).await?);
         for step in 0..STEPS {
             if let Some((subject, LimitCheck::Rate(rate))) = limits.step(step)
@@ -263,8 +263,8 @@ impl Quotas {
         &self,
         limits: &ApplicableLimits,
         until: Instant,
-    ) -> Option<Admitted> {
-        let mut admitted = Admitted::default();
+    ) -> Option<QuotaPermit> {
+        let mut admitted = QuotaPermit::default();
         for step in 0..STEPS {
             if let Some((subject, LimitCheck::Concurrent(max))) = limits.step(step) {
                 admitted.permits[step] =
@@ -278,13 +278,13 @@ impl Quotas {
     /// that this node has queued already.
     ///
     /// # Errors
-    /// [`Exceeded`].
+    /// [`LimitExceeded`].
     pub async fn admit_queued(
         &self,
         space: &Space,
         count: usize,
         queued: impl FnOnce() -> ExternalUsage,
-    ) -> Result<Option<Permit>, Exceeded> {
+    ) -> Result<Option<Permit>, LimitExceeded> {
         let set = self.0.accounts.space_limits(space).queued;
         let Some(max) = set.or_else(|| above_zero(self.0.settings.space_queued)) else {
             return Ok(None);

@@ -37,7 +37,7 @@ pub use subscriptions::{Matched, Subscribed, Subscriptions};
 pub use switches::Switches;
 pub use table::{Indexed, Table};
 pub use tables::Tables;
-pub use versions::{Unresolved, VersionIndex, Versions};
+pub use versions::{QualifierError, VersionIndex, Versions};
 
 /// The functions, their versions and aliases, subscriptions, event types, CORS configurations, schedules and secrets this node knows, as of a revision of the store.
 /// Cheap to clone.
@@ -71,7 +71,7 @@ pub struct Registry {
 
 /// A function as the warm path needs it.
 #[derive(Debug, Clone)]
-pub struct Registered {
+pub struct RegisteredFunction {
     /// The record.
     pub function: Arc<Function>,
     /// Its instance key.
@@ -99,10 +99,10 @@ pub struct RegisteredSchedule {
 
 impl Indexed for Function {
     const GAUGE: &'static str = "gateway_functions_total";
-    type Entry = Arc<Registered>;
+    type Entry = Arc<RegisteredFunction>;
 
-    fn index(stored: Versioned<Self>) -> Option<Arc<Registered>> {
-        Some(Arc::new(Registered {
+    fn index(stored: Versioned<Self>) -> Option<Arc<RegisteredFunction>> {
+        Some(Arc::new(RegisteredFunction {
             key: stored.record.instance_key(|_| None),
             secrets: Vec::new(),
             volumes: Vec::new(),
@@ -112,7 +112,7 @@ impl Indexed for Function {
         }))
     }
 
-    fn stored(entry: &Arc<Registered>) -> Versioned<Self> {
+    fn stored(entry: &Arc<RegisteredFunction>) -> Versioned<Self> {
         Versioned {
             record: Arc::clone(&entry.function),
             revision: entry.revision,
@@ -184,7 +184,7 @@ impl Indexed for SecretRecord {
 
 impl Registry {
     /// Finds a function.
-    pub fn function(&self, space: &Space, id: &FunctionId) -> Option<&Arc<Registered>> {
+    pub fn function(&self, space: &Space, id: &FunctionId) -> Option<&Arc<RegisteredFunction>> {
         self.functions.get(space.as_str(), id.as_str())
     }
 
@@ -218,7 +218,7 @@ impl Registry {
     }
 
     /// All functions of all spaces, in no order.
-    pub fn iter(&self) -> impl Iterator<Item = &Arc<Registered>> {
+    pub fn iter(&self) -> impl Iterator<Item = &Arc<RegisteredFunction>> {
         self.functions.iter()
     }
 

@@ -14,7 +14,7 @@ use vault::Plaintext;
 
 use crate::records::describe;
 use crate::registry::Registry;
-use crate::{Catalog, Change, Error, Guarded, Index, Rules, Versioned, Written, guards};
+use crate::{Catalog, Change, Error, Guarded, Index, Rules, Versioned, WrittenRecord, guards};
 
 /// The most functions that an error names.
 const NAMED_MAX: usize = 5;
@@ -61,7 +61,7 @@ impl Catalog {
         space: &Space,
         name: &SecretName,
         value: &Plaintext,
-    ) -> Result<Written<SecretRecord>, Error> {
+    ) -> Result<WrittenRecord<SecretRecord>, Error> {
         let sealed = self.seal_secret(space, name, value).await?;
         Ok(self.store_secrets(space, &[sealed]).await?.remove(0))
     }
@@ -112,7 +112,7 @@ impl Catalog {
         &self,
         space: &Space,
         secrets: &[SecretRecord],
-    ) -> Result<Vec<Written<SecretRecord>>, Error> {
+    ) -> Result<Vec<WrittenRecord<SecretRecord>>, Error> {
         let names: Vec<_> = secrets.iter().map(|secret| secret.name.as_str()).collect();
         retry_on_conflict!(describe::<SecretRecord>(&names.join(", ")), {
             let (mut change, mut written, now_ms) = (Change::default(), Vec::new(), now_ms());
@@ -137,7 +137,7 @@ impl Catalog {
                 .await?;
             if let Some(revision) = self.commit(change).await? {
                 self.applied::<SecretRecord>(revision).await;
-                let written = written.into_iter().map(|(secret, is_new)| Written {
+                let written = written.into_iter().map(|(secret, is_new)| WrittenRecord {
                     stored: Versioned::new(secret, revision),
                     is_new,
                 });

@@ -14,7 +14,7 @@ use vault::Vault;
 
 use crate::registry::follow::{Source, Updater, follow};
 use crate::registry::subscriptions::GroupKey;
-use crate::registry::{Registered, Registry, Subscribed};
+use crate::registry::{RegisteredFunction, Registry, Subscribed};
 use crate::snapshot::{Publisher, Reader};
 use crate::{Capabilities, Catalog};
 
@@ -144,7 +144,7 @@ pub fn registry(
         Revision(next)
     };
     for function in functions {
-        registry.functions.insert(Arc::new(Registered {
+        registry.functions.insert(Arc::new(RegisteredFunction {
             release: None,
             key: function.instance_key(|_| None),
             secrets: Vec::new(),

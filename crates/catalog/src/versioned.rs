@@ -19,7 +19,7 @@ pub struct Versioned<R> {
 
 /// A record that was stored.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Written<R> {
+pub struct WrittenRecord<R> {
     /// The record.
     pub stored: Versioned<R>,
     /// Whether there was none before.

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use config::store::retry::Contended;
+use config::store::retry::ContentionError;
 use config::store::{Entry, Precondition, Write};
 use config::{Revision, retry_on_conflict};
 use protocol::stored::encode;
@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use crate::attached::without_attached;
 use crate::registry::Registry;
 use crate::versioned::{damaged, parse};
-use crate::{Catalog, Change, Error, Guarded, Rules, Versioned, Written, guards};
+use crate::{Catalog, Change, Error, Guarded, Rules, Versioned, WrittenRecord, guards};
 
 mod refused;
 
@@ -58,7 +58,7 @@ impl Catalog {
         id: &str,
         description: Option<String>,
         at: Option<Revision>,
-    ) -> Result<Written<PublishedVersion>, Error> {
+    ) -> Result<WrittenRecord<PublishedVersion>, Error> {
         protocol::version::check_description(description.as_deref())
             .map_err(VersionError::Invalid)?;
         let (key, numbers_key) = (Function::key_of(space, id), guards::numbers(space, id));
@@ -78,7 +78,7 @@ impl Catalog {
                 && is_unchanged(&newest.record, &function)
             {
                 self.wait_for_version(&newest).await;
-                return Ok(Written {
+                return Ok(WrittenRecord {
                     stored: newest,
                     is_new: false,
                 });
@@ -94,7 +94,7 @@ impl Catalog {
             if let Some(revision) = self.commit(change).await? {
                 let stored = Versioned::new(published, revision);
                 self.wait_for_version(&stored).await;
-                return Ok(Written {
+                return Ok(WrittenRecord {
                     stored,
                     is_new: true,
                 });
@@ -130,7 +130,7 @@ impl Catalog {
         published.release = Some(release);
         change.add_version(&published, encode(&published), numbers.as_ref());
         let committed = self.commit(change).await?;
-        committed.ok_or_else(|| Contended(describe_versions(id)))?;
+        committed.ok_or_else(|| ContentionError(describe_versions(id)))?;
         Ok(next)
     }
 

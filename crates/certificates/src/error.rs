@@ -23,8 +23,8 @@ pub enum Error {
     Vault(#[from] vault::Error),
 }
 
-impl From<store::retry::Contended> for Error {
-    fn from(contended: store::retry::Contended) -> Self {
+impl From<store::retry::ContentionError> for Error {
+    fn from(contended: store::retry::ContentionError) -> Self {
         Self::Conflict(contended.to_string())
     }
 }

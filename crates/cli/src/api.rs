@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http_client::{ChosenBy, proxy_for};
+use http_client::{UrlSource, proxy_for};
 use reqwest::header::{ACCEPT, AUTHORIZATION, HeaderMap, HeaderValue};
 use reqwest::{Method, Response};
 use serde::{Deserialize, Serialize};
@@ -285,7 +285,7 @@ impl Api {
         };
         let ca_file = options.ca_file.as_deref();
         let authorities = ca_file.map(Certificates::read).transpose()?;
-        let http = http_client::build(&ChosenBy::Operator, |builder| {
+        let http = http_client::build(&UrlSource::Operator, |builder| {
             let builder = match (&authorities, &options.trust) {
                 (Some(authorities), _) => authorities.trust(builder),
                 // Otherwise reqwest takes the time to load the system's roots for `http` too.

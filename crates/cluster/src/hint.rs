@@ -4,7 +4,7 @@ use protocol::InstanceKey;
 
 /// A node's free slots for one instance key. One or two gossip rounds old: a hint for routing, not a guarantee.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Hint {
+pub struct CapacityHint {
     /// The instance key.
     pub key: InstanceKey,
     /// Free slots, rounded down to 0, 1, 2, 4, 8, … so that it seldom changes.
@@ -21,7 +21,7 @@ pub struct Hint {
     pub busy: u32,
 }
 
-impl Hint {
+impl CapacityHint {
     /// Builds a hint; the free slots are rounded down by [`bucket`].
     pub fn new(key: InstanceKey, free_slots: u32, instances: u32) -> Self {
         Self {
@@ -90,13 +90,13 @@ mod tests {
 
         #[test]
         fn hint_round_trips(free_slots: u32, instances: u32) {
-            let hint = Hint::new(InstanceKey::hash([b"key".as_slice()]), free_slots, instances);
-            prop_assert_eq!(Hint::unpack(hint.key, &hint.pack()), Some(hint));
+            let hint = CapacityHint::new(InstanceKey::hash([b"key".as_slice()]), free_slots, instances);
+            prop_assert_eq!(CapacityHint::unpack(hint.key, &hint.pack()), Some(hint));
         }
 
         #[test]
         fn any_text_is_read_without_a_panic(value: String) {
-            let _ = Hint::unpack(InstanceKey::hash([]), &value);
+            let _ = CapacityHint::unpack(InstanceKey::hash([]), &value);
         }
     }
 }

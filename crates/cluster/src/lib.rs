@@ -8,7 +8,7 @@ pub mod peer;
 #[cfg(test)]
 mod test_counters;
 
-pub use hint::Hint;
+pub use hint::CapacityHint;
 pub use identity::Identity;
 pub use membership::{LocalState, Member, Members, Membership};
 pub use peer::client::HttpPeerClient;

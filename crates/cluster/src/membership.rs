@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::hint::Hint;
+use crate::hint::CapacityHint;
 use crate::identity::Identity;
 use crate::peer::{Fingerprint, Peer};
 
@@ -121,7 +121,7 @@ pub struct LocalState {
     /// Its load.
     pub load: Load,
     /// Its most recently used instance keys, latest first; the first `hints_max` are gossiped. Unordered for a peer.
-    pub hints: Vec<Hint>,
+    pub hints: Vec<CapacityHint>,
     /// The digests of its engine's images, latest first; the first `images_max` are gossiped. Unordered for a peer.
     pub images: Vec<String>,
 }

@@ -76,8 +76,8 @@ pub trait PeerClient: Send + Sync + fmt::Debug + 'static {
         &self,
         _peer: &Peer,
         _request: &relay::Request,
-    ) -> Result<relay::Upstream, relay::Refusal> {
-        Err(relay::Refusal::NotReady)
+    ) -> Result<relay::Upstream, relay::RelayRejection> {
+        Err(relay::RelayRejection::NotReady)
     }
 
     /// Closes all connections to the peer, which interrupts the calls in flight.
@@ -141,8 +141,8 @@ pub trait PeerHandler: Send + Sync + fmt::Debug + 'static {
     async fn connect_worker(
         &self,
         _request: &relay::Request,
-    ) -> Result<relay::WorkerConnection, relay::Refusal> {
-        Err(relay::Refusal::NotReady)
+    ) -> Result<relay::WorkerConnection, relay::RelayRejection> {
+        Err(relay::RelayRejection::NotReady)
     }
 
     /// Reports how this node scales a function.

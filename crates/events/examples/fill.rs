@@ -13,13 +13,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use actors::invoker::{Completed, Failed, Request};
+use actors::invoker::{CompletedInvocation, FailedInvocation, Request};
 use boxed_async::boxed_async;
 use catalog::{Quotas, Registry};
 use config::settings::Origin;
 use config::store::{EmbeddedStore, Entry, EtcdStore, MemoryStore, Transaction, Write};
 use config::{Settings, Store};
-use events::executions::{Options, Start, submit};
+use events::executions::{Options, StartTime, submit};
 use events::testing::Posts;
 use events::{Destinations, Emitter, Executions, Node};
 use futures_util::{StreamExt, stream};
@@ -28,7 +28,7 @@ use protocol::{ExecutionId, Feature, Function, InvocationId, Space};
 use queue::MemoryQueue;
 use queue::backend::memory;
 use serde::Serialize;
-use workflows::{Fill, FillSample};
+use workflows::{FixtureSample, WorkflowFixture};
 
 const USAGE: &str = "usage: fill STORE.redb|SETTINGS.toml WORKFLOWS FAILED DELAYED";
 
@@ -49,7 +49,7 @@ type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>
 /// Up to 100 executions of each kind.
 #[derive(Debug, Serialize)]
 struct Samples {
-    workflows: Vec<FillSample>,
+    workflows: Vec<FixtureSample>,
     jobs: Vec<ExecutionId>,
 }
 
@@ -63,7 +63,10 @@ impl Node for Acceptor {
         Arc::clone(&self.0)
     }
 
-    async fn invoke(&self, _: Request) -> std::result::Result<Completed, Box<Failed>> {
+    async fn invoke(
+        &self,
+        _: Request,
+    ) -> std::result::Result<CompletedInvocation, Box<FailedInvocation>> {
         unreachable!("nothing is delivered");
     }
 
@@ -102,7 +105,7 @@ async fn main() -> Result<()> {
 }
 
 async fn generate(len: u64, failed_len: u64, delayed_len: u64) -> Result<(Vec<Write>, Samples)> {
-    let fill = Fill {
+    let fill = WorkflowFixture {
         space: Space::default_space(),
         function_id: WORKFLOW.parse()?,
         len,
@@ -124,7 +127,7 @@ async fn delay_jobs(len: u64) -> Result<(Vec<Write>, Vec<ExecutionId>)> {
     for number in 0..len {
         let delay = Duration::from_secs(DAY_SECONDS + 7 * DAY_SECONDS * number / len);
         let options = Options {
-            start: Start::After(delay),
+            start: StartTime::After(delay),
             ..Options::default()
         };
         let request = request(REMINDER, format!("\"{number:0198}\""))?;
@@ -262,9 +265,9 @@ mod tests {
 
         assert_eq!(samples.workflows.len(), 20);
         for sample in samples.workflows {
-            let start = workflows::Start {
+            let start = workflows::StartOptions {
                 name: Some(sample.name),
-                ..workflows::Start::default()
+                ..workflows::StartOptions::default()
             };
             let request = request(WORKFLOW, sample.input).unwrap();
             let head = Box::pin(service.start(&request, start)).await.unwrap();

@@ -5,17 +5,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actors::calls::Trigger;
-use actors::invoker::{Completed, Request, StartGate};
+use actors::invoker::{CompletedInvocation, Request, StartGate};
 use boxed_async::boxed_async;
 use protocol::invocation::{AnswerRule, Chain, RedirectRule, TraceContext};
 use protocol::text::truncate_middle;
 use protocol::{
-    Answered, Component, Destination, Effect, ErrorCode, Event, Failure, Function, InvocationId,
-    subscription,
+    Component, Destination, Effect, ErrorCode, Event, Failure, FailureResponse, Function,
+    InvocationId, subscription,
 };
 use queue::delivery::{FunctionState, RetryOverride};
 use queue::{
-    Attempt, Completion as Settled, Deliver, Delivery, DeliveryGuarantee, Leased, Origin, Outcome,
+    Attempt, Completion as Settled, Deliver, Delivery, DeliveryGuarantee, LeasedDelivery, Origin,
+    Outcome,
 };
 use serde::de::DeserializeOwned;
 use support::Backoff;
@@ -43,12 +44,12 @@ const ANSWER_CHARS_MAX: usize = 512;
 
 /// Runs a function for each delivery, here or on a peer, like a client's call. Emits system events about these calls, except for
 /// the delivery of a system event.
-pub struct Invocations {
+pub struct DeliveryInvoker {
     emitter: Arc<Emitter>,
     guarantee: DeliveryGuarantee,
 }
 
-impl Invocations {
+impl DeliveryInvoker {
     /// Delivers through the emitter's node, for a queue with this guarantee.
     pub fn new(emitter: Arc<Emitter>, guarantee: DeliveryGuarantee) -> Self {
         Self { emitter, guarantee }
@@ -61,7 +62,7 @@ impl Invocations {
     /// The chain of an event's delivery. Notifications may exceed the limit, so that `onFailure` learns of a stopped loop.
     fn next_hop(
         &self,
-        leased: &Leased,
+        leased: &LeasedDelivery,
         event: &Event,
         function: &Function,
     ) -> Result<Arc<Chain>, Failure> {
@@ -81,7 +82,7 @@ impl Invocations {
         event: &mut Event,
         callee: &Callee,
         member: Option<&EventMember<'_>>,
-    ) -> Result<Completed, Failure> {
+    ) -> Result<CompletedInvocation, Failure> {
         let leased = attempt.leased;
         let delivery = &leased.delivery;
         let (space, function_id) = (&delivery.space, &delivery.function_id);
@@ -199,7 +200,7 @@ impl Invocations {
     /// Does what precedes a dead letter; false if the event has succeeded, or belongs to another delivery.
     async fn give_up(
         &self,
-        leased: &Leased,
+        leased: &LeasedDelivery,
         failure: &Failure,
         reason: &Failure,
     ) -> Result<bool, Failure> {
@@ -250,7 +251,7 @@ impl Invocations {
 }
 
 #[boxed_async]
-impl Deliver for Invocations {
+impl Deliver for DeliveryInvoker {
     /// A durable queue has deliveries before the node has its functions.
     async fn ready(&self) -> Result<(), Failure> {
         let deadline = Instant::now() + LOAD_WAIT_MAX;
@@ -309,7 +310,12 @@ impl Deliver for Invocations {
         pause::function_state(&self.emitter.node().registry(), delivery)
     }
 
-    async fn failed(&self, leased: &Leased, failure: &Failure, outcome: Outcome) -> Outcome {
+    async fn failed(
+        &self,
+        leased: &LeasedDelivery,
+        failure: &Failure,
+        outcome: Outcome,
+    ) -> Outcome {
         let delivery = &leased.delivery;
         if let Origin::Execution(id) = delivery.origin {
             return executions::failed(&self.emitter, delivery, id, failure, outcome).await;
@@ -422,7 +428,10 @@ pub(crate) fn decode<T: DeserializeOwned>(delivery: &Delivery, kind: &str) -> Re
 }
 
 /// A function whose answers have a status code has accepted an event only if that is 2xx, whatever its provider.
-fn check_answer(function: &Function, completed: Completed) -> Result<Completed, Failure> {
+fn check_answer(
+    function: &Function,
+    completed: CompletedInvocation,
+) -> Result<CompletedInvocation, Failure> {
     let Some(format) = function.event_format().lambda_proxy() else {
         return Ok(completed);
     };
@@ -436,7 +445,7 @@ fn check_answer(function: &Function, completed: Completed) -> Result<Completed, 
             let status = answer.status;
             let message = format!("the function answered with statusCode {status}: {excerpt}");
             Failure {
-                answered: Some(Box::new(Answered {
+                answered: Some(Box::new(FailureResponse {
                     status,
                     said: excerpt,
                     retry_after_ms: None,
@@ -466,7 +475,7 @@ fn trace_of(event: &Event) -> TraceContext {
     }
 }
 
-impl fmt::Debug for Invocations {
+impl fmt::Debug for DeliveryInvoker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Invocations")
     }

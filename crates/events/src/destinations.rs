@@ -46,7 +46,7 @@ const BACKOFF: Backoff = Backoff::capped(Duration::from_millis(50), Duration::fr
 
 /// Posts to URLs of destinations.
 #[boxed_async]
-pub trait Post: Send + Sync + fmt::Debug + 'static {
+pub trait WebhookSender: Send + Sync + fmt::Debug + 'static {
     /// Posts a request, and waits for a successful status.
     ///
     /// # Errors
@@ -56,7 +56,7 @@ pub trait Post: Send + Sync + fmt::Debug + 'static {
 
 /// Sends messages to the SQS queues and SNS topics of destinations.
 #[boxed_async]
-pub trait SendMessage: Send + Sync + fmt::Debug + 'static {
+pub trait MessageSender: Send + Sync + fmt::Debug + 'static {
     /// Sends a message for a space, with the node's credentials.
     ///
     /// # Errors
@@ -87,9 +87,9 @@ pub struct Destinations {
     /// The limits.
     pub settings: DestinationsSettings,
     /// Posts to URLs.
-    pub post: Arc<dyn Post>,
+    pub post: Arc<dyn WebhookSender>,
     /// Sends to queues and topics.
-    pub messages: Arc<dyn SendMessage>,
+    pub messages: Arc<dyn MessageSender>,
 }
 
 /// The end of an execution or delivery, for which destinations may have to be notified.

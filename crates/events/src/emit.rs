@@ -22,7 +22,7 @@ mod own;
 mod scheduled;
 mod system;
 
-pub use system::{About, Outcome};
+pub use system::{Outcome, SystemEventDetails};
 
 use crate::callee::Callee;
 use crate::destinations::Destinations;
@@ -208,7 +208,7 @@ impl Emitter {
         if event.is_system() {
             return Ok(());
         }
-        let about = About::invoking(space, function_id);
+        let about = SystemEventDetails::invoking(space, function_id);
         let mut subject = EventSubject { event, about };
         self.plugins.run_sync(Stage::Invoking, &mut subject).await
     }

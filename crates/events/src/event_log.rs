@@ -2,7 +2,7 @@
 //! most loses its oldest.
 
 use parking_lot::Mutex;
-use protocol::retention::Retained;
+use protocol::retention::RetentionIndex;
 use protocol::{Event, Failure, FunctionId, InvocationId, Space};
 use queue::{Delivery, DeliveryId};
 use support::clock::now_ms;
@@ -19,7 +19,7 @@ pub struct EventLog(Mutex<Steps>);
 #[derive(Debug, Default)]
 struct Steps {
     /// By space and number.
-    retained: Retained<Space, u64, Step>,
+    retained: RetentionIndex<Space, u64, Step>,
     last_number: u64,
 }
 

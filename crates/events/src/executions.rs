@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use config::settings::ExecutionsSettings;
-use config::store::retry::{Contended, OUTAGE_BACKOFF};
+use config::store::retry::{ContentionError, OUTAGE_BACKOFF};
 use config::store::{Entry, Error as StoreError, GroupCommit, Precondition, Transaction, Write};
 use config::{Revision, Store, retry_on_conflict};
 use parking_lot::Mutex;
@@ -61,7 +61,7 @@ pub use notification::{CompletionNotifier, PendingNotification};
 pub(crate) use release::with_claim;
 pub use retry::retry;
 pub use run::{BeginOutcome, EndOutcome, Run};
-pub use submit::{Options, Start, check, submit};
+pub use submit::{Options, StartTime, check, submit};
 pub use synchronous::SynchronousRunEnd;
 
 const EXECUTIONS: &str = "executions/";
@@ -181,7 +181,7 @@ pub enum Error {
     KeyReused(ExecutionId),
     /// Concurrent changes of the same record exhausted the retries.
     #[error(transparent)]
-    Contended(#[from] Contended),
+    Contended(#[from] ContentionError),
     /// It was queued, but meanwhile another node considered it lost.
     #[error("queueing execution {0} timed out")]
     GivenUp(ExecutionId),

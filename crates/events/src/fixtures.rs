@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use actors::invoker::{Completed, Failed, Request};
+use actors::invoker::{CompletedInvocation, FailedInvocation, Request};
 use boxed_async::boxed_async;
 use catalog::{Quotas, Registry};
 use config::{Settings, Store};
@@ -34,10 +34,10 @@ impl Node for TestNode {
         Arc::clone(&self.registry.lock())
     }
 
-    async fn invoke(&self, request: Request) -> Result<Completed, Box<Failed>> {
+    async fn invoke(&self, request: Request) -> Result<CompletedInvocation, Box<FailedInvocation>> {
         let body = Body::Whole(request.payload.clone());
         self.requests.lock().push(request);
-        Ok(Completed {
+        Ok(CompletedInvocation {
             reply: Reply {
                 status: 200,
                 content_type: Some("application/json".to_owned()),

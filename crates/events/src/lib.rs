@@ -23,8 +23,8 @@ pub mod sources;
 pub mod testing;
 mod workflows;
 
-pub use deliver::Invocations;
-pub use destinations::{Destinations, Post, SendMessage, WebhookRequest};
+pub use deliver::DeliveryInvoker;
+pub use destinations::{Destinations, MessageSender, WebhookRequest, WebhookSender};
 pub use emit::Emitter;
 pub use executions::Executions;
 pub use key_retention::KeyEviction;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use protocol::invocation::Chain;
 use protocol::{Component, Effect, ErrorCode, Failure, Function};
-use queue::Leased;
+use queue::LeasedDelivery;
 
 /// A delivery that entered its queue this long after its event was accepted counts as redriven.
 const REDRIVEN_AFTER: Duration = Duration::from_secs(1);
@@ -37,7 +37,7 @@ pub(crate) fn next_hop(
 }
 
 /// Whether a delivery was a dead letter before. It begins a new chain then, or a stopped loop could never be redriven.
-pub(crate) fn is_redriven(leased: &Leased) -> bool {
+pub(crate) fn is_redriven(leased: &LeasedDelivery) -> bool {
     let since_accepted = leased.delivery.accepted_at.elapsed().unwrap_or_default();
     since_accepted > leased.age + REDRIVEN_AFTER
 }

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actors::Control;
-use actors::calls::{HttpRequest, ListedCall, Trigger};
-use actors::invoker::{Completed, Failed, Request, StartGate};
+use actors::calls::{CallLogGuard, HttpRequest, Trigger};
+use actors::invoker::{CompletedInvocation, FailedInvocation, Request, StartGate};
 use boxed_async::boxed_async;
-use catalog::quotas::Admitted;
+use catalog::quotas::QuotaPermit;
 use catalog::{Quotas, Registry};
 use protocol::invocation::{Body, Outcome};
 use protocol::{Component, Effect, ErrorCode, Failure, Feature, Function, Phases, Reply};
-use queue::Leased;
+use queue::LeasedDelivery;
 use serde::Deserialize;
 use tokio::time::Instant;
 
@@ -37,8 +37,8 @@ pub trait Node: Send + Sync + fmt::Debug + 'static {
     /// means that the caller has left: see [`actors::invoker::Invoker::invoke`].
     ///
     /// # Errors
-    /// [`Failed`], with the code for the caller.
-    async fn invoke(&self, request: Request) -> Result<Completed, Box<Failed>>;
+    /// [`FailedInvocation`], with the code for the caller.
+    async fn invoke(&self, request: Request) -> Result<CompletedInvocation, Box<FailedInvocation>>;
 
     /// Like [`Node::invoke`], for a visitor's request: the list of calls gets its method and path.
     ///
@@ -48,7 +48,7 @@ pub trait Node: Send + Sync + fmt::Debug + 'static {
         &self,
         request: Request,
         _http: HttpRequest<'_>,
-    ) -> Result<Completed, Box<Failed>> {
+    ) -> Result<CompletedInvocation, Box<FailedInvocation>> {
         self.invoke(request).await
     }
 
@@ -56,19 +56,22 @@ pub trait Node: Send + Sync + fmt::Debug + 'static {
     ///
     /// # Errors
     /// As [`Node::invoke`].
-    async fn invoke_for_release(&self, request: Request) -> Result<Completed, Box<Failed>> {
+    async fn invoke_for_release(
+        &self,
+        request: Request,
+    ) -> Result<CompletedInvocation, Box<FailedInvocation>> {
         self.invoke(request).await
     }
 
     /// Runs a queued event, invocation or SQS batch, once it has a slot and the gate lets it start.
     ///
     /// # Errors
-    /// [`Failed`], also with the gate's failure.
+    /// [`FailedInvocation`], also with the gate's failure.
     async fn invoke_job(
         &self,
         request: Request,
         gate: &dyn StartGate,
-    ) -> Result<Completed, Box<Failed>> {
+    ) -> Result<CompletedInvocation, Box<FailedInvocation>> {
         let started = gate.start().await;
         started.map_err(|failure| Box::new(failed_before_call(failure)))?;
         self.invoke(request).await
@@ -93,7 +96,7 @@ impl Node for Control {
         !self.registry.load().domains.is_empty()
     }
 
-    async fn invoke(&self, request: Request) -> Result<Completed, Box<Failed>> {
+    async fn invoke(&self, request: Request) -> Result<CompletedInvocation, Box<FailedInvocation>> {
         invoke_counted(self, request, Trigger::Invoke).await
     }
 
@@ -101,11 +104,14 @@ impl Node for Control {
         &self,
         request: Request,
         http: HttpRequest<'_>,
-    ) -> Result<Completed, Box<Failed>> {
+    ) -> Result<CompletedInvocation, Box<FailedInvocation>> {
         invoke_counted(self, request, Trigger::Http(http)).await
     }
 
-    async fn invoke_for_release(&self, request: Request) -> Result<Completed, Box<Failed>> {
+    async fn invoke_for_release(
+        &self,
+        request: Request,
+    ) -> Result<CompletedInvocation, Box<FailedInvocation>> {
         invoke_counted(self, request, Trigger::Release).await
     }
 
@@ -113,16 +119,16 @@ impl Node for Control {
         &self,
         request: Request,
         gate: &dyn StartGate,
-    ) -> Result<Completed, Box<Failed>> {
+    ) -> Result<CompletedInvocation, Box<FailedInvocation>> {
         let meter = self.calls.of(&request.space, &request.function_id);
         let disk = self.output.disk();
-        let meter = meter.map(|it| (it, ListedCall::begin(disk, &request, gate.trigger())));
+        let meter = meter.map(|it| (it, CallLogGuard::begin(disk, &request, gate.trigger())));
         let (id, version) = (request.id.clone(), request.version);
         let outcome = self.invoker.invoke_job(request, gate).await;
         // A job that has to wait is no failed call.
         let is_waiting = outcome
             .as_ref()
-            .is_err_and(|failed| queue::delivery::is_capacity_refusal(&failed.failure));
+            .is_err_and(|failed| queue::delivery::is_capacity_rejection(&failed.failure));
         match meter {
             Some((_, listed)) if is_waiting => listed.discard(),
             Some((meter, listed)) => {
@@ -148,10 +154,10 @@ async fn invoke_counted(
     control: &Control,
     request: Request,
     trigger: Trigger<'_>,
-) -> Result<Completed, Box<Failed>> {
+) -> Result<CompletedInvocation, Box<FailedInvocation>> {
     let meter = control.calls.of(&request.space, &request.function_id);
     let disk = control.output.disk();
-    let meter = meter.map(|it| (it, ListedCall::begin(disk, &request, trigger)));
+    let meter = meter.map(|it| (it, CallLogGuard::begin(disk, &request, trigger)));
     let (id, version) = (request.id.clone(), request.version);
     let outcome = control.invoker.invoke(request).await;
     if let Some((meter, listed)) = meter {
@@ -163,12 +169,12 @@ async fn invoke_counted(
 }
 
 fn list(
-    listed: ListedCall<'_>,
-    outcome: &Result<Completed, Box<Failed>>,
+    listed: CallLogGuard<'_>,
+    outcome: &Result<CompletedInvocation, Box<FailedInvocation>>,
     has_status_in_body: bool,
 ) {
     match outcome {
-        Ok(Completed { reply, node, .. }) => {
+        Ok(CompletedInvocation { reply, node, .. }) => {
             if let Some(failure) = run_failure(reply, node) {
                 listed.failed(&failure);
                 return;
@@ -227,15 +233,13 @@ pub(crate) fn check_reserved(function: &Function) -> Result<(), Failure> {
 pub(crate) async fn admit(
     node: &dyn Node,
     function: &Function,
-    leased: &Leased,
-) -> Result<Admitted, Failure> {
+    leased: &LeasedDelivery,
+) -> Result<QuotaPermit, Failure> {
     let Some(quotas) = node.quotas() else {
-        return Ok(Admitted::default());
+        return Ok(QuotaPermit::default());
     };
     let until = Instant::now() + LIMIT_WAIT * u32::from(leased.handling.may_wait);
-    let admitted = quotas
-        .admit_job(quotas.limits_of_call(function), until)
-        .await;
+    let admitted = quotas.admit_job(quotas.call_limits(function), until).await;
     admitted.ok_or_else(|| {
         let message = "it waits for the rate or concurrency limit of its function or space";
         Failure::new(
@@ -248,8 +252,8 @@ pub(crate) async fn admit(
 }
 
 /// An attempt that failed before the function was called.
-pub(crate) fn failed_before_call(failure: Failure) -> Failed {
-    Failed {
+pub(crate) fn failed_before_call(failure: Failure) -> FailedInvocation {
+    FailedInvocation {
         failure,
         is_forwarded: false,
         phases: Phases::default(),

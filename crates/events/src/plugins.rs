@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use plugins::{Hooks, Mode, Refusal, Stage, Subject};
+use plugins::{Hooks, Mode, PluginRejection, Stage, Subject};
 use protocol::{Component, Effect, ErrorCode, Failure};
 use tokio::time::timeout;
 
@@ -50,7 +50,7 @@ impl Plugins {
         match &self.0 {
             Some(hooks) => {
                 let outcome = timeout(hooks.request_timeout(), plugin_calls).await;
-                outcome.unwrap_or_else(|_| Err(failure(&Refusal::TooSlow)))
+                outcome.unwrap_or_else(|_| Err(failure(&PluginRejection::TooSlow)))
             }
             None => plugin_calls.await,
         }
@@ -65,11 +65,11 @@ impl Plugins {
 }
 
 /// Converts a refusal to a failure: no function has run.
-fn failure(refusal: &Refusal) -> Failure {
+fn failure(refusal: &PluginRejection) -> Failure {
     let code = match refusal {
-        Refusal::Vetoed { .. } => ErrorCode::Vetoed,
-        Refusal::Failed { .. } => ErrorCode::PluginFailed,
-        Refusal::Busy { .. } | Refusal::TooSlow => ErrorCode::Overloaded,
+        PluginRejection::Vetoed { .. } => ErrorCode::Vetoed,
+        PluginRejection::Failed { .. } => ErrorCode::PluginFailed,
+        PluginRejection::Busy { .. } | PluginRejection::TooSlow => ErrorCode::Overloaded,
     };
     Failure::new(
         code,

@@ -18,7 +18,8 @@ use queue::delivery::{self, Retry};
 use queue::{DeliveryLoop, MemoryQueue, Queue};
 
 use crate::{
-    Destinations, Emitter, Executions, Invocations, Node, Post, SendMessage, WebhookRequest,
+    DeliveryInvoker, Destinations, Emitter, Executions, MessageSender, Node, WebhookRequest,
+    WebhookSender,
 };
 
 /// An emitter, its queues, and their delivery to a node.
@@ -47,7 +48,7 @@ pub struct Posts {
 }
 
 #[boxed_async]
-impl Post for Posts {
+impl WebhookSender for Posts {
     async fn post(&self, url: &str, letter: WebhookRequest) -> Result<(), Failure> {
         if let Some(failure) = self.refusals.lock().pop() {
             return Err(failure);
@@ -59,7 +60,7 @@ impl Post for Posts {
 }
 
 #[boxed_async]
-impl SendMessage for Posts {
+impl MessageSender for Posts {
     async fn send(
         &self,
         _: &Space,
@@ -84,8 +85,8 @@ impl Queues {
         let posts = Arc::new(Posts::default());
         let destinations = Destinations {
             settings: settings.destinations.clone(),
-            post: Arc::clone(&posts) as Arc<dyn Post>,
-            messages: Arc::clone(&posts) as Arc<dyn SendMessage>,
+            post: Arc::clone(&posts) as Arc<dyn WebhookSender>,
+            messages: Arc::clone(&posts) as Arc<dyn MessageSender>,
         };
         let settings = &settings.queue;
         let queue = |len_max| {
@@ -118,7 +119,10 @@ impl Queues {
         let start = |queue: &Arc<MemoryQueue>, permits, meters| {
             DeliveryLoop::start(delivery::Args {
                 queue: Arc::clone(queue) as Arc<dyn Queue>,
-                deliver: Arc::new(Invocations::new(Arc::clone(&emitter), queue.guarantee())),
+                deliver: Arc::new(DeliveryInvoker::new(
+                    Arc::clone(&emitter),
+                    queue.guarantee(),
+                )),
                 permits,
                 lease_timeout: settings.lease_timeout,
                 retry: Retry {

@@ -1,14 +1,14 @@
 //! Starts workflows for events and asynchronous invocations, calls functions for them, and handles their ends.
 
-use actors::invoker::{Completed, Request, StartGate};
+use actors::invoker::{CompletedInvocation, Request, StartGate};
 use boxed_async::boxed_async;
 use protocol::destination::QueuedNotification;
 use protocol::event::cloudevents::PARTITION_KEY;
 use protocol::execution::check_group;
 use protocol::workflow::hashed_name;
 use protocol::{Effect, Event, Failure};
-use queue::{Delivery, Leased};
-use workflows::{EndHook, Ended, Error, Head, Notify, Start};
+use queue::{Delivery, LeasedDelivery};
+use workflows::{CompletionOptions, EndHook, EndedWorkflow, Error, Head, StartOptions};
 
 use crate::callee::{Callee, alias_of};
 use crate::destinations;
@@ -20,12 +20,16 @@ use crate::scheduler::overlap;
 /// Calls functions for the delivery of a workflow.
 pub(crate) struct Functions<'a> {
     pub(crate) node: &'a dyn Node,
-    pub(crate) leased: &'a Leased,
+    pub(crate) leased: &'a LeasedDelivery,
 }
 
 #[boxed_async]
-impl workflows::Call for Functions<'_> {
-    async fn call(&self, request: Request, gate: &dyn StartGate) -> Result<Completed, Failure> {
+impl workflows::FunctionCaller for Functions<'_> {
+    async fn call(
+        &self,
+        request: Request,
+        gate: &dyn StartGate,
+    ) -> Result<CompletedInvocation, Failure> {
         let current = Callee::of(&self.node.registry(), &self.leased.delivery)?.current;
         let _admitted = admit(self.node, &current, self.leased).await?;
         let outcome = self.node.invoke_job(request, gate).await;
@@ -39,7 +43,7 @@ impl EndHook for Emitter {
         head.notify().member.is_some() || destinations::workflow::is_wanted(self, head)
     }
 
-    async fn run(&self, ended: Ended) -> Result<Vec<QueuedNotification>, Failure> {
+    async fn run(&self, ended: EndedWorkflow) -> Result<Vec<QueuedNotification>, Failure> {
         // At the second end of a resumed workflow, the member is gone.
         if let Some(member) = ended.head.notify().member {
             let left = self.groups().leave(&member).await;
@@ -62,7 +66,7 @@ pub(crate) async fn start(
     event: &Event,
     request: &Request,
     member: Option<&EventMember<'_>>,
-) -> Result<Completed, Failure> {
+) -> Result<CompletedInvocation, Failure> {
     let workflows = emitter.workflows()?;
     // With the data, so that a sender that repeats its ids loses nothing.
     let (origin, data) = (
@@ -76,10 +80,10 @@ pub(crate) async fn start(
         &data[..],
     ];
     let partition_key = event.attributes.extensions.get(PARTITION_KEY);
-    let start = Start {
+    let start = StartOptions {
         name: Some(hashed_name("event", &parts)),
         not_before: None,
-        notify: Notify {
+        notify: CompletionOptions {
             callback: None,
             qualifier: alias_of(delivery),
             depth: destinations::depth_of(event),

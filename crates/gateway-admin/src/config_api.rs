@@ -9,9 +9,9 @@ use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
 use axum::routing::any;
 use axum::{Extension, Router, middleware};
-use gateway_core::{Error, Shared, body, headers, routes};
+use gateway_core::{Error, GatewayState, body, headers, routes};
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
-use protocol::json::Sent;
+use protocol::json::LenientJson;
 use protocol::{CorsRecord, Domain, EventTypeRecord, ScheduleRecord, Subscription};
 use serde::de::DeserializeOwned;
 use serde::{Deserializer, Serialize};
@@ -74,7 +74,7 @@ mod volumes;
 mod workflows;
 
 /// The routes, and their description. `debug_kill` adds the one that kills actors.
-pub fn routes(debug_kill: bool) -> OpenApiRouter<Arc<Shared>> {
+pub fn routes(debug_kill: bool) -> OpenApiRouter<Arc<GatewayState>> {
     let routes = OpenApiRouter::new()
         .routes(routes!(health::status))
         .routes(routes!(health::ready))
@@ -126,7 +126,10 @@ pub fn routes(debug_kill: bool) -> OpenApiRouter<Arc<Shared>> {
 }
 
 /// The router of the routes. `pages` are paths that have a route with a slash of their own.
-pub fn router(routes: OpenApiRouter<Arc<Shared>>, pages: &[&str]) -> Router<Arc<Shared>> {
+pub fn router(
+    routes: OpenApiRouter<Arc<GatewayState>>,
+    pages: &[&str],
+) -> Router<Arc<GatewayState>> {
     let (mut router, described) = routes.split_for_parts();
     // The same paths with a superfluous slash.
     for path in described
@@ -149,7 +152,7 @@ pub fn router(routes: OpenApiRouter<Arc<Shared>>, pages: &[&str]) -> Router<Arc<
 }
 
 /// The routes of users, and of the settings of spaces.
-fn accounts() -> OpenApiRouter<Arc<Shared>> {
+fn accounts() -> OpenApiRouter<Arc<GatewayState>> {
     OpenApiRouter::new()
         .routes(routes!(users::list, users::create))
         .routes(routes!(users::read, users::change, users::delete))
@@ -161,7 +164,7 @@ fn accounts() -> OpenApiRouter<Arc<Shared>> {
 }
 
 /// The routes of this node's dead letters.
-fn dead_letters() -> OpenApiRouter<Arc<Shared>> {
+fn dead_letters() -> OpenApiRouter<Arc<GatewayState>> {
     OpenApiRouter::new()
         .routes(routes!(dead_letters::list))
         .routes(routes!(dead_letters::read, dead_letters::purge))
@@ -169,7 +172,7 @@ fn dead_letters() -> OpenApiRouter<Arc<Shared>> {
 }
 
 /// The routes of executions, which the functions API has as well.
-pub(crate) fn executions() -> OpenApiRouter<Arc<Shared>> {
+pub(crate) fn executions() -> OpenApiRouter<Arc<GatewayState>> {
     OpenApiRouter::new()
         .routes(routes!(executions::list))
         .routes(routes!(executions::read, executions::cancel))
@@ -182,7 +185,7 @@ pub(crate) fn executions() -> OpenApiRouter<Arc<Shared>> {
 }
 
 /// The routes of all records.
-fn all_records() -> OpenApiRouter<Arc<Shared>> {
+fn all_records() -> OpenApiRouter<Arc<GatewayState>> {
     OpenApiRouter::new()
         .routes(routes!(functions::list, functions::create))
         .routes(routes!(
@@ -206,7 +209,7 @@ fn all_records() -> OpenApiRouter<Arc<Shared>> {
 }
 
 /// The routes of versions and aliases of functions.
-fn versions() -> OpenApiRouter<Arc<Shared>> {
+fn versions() -> OpenApiRouter<Arc<GatewayState>> {
     OpenApiRouter::new()
         .routes(routes!(versions::list, versions::publish))
         .routes(routes!(versions::read, versions::delete))
@@ -247,7 +250,7 @@ fn decode(body: Bytes) -> Result<Bytes, Error> {
 
 /// Reads a record's body, with the header fields of its request.
 pub(crate) async fn read_body(
-    shared: &Shared,
+    shared: &GatewayState,
     request: Request,
 ) -> Result<(HeaderMap, Bytes), Error> {
     let (parts, mut body) = request.into_parts();
@@ -261,7 +264,7 @@ pub(crate) async fn read_body(
 
 /// Parses a JSON body, and refuses unknown fields. Errors name what was `expected`.
 pub(crate) async fn read_json<T: DeserializeOwned>(
-    shared: &Shared,
+    shared: &GatewayState,
     request: Request,
     expected: &str,
 ) -> Result<T, Error> {
@@ -279,7 +282,7 @@ pub(crate) async fn read_json<T: DeserializeOwned>(
     let field = track.path().to_string();
     let parsed = parsed.and_then(|parsed| deserializer.end().map(|()| parsed));
     let parsed = parsed.or_else(|error| {
-        // `Sent` accepts a whole number that is written like `4000.0`. Other errors are final, since a `Value` hides duplicate
+        // `LenientJson` accepts a whole number that is written like `4000.0`. Other errors are final, since a `Value` hides duplicate
         // fields.
         let is_float = error
             .to_string()
@@ -289,7 +292,7 @@ pub(crate) async fn read_json<T: DeserializeOwned>(
             return Err(error);
         };
         unknown = None;
-        without_unknown(Sent(&value), &mut unknown).map_err(|_| error)
+        without_unknown(LenientJson(&value), &mut unknown).map_err(|_| error)
     });
     match (parsed, unknown) {
         // Other messages name their field by themselves, or concern none.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use accounts::{Accounts, UserId};
 use boxed_async::boxed_async;
 use catalog::{Catalog, Rules};
-use gateway_core::{Error, Shared};
+use gateway_core::{Error, GatewayState};
 use protocol::{
     CorsRecord, Domain, EventSourceMapping, EventTypeRecord, Function, ScheduleRecord,
     SecretRecord, Space, Subscription,
@@ -30,7 +30,7 @@ enum Unfinished {
 
 /// Removes records of deleted users until dropped. Sends no request to the store while there are none.
 #[boxed_async]
-pub async fn sweep(shared: &Shared, accounts: &Accounts, interval: Duration) {
+pub async fn sweep(shared: &GatewayState, accounts: &Accounts, interval: Duration) {
     let mut failing = FailureLog::default();
     loop {
         // Two nodes may remove the same records at once: a missing record counts as removed.
@@ -61,13 +61,17 @@ pub async fn sweep(shared: &Shared, accounts: &Accounts, interval: Duration) {
 }
 
 /// Removes the records of a user whose deletion has begun. The sweep retries what fails, and logs it.
-async fn remove(shared: &Shared, accounts: &Accounts, user: &UserId) {
+async fn remove(shared: &GatewayState, accounts: &Accounts, user: &UserId) {
     if let Err(error) = try_remove(shared, accounts, user).await {
         tracing::debug!(%user, %error, "records of deleted user not removed yet");
     }
 }
 
-async fn try_remove(shared: &Shared, accounts: &Accounts, user: &UserId) -> Result<(), Unfinished> {
+async fn try_remove(
+    shared: &GatewayState,
+    accounts: &Accounts,
+    user: &UserId,
+) -> Result<(), Unfinished> {
     let space = user.own_space();
     // The second pass finds records of a call that was admitted before the deletion.
     for _ in 0..2 {
@@ -83,7 +87,7 @@ async fn try_remove(shared: &Shared, accounts: &Accounts, user: &UserId) -> Resu
 
 /// Removes records that a slow call created after the deletion, having been admitted before it.
 async fn remove_late(
-    shared: &Shared,
+    shared: &GatewayState,
     accounts: &Accounts,
     user: &UserId,
 ) -> Result<(), Unfinished> {
@@ -99,7 +103,7 @@ async fn remove_late(
 }
 
 /// Deletes all records of a space, and those that refer to others before these.
-async fn empty(shared: &Shared, space: &Space) -> Result<(), Unfinished> {
+async fn empty(shared: &GatewayState, space: &Space) -> Result<(), Unfinished> {
     if let Ok(workflows) = shared.emitter.workflows() {
         Box::pin(workflows.delete_space(space)).await?;
     }
@@ -132,7 +136,7 @@ async fn delete_all<R: Rules>(catalog: &Catalog, space: &str) -> Result<(), cata
 }
 
 /// Revokes all access of a user, and starts to remove its records. Returns its email.
-pub(crate) async fn begin_delete(shared: &Arc<Shared>, id: &UserId) -> Result<String, Error> {
+pub(crate) async fn begin_delete(shared: &Arc<GatewayState>, id: &UserId) -> Result<String, Error> {
     let accounts = shared.accounts()?.clone();
     let user = accounts.begin_delete(id).await?;
     let shared = Arc::clone(shared);

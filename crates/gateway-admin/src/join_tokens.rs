@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use accounts::{Accounts, Denied, Role};
+use accounts::{Accounts, CredentialError, Role};
 use boxed_async::boxed_async;
-use gateway_core::Shared;
+use gateway_core::GatewayState;
 use gateway_core::revocation::CHECK_INTERVAL;
 
 /// Runs until dropped. Sends no request to the store while all creators are admins.
 #[boxed_async]
-pub async fn sweep(shared: Arc<Shared>) {
+pub async fn sweep(shared: Arc<GatewayState>) {
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let (Some(machines), Some(accounts)) = (shared.machines.get(), &shared.accounts) else {
@@ -32,7 +32,7 @@ pub async fn sweep(shared: Arc<Shared>) {
 async fn has_lost_access(accounts: &Accounts, credential_id: &str) -> bool {
     let caller = match accounts.recheck_credential(credential_id).await {
         Ok(caller) => caller,
-        Err(denied) => return matches!(denied, Denied::Ended | Denied::Expired),
+        Err(denied) => return matches!(denied, CredentialError::Ended | CredentialError::Expired),
     };
     let Some(id) = caller.user_id().filter(|_| !caller.is_admin()) else {
         return false;

@@ -10,7 +10,7 @@ use boxed_async::boxed_async;
 use catalog::Catalog;
 use catalog::applications::{Deploy, ReleaseRequest};
 use futures_util::FutureExt;
-use gateway_core::{Error, Shared};
+use gateway_core::{Error, GatewayState};
 use protocol::application::{ReleaseId, ReleasePlan};
 
 use self::audit::OpenReleases;
@@ -25,7 +25,7 @@ const RETAINED_EVERY: u32 = 10;
 /// Ends releases and deletions whose lease has expired, and deletes the functions of earlier releases that are no longer needed,
 /// until dropped. Sends no request to the store while there are none of either.
 #[boxed_async]
-pub async fn sweep(shared: Arc<Shared>) {
+pub async fn sweep(shared: Arc<GatewayState>) {
     let mut open = OpenReleases::default();
     for round in (0..RETAINED_EVERY).cycle() {
         tokio::time::sleep(SWEEP_INTERVAL).await;
@@ -52,7 +52,7 @@ pub async fn sweep(shared: Arc<Shared>) {
 /// Begins a release with the rights of `catalog`. Until it has claimed its application, it ends with the request, so that clients
 /// that disconnect leave no work behind. Then it goes on in a task.
 pub(crate) async fn start(
-    shared: &Arc<Shared>,
+    shared: &Arc<GatewayState>,
     catalog: &Catalog,
     request: ReleaseRequest,
 ) -> Result<ReleasePlan, Error> {

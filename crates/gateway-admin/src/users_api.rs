@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::extract::State;
 use axum::{Json, middleware};
-use gateway_core::Shared;
+use gateway_core::GatewayState;
 use gateway_core::routes;
 use serde_json::{Value, json};
 use utoipa_axum::router::OpenApiRouter;
@@ -23,7 +23,7 @@ mod sign_in;
 mod users;
 
 /// The routes, and their description.
-pub fn routes() -> OpenApiRouter<Arc<Shared>> {
+pub fn routes() -> OpenApiRouter<Arc<GatewayState>> {
     let routes = OpenApiRouter::new()
         .routes(routes!(about))
         .routes(routes!(first_admin::init))
@@ -49,7 +49,7 @@ pub fn routes() -> OpenApiRouter<Arc<Shared>> {
     tag = "functions",
     responses((status = 200, description = "The server, its version and its main paths", body = Value)),
 )]
-async fn about(State(shared): State<Arc<Shared>>) -> Json<Value> {
+async fn about(State(shared): State<Arc<GatewayState>>) -> Json<Value> {
     Json(json!({
         "service": "hearth functions API",
         "version": env!("CARGO_PKG_VERSION"),

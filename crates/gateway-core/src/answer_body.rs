@@ -4,7 +4,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use catalog::quotas::Admitted;
+use catalog::quotas::QuotaPermit;
 use futures_util::StreamExt;
 use http_body::{Body, Frame, SizeHint};
 use protocol::invocation::{Body as ReplyBody, BodyStream};
@@ -20,7 +20,7 @@ pub enum AnswerBody {
     /// The answer of a router's handler.
     Routed(axum::body::Body),
     /// An answer that counts for its user's quotas until it has ended.
-    Counted(Box<AnswerBody>, Admitted),
+    Counted(Box<AnswerBody>, QuotaPermit),
 }
 
 impl AnswerBody {

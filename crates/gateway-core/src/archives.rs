@@ -8,9 +8,9 @@ use protocol::Space;
 use protocol::package::Archive;
 
 use crate::error::Error;
-use crate::shared::Shared;
+use crate::shared::GatewayState;
 
-impl Shared {
+impl GatewayState {
     /// The store of zip archives, unless the node was built without one.
     pub fn packages(&self) -> Result<&Packages, Error> {
         let packages = self.catalog().packages();

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use actors::invoker::Failed;
+use actors::invoker::FailedInvocation;
 use axum::response::IntoResponse;
-use config::store::retry::Contended;
+use config::store::retry::ContentionError;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
-use limits::{Exceeded, RateLimitStatus};
+use limits::{LimitExceeded, RateLimitStatus};
 use protocol::{Component, Effect, ErrorCode, Failure, Function};
 
 use crate::headers;
@@ -48,7 +48,7 @@ const CALL_FAILED_WITH: [(&str, &str); 3] = [
 
 /// The format of an API's error bodies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Shape {
+pub enum ErrorFormat {
     /// `{"error","code","component","node","invocation"}`.
     Functions,
     /// `{"errors":[{"message"}]}` and a newline, as Event Gateway.
@@ -381,7 +381,7 @@ impl Error {
     }
 
     /// The caller exceeded a limit.
-    pub fn exceeded(exceeded: &Exceeded) -> Self {
+    pub fn exceeded(exceeded: &LimitExceeded) -> Self {
         Self::from(Failure::from(exceeded)).rate_limit_status(exceeded.rate_limit_status.as_ref())
     }
 
@@ -396,7 +396,7 @@ impl Error {
     }
 
     /// A function did not answer an event. The reason is logged, and not sent to the client.
-    pub fn function_call(failed: Failed) -> Self {
+    pub fn function_call(failed: FailedInvocation) -> Self {
         let mut failure = failed.failure;
         let is_refused = failure.effect == Effect::Refused;
         let status = match failure.code {
@@ -460,8 +460,8 @@ fn call_failed(failure: &Failure) -> &'static str {
     known.map_or(CALL_FAILED, |(_, message)| message)
 }
 
-impl From<Contended> for Error {
-    fn from(error: Contended) -> Self {
+impl From<ContentionError> for Error {
+    fn from(error: ContentionError) -> Self {
         Self::refused(StatusCode::CONFLICT, ErrorCode::Conflict, error.to_string())
     }
 }

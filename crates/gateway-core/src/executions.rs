@@ -3,7 +3,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use actors::invoker;
-use events::executions::{self, Options, Start};
+use events::executions::{self, Options, StartTime};
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
 use protocol::execution::{Status, check_group};
 use protocol::{ExecutionId, Qualifier, Space, api, destination};
@@ -12,9 +12,9 @@ use serde_json::value::RawValue;
 use tracing::Instrument;
 
 use crate::answer_body::AnswerBody;
-use crate::error::{Error, Shape};
+use crate::error::{Error, ErrorFormat};
 use crate::headers;
-use crate::shared::Shared;
+use crate::shared::GatewayState;
 use crate::spans::open_span;
 
 const PREFER: HeaderName = HeaderName::from_static("prefer");
@@ -30,7 +30,7 @@ const KEY_LEN_MAX: usize = 255;
 
 /// The options of an asynchronous invocation.
 #[derive(Debug, Default, PartialEq)]
-pub struct Wanted {
+pub struct AsyncOptions {
     /// Whether the header `Prefer` asked for it, which the response confirms.
     is_preferred: bool,
     options: Options,
@@ -45,7 +45,7 @@ struct Fields {
     group: Option<String>,
 }
 
-impl Wanted {
+impl AsyncOptions {
     /// Reads the options of an asynchronous invocation; `None` for a synchronous one. Adds a warning for each ignored option.
     ///
     /// # Errors
@@ -113,9 +113,9 @@ impl Wanted {
             }
         }
         let start = match (delay_seconds, not_before_ms) {
-            (None, None) => Start::Now,
+            (None, None) => StartTime::Now,
             (Some(seconds), None) => match Duration::try_from_secs_f64(seconds) {
-                Ok(delay) => Start::After(delay),
+                Ok(delay) => StartTime::After(delay),
                 Err(_) => {
                     let why = format!(
                         "delay_seconds is {seconds}, expected a number of seconds, 0 or more"
@@ -124,7 +124,7 @@ impl Wanted {
                 }
             },
             (None, Some(millis)) => match UNIX_EPOCH.checked_add(Duration::from_millis(millis)) {
-                Some(moment) => Start::At(moment),
+                Some(moment) => StartTime::At(moment),
                 None => {
                     let why =
                         format!("not_before_ms is {millis}, expected milliseconds since 1970");
@@ -217,24 +217,24 @@ fn check_synchronous(
 /// Queues an asynchronous invocation and answers that it is accepted. The caller has resolved the qualifier, so that an unknown
 /// version or alias is refused now; the version that runs is chosen at delivery.
 pub(crate) async fn answer(
-    shared: &Shared,
+    shared: &GatewayState,
     (request, qualifier): (invoker::Request, Option<Qualifier>),
-    wanted: &Wanted,
+    wanted: &AsyncOptions,
     fields: &HeaderMap,
 ) -> Response<AnswerBody> {
     let id = request.id.clone();
     let space = request.space.clone();
     match submit(shared, (request, qualifier), wanted, fields).await {
         Ok((execution, status)) => accepted(&space, execution, status, wanted.is_preferred),
-        Err(error) => error.answer(Shape::Functions, &id, shared.node.name()),
+        Err(error) => error.answer(ErrorFormat::Functions, &id, shared.node.name()),
     }
 }
 
 /// Checks an asynchronous invocation against its function and the settings, and stores nothing.
 pub(crate) fn check(
-    shared: &Shared,
+    shared: &GatewayState,
     request: &invoker::Request,
-    wanted: &Wanted,
+    wanted: &AsyncOptions,
 ) -> Result<(), Error> {
     executions::check(&shared.emitter, request, wanted.options.start).map_err(Error::from)
 }
@@ -244,9 +244,9 @@ pub(crate) fn check(
 /// # Errors
 /// When it is refused.
 pub async fn submit(
-    shared: &Shared,
+    shared: &GatewayState,
     (mut request, qualifier): (invoker::Request, Option<Qualifier>),
-    wanted: &Wanted,
+    wanted: &AsyncOptions,
     fields: &HeaderMap,
 ) -> Result<(ExecutionId, Option<Status>), Error> {
     let span = open_span(shared, &mut request, fields);
@@ -323,7 +323,7 @@ pub fn idempotency_key(fields: &HeaderMap) -> Result<Option<String>, Error> {
 mod tests {
     use super::*;
 
-    fn read(given: &[(&'static str, &str)], body: &str) -> Result<Option<Wanted>, Error> {
+    fn read(given: &[(&'static str, &str)], body: &str) -> Result<Option<AsyncOptions>, Error> {
         let pairs = given.iter().map(|(name, value)| {
             let name = HeaderName::from_static(name);
             (name, value.parse().unwrap())
@@ -332,7 +332,7 @@ mod tests {
         body["function_name"] = "f".into();
         let text = body.to_string();
         let parsed: api::InvokeBody<'_> = serde_json::from_str(&text).unwrap();
-        Wanted::read(&pairs.collect(), &parsed.request, &mut Vec::new())
+        AsyncOptions::read(&pairs.collect(), &parsed.request, &mut Vec::new())
     }
 
     fn check_preference(value: &str, expected: bool) {
@@ -401,11 +401,14 @@ mod tests {
             let wanted = read(&[("prefer", RESPOND_ASYNC)], body)?.unwrap();
             Ok::<_, Error>(wanted.options.start)
         };
-        let after = |seconds| Start::After(Duration::from_secs(seconds));
-        assert_eq!(start("{}").unwrap(), Start::Now);
+        let after = |seconds| StartTime::After(Duration::from_secs(seconds));
+        assert_eq!(start("{}").unwrap(), StartTime::Now);
         assert_eq!(start(r#"{"delay_seconds":60}"#).unwrap(), after(60));
         let moment = UNIX_EPOCH + Duration::from_millis(5);
-        assert_eq!(start(r#"{"not_before_ms":5}"#).unwrap(), Start::At(moment));
+        assert_eq!(
+            start(r#"{"not_before_ms":5}"#).unwrap(),
+            StartTime::At(moment)
+        );
         for (body, expected) in [
             (r#"{"delay_seconds":-1}"#, "delay_seconds is -1"),
             (r#"{"delay_seconds":"1"}"#, "invalid type: string"),

@@ -14,7 +14,7 @@ use utoipa::openapi::path::{HttpMethod, Operation};
 use utoipa_axum::PathItemExt;
 use utoipa_axum::router::UtoipaMethodRouter;
 
-use crate::shared::Shared;
+use crate::shared::GatewayState;
 
 /// Like `utoipa_axum::routes!`: takes the handlers of one path, and returns the argument for `OpenApiRouter::routes`.
 #[macro_export]
@@ -30,17 +30,17 @@ macro_rules! routes {
 }
 
 /// The schemas, descriptions and handlers of one path.
-pub type Routes = UtoipaMethodRouter<Arc<Shared>>;
+pub type Routes = UtoipaMethodRouter<Arc<GatewayState>>;
 
 type ResponseFuture = BoxFuture<'static, Response>;
 
 /// A handler whose type does not depend on its function.
 #[derive(Clone)]
-pub struct BoxedHandler(Arc<dyn Fn(Request, Arc<Shared>) -> ResponseFuture + Send + Sync>);
+pub struct BoxedHandler(Arc<dyn Fn(Request, Arc<GatewayState>) -> ResponseFuture + Send + Sync>);
 
 impl BoxedHandler {
     /// Wraps an async function that axum accepts as a handler.
-    pub fn new<T>(handler: impl Handler<T, Arc<Shared>, Future = ResponseFuture>) -> Self {
+    pub fn new<T>(handler: impl Handler<T, Arc<GatewayState>, Future = ResponseFuture>) -> Self {
         Self(Arc::new(move |request, shared| {
             handler.clone().call(request, shared)
         }))
@@ -61,10 +61,10 @@ impl BoxedHandler {
     }
 }
 
-impl Handler<(), Arc<Shared>> for BoxedHandler {
+impl Handler<(), Arc<GatewayState>> for BoxedHandler {
     type Future = ResponseFuture;
 
-    fn call(self, request: Request, shared: Arc<Shared>) -> ResponseFuture {
+    fn call(self, request: Request, shared: Arc<GatewayState>) -> ResponseFuture {
         (self.0)(request, shared)
     }
 }

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use actors::invoker::Failed;
+use actors::invoker::FailedInvocation;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, header};
 use limits::RateLimitStatus;
@@ -166,7 +166,7 @@ pub fn is_preflight(method: &Method, fields: &HeaderMap) -> bool {
 }
 
 /// Adds headers that say where a failed call went, how long it took, and how its rate limit stands.
-pub fn describe_failed(fields: &mut HeaderMap, failed: &Failed) {
+pub fn describe_failed(fields: &mut HeaderMap, failed: &FailedInvocation) {
     // A call that was refused before it was routed, such as one of an unknown function, has no route.
     if failed.is_forwarded || failed.phases.route.is_some() {
         fields.insert(ROUTE, route(failed.is_forwarded));

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use accounts::{Caller, Scope};
-use actors::invoker::{self, Completed, Failed};
+use actors::invoker::{self, CompletedInvocation, FailedInvocation};
 use base64::Engine;
 use bytes::Bytes;
 use http::request::Parts;
@@ -20,9 +20,9 @@ use serde_json::value::RawValue;
 use tracing::{Instrument, Span};
 
 use crate::answer_body::AnswerBody;
-use crate::error::{Error, Shape};
-use crate::executions::{self, Wanted};
-use crate::shared::Shared;
+use crate::error::{Error, ErrorFormat};
+use crate::executions::{self, AsyncOptions};
+use crate::shared::GatewayState;
 use crate::spans::{note_failure, open_span};
 use crate::{access, body, headers, qualified, warnings};
 
@@ -56,14 +56,14 @@ struct ParsedInvokeRequest {
 
 /// Answers `POST /invoke`.
 pub async fn answer(
-    shared: &Shared,
+    shared: &GatewayState,
     id: &InvocationId,
     parts: &Parts,
     body: &mut Incoming,
     caller: CallerIdentity,
 ) -> Response<AnswerBody> {
     let fields = &parts.headers;
-    let fail = |error: &Error| error.answer(Shape::Functions, id, shared.node.name());
+    let fail = |error: &Error| error.answer(ErrorFormat::Functions, id, shared.node.name());
     // Taken before the body is read, so that an overloaded node does not buffer requests that it cannot run.
     let Ok(_permit) = shared.in_flight.try_acquire() else {
         body::discard(fields, body).await;
@@ -105,13 +105,13 @@ pub async fn answer(
 /// Reads a request, checks its caller, and resolves its qualifier. Also returns the options of an asynchronous one, and adds
 /// warnings to `ignored`.
 fn prepare(
-    shared: &Shared,
+    shared: &GatewayState,
     id: &InvocationId,
     parts: &Parts,
     body: Bytes,
     caller: &CallerIdentity,
     ignored: &mut Vec<String>,
-) -> Result<(ParsedInvokeRequest, Option<Box<Wanted>>), Error> {
+) -> Result<(ParsedInvokeRequest, Option<Box<AsyncOptions>>), Error> {
     let fields = &parts.headers;
     let body = body::plain(fields, body, &shared.limits)?;
     let mut sent = parse_body(&body, ignored)?;
@@ -123,7 +123,7 @@ fn prepare(
     if let CallerIdentity::Function(_, chain) = caller {
         request.trace.chain.clone_from(chain);
     }
-    let wanted = Wanted::read(fields, &sent, ignored)?;
+    let wanted = AsyncOptions::read(fields, &sent, ignored)?;
     if let Some(qualifier) = &parsed.qualifier {
         resolve_version(shared, request, qualifier, fields)?;
     }
@@ -138,7 +138,7 @@ fn query_warning(uri: &Uri) -> Option<String> {
 
 /// Sets the version that a qualifier selects. A call of `$LATEST` leaves the release of its caller.
 fn resolve_version(
-    shared: &Shared,
+    shared: &GatewayState,
     request: &mut invoker::Request,
     qualifier: &Qualifier,
     fields: &HeaderMap,
@@ -180,7 +180,7 @@ impl CallerIdentity {
     }
 
     /// Checks that the caller may call functions of a space.
-    fn check(&self, shared: &Shared, space: &Space) -> Result<(), Error> {
+    fn check(&self, shared: &GatewayState, space: &Space) -> Result<(), Error> {
         match self {
             Self::Client(Some(caller)) => access::may(caller, space, Scope::Invoke),
             Self::Function(function_space, _)
@@ -195,9 +195,9 @@ impl CallerIdentity {
 
 /// Counts an invocation, and makes its response.
 fn respond(
-    shared: &Shared,
+    shared: &GatewayState,
     id: &InvocationId,
-    outcome: &Result<Completed, Box<Failed>>,
+    outcome: &Result<CompletedInvocation, Box<FailedInvocation>>,
     span: &Span,
 ) -> Response<AnswerBody> {
     shared.invocations.record(outcome);
@@ -214,7 +214,7 @@ fn respond(
             response
         }
         Err(failure) => {
-            let failed = Failed {
+            let failed = FailedInvocation {
                 failure,
                 is_forwarded: completed.is_forwarded,
                 phases: completed.phases,
@@ -323,7 +323,12 @@ fn explain(body: &[u8]) -> Error {
     }
 }
 
-fn fail(shared: &Shared, id: &InvocationId, failed: &Failed, span: &Span) -> Response<AnswerBody> {
+fn fail(
+    shared: &GatewayState,
+    id: &InvocationId,
+    failed: &FailedInvocation,
+    span: &Span,
+) -> Response<AnswerBody> {
     let Failure {
         code,
         component,
@@ -337,14 +342,14 @@ fn fail(shared: &Shared, id: &InvocationId, failed: &Failed, span: &Span) -> Res
         tracing::debug!(invocation = %id, %code, %component, message, "invocation failed");
     }
     let error = Error::from(failed.failure.clone());
-    let mut response = error.answer(Shape::Functions, id, shared.node.name());
+    let mut response = error.answer(ErrorFormat::Functions, id, shared.node.name());
     headers::describe_failed(response.headers_mut(), failed);
     response
 }
 
 /// The function's result as the member `result`: JSON as it is, other text as a string, other bytes as base64 with the
 /// member `encoding`, an empty body as null.
-fn answer_body(completed: &Completed) -> Result<AnswerBody, Failure> {
+fn answer_body(completed: &CompletedInvocation) -> Result<AnswerBody, Failure> {
     let body = completed.reply.body.expect_whole();
     if body.is_empty() {
         return Ok(wrap(Bytes::from_static(b"null")));

@@ -28,8 +28,8 @@ pub mod warnings;
 
 pub use answer_body::AnswerBody;
 pub use audit::AuditNote;
-pub use error::{AwsKind, Error, OtherService, Shape};
-pub use extract::{Query, Segments};
+pub use error::{AwsKind, Error, ErrorFormat, OtherService};
+pub use extract::{PathParams, Query};
 pub use machines::Machines;
 pub use node::Node;
-pub use shared::{InFlight, Propagate, RenderMetrics, Shared};
+pub use shared::{GatewayState, InFlight, RenderMetrics, TracePropagator};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use actors::invoker::{Completed, Failed};
+use actors::invoker::{CompletedInvocation, FailedInvocation};
 use foldhash::HashMap;
 use metrics::{Counter, Histogram};
 use parking_lot::RwLock;
@@ -70,7 +70,7 @@ impl InvocationMeters {
     }
 
     /// Records an invocation that has ended, with the time of its phases.
-    pub fn record(&self, outcome: &Result<Completed, Box<Failed>>) {
+    pub fn record(&self, outcome: &Result<CompletedInvocation, Box<FailedInvocation>>) {
         let (start, phases) = match outcome {
             Ok(completed) => (Some(completed.start), &completed.phases),
             Err(failed) => (None, &failed.phases),

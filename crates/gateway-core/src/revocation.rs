@@ -18,7 +18,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::answer_body::AnswerBody;
 use crate::error::Error;
-use crate::shared::Shared;
+use crate::shared::GatewayState;
 
 /// The time between two checks of a credential.
 pub const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -43,7 +43,7 @@ impl fmt::Debug for Interactive {
 
 /// Passes a streamed response on while the caller's credential lasts and `authorize` accepts it. Then the response is cut.
 pub fn guard(
-    shared: &Arc<Shared>,
+    shared: &Arc<GatewayState>,
     caller: Caller,
     authorize: Authorize,
     mut response: Response<AnswerBody>,
@@ -75,7 +75,7 @@ pub fn guard(
 }
 
 /// Waits until a caller has lost its access, and returns the reason.
-async fn revoked(shared: Arc<Shared>, caller: Caller, checks: Vec<Authorize>) -> Failure {
+async fn revoked(shared: Arc<GatewayState>, caller: Caller, checks: Vec<Authorize>) -> Failure {
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let current = match &shared.accounts {

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use accounts::Accounts;
-use actors::invoker::Completed;
+use actors::invoker::CompletedInvocation;
 use backups::Backups;
 use catalog::Catalog;
 use config::settings::LambdaSettings;
@@ -29,16 +29,16 @@ use crate::headers;
 use crate::machines::Machines;
 use crate::meters::{EventMeters, InvocationMeters};
 use crate::node::Node;
-use crate::shares::{Holder, SharePermit, Shares};
+use crate::shares::{ShareOwner, SharePermit, Shares};
 
 /// Renders the metrics in the format of Prometheus.
 pub type RenderMetrics = Arc<dyn Fn() -> String + Send + Sync>;
 
 /// Makes a span the child of the trace that a request names, and returns the trace context to forward.
-pub type Propagate = Arc<dyn Fn(&HeaderMap, &Span) -> TraceContext + Send + Sync>;
+pub type TracePropagator = Arc<dyn Fn(&HeaderMap, &Span) -> TraceContext + Send + Sync>;
 
 /// The state that the three APIs of a node share.
-pub struct Shared {
+pub struct GatewayState {
     pub node: Arc<dyn Node>,
     /// Schemes and ports of the functions, events and config API.
     pub places: [(&'static str, u16); 3],
@@ -67,7 +67,7 @@ pub struct Shared {
     pub lambda: LambdaSettings,
     /// One permit for each client invocation that may be in flight.
     pub in_flight: Semaphore,
-    pub propagate: Option<Propagate>,
+    pub propagate: Option<TracePropagator>,
     pub render_metrics: RenderMetrics,
     pub invocations: InvocationMeters,
     pub events: EventMeters,
@@ -95,7 +95,7 @@ pub struct Shared {
     pub closing: CancellationToken,
 }
 
-impl Shared {
+impl GatewayState {
     /// The monitor, unless the edge was built without one.
     pub fn monitor(&self) -> Result<&Arc<Monitor>, Error> {
         self.monitor.get().ok_or_else(Error::plain_not_found)
@@ -136,7 +136,7 @@ impl Shared {
     /// When the holder has its part, or all holders have theirs.
     pub fn enter_call(
         &self,
-        holder: impl FnOnce() -> Option<Holder>,
+        holder: impl FnOnce() -> Option<ShareOwner>,
     ) -> Result<SharePermit, Error> {
         let is_busy = || self.in_flight.available_permits() <= self.limits.in_flight_max / 2;
         if self.requires_token && is_busy() {
@@ -180,12 +180,16 @@ impl Shared {
     }
 
     /// Adds the headers that say where and how an invocation ran.
-    pub fn describe(&self, fields: &mut HeaderMap, completed: &Completed) {
+    pub fn describe(&self, fields: &mut HeaderMap, completed: &CompletedInvocation) {
         self.description(fields, completed).insert_into(fields);
     }
 
     /// Does the same for a response whose headers nothing reads any more: the returned lines go into its extensions.
-    pub fn description(&self, fields: &mut HeaderMap, completed: &Completed) -> FieldLines {
+    pub fn description(
+        &self,
+        fields: &mut HeaderMap,
+        completed: &CompletedInvocation,
+    ) -> FieldLines {
         let mut lines = FieldLines::default();
         match completed.node != *self.node.name() {
             true => lines.push(&headers::NODE, &headers::text(&completed.node)),
@@ -209,7 +213,7 @@ impl Shared {
     pub fn description_for_visitor(
         &self,
         fields: &mut HeaderMap,
-        completed: &Completed,
+        completed: &CompletedInvocation,
         has_debug_headers: bool,
     ) -> FieldLines {
         if has_debug_headers {
@@ -222,19 +226,19 @@ impl Shared {
     }
 }
 
-impl fmt::Debug for Shared {
+impl fmt::Debug for GatewayState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Shared").finish_non_exhaustive()
+        f.debug_struct("GatewayState").finish_non_exhaustive()
     }
 }
 
 /// A permit of `limits.in_flight_max` that borrows nothing, given back when it is dropped.
 #[derive(Debug)]
-pub struct InFlight(Arc<Shared>);
+pub struct InFlight(Arc<GatewayState>);
 
 impl InFlight {
-    /// Takes over a permit of [`Shared::enter_in_flight`].
-    pub fn new(shared: &Arc<Shared>, permit: SemaphorePermit<'_>) -> Self {
+    /// Takes over a permit of [`GatewayState::enter_in_flight`].
+    pub fn new(shared: &Arc<GatewayState>, permit: SemaphorePermit<'_>) -> Self {
         permit.forget();
         Self(Arc::clone(shared))
     }

@@ -43,13 +43,13 @@ pub struct SharedLimit {
 
 #[derive(Debug, Default)]
 struct Counts {
-    holders: HashMap<Holder, usize>,
+    holders: HashMap<ShareOwner, usize>,
     total: usize,
 }
 
 /// Whom a request counts for.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub enum Holder {
+pub enum ShareOwner {
     User(String),
     /// The instances of a space, and its visitors without a credential.
     Space(String),
@@ -59,7 +59,7 @@ pub enum Holder {
 
 /// Counts a request until it is dropped. The default counts nothing.
 #[derive(Debug, Default)]
-pub struct SharePermit(Option<Box<(Arc<SharedLimit>, Holder)>>);
+pub struct SharePermit(Option<Box<(Arc<SharedLimit>, ShareOwner)>>);
 
 impl Shares {
     pub fn new(limits: &LimitsSettings) -> Self {
@@ -110,7 +110,7 @@ impl Shares {
             counted_address(address)
         );
         self.visitors
-            .enter_up_to(Holder::Visitor(name), (capacity / 2).max(1))
+            .enter_up_to(ShareOwner::Visitor(name), (capacity / 2).max(1))
     }
 
     /// Counts a WebSocket to a function of a space.
@@ -120,7 +120,7 @@ impl Shares {
     pub fn enter_websocket(&self, space: &Space) -> Result<SharePermit, Error> {
         let entered = self
             .websockets
-            .enter(Some(Holder::Space(space.to_string())));
+            .enter(Some(ShareOwner::Space(space.to_string())));
         entered.map_err(|error| match error.code() {
             ErrorCode::Overloaded => Error::too_many_websockets(self.websockets.total_max),
             _ => error,
@@ -128,7 +128,7 @@ impl Shares {
     }
 }
 
-impl Holder {
+impl ShareOwner {
     /// `None` for an admin.
     pub fn of(caller: &Caller) -> Option<Self> {
         (!caller.is_admin()).then(|| match caller.user_id() {
@@ -152,7 +152,7 @@ impl SharedLimit {
     ///
     /// # Errors
     /// When the holder has its part, or all holders have theirs.
-    pub fn enter(self: &Arc<Self>, holder: Option<Holder>) -> Result<SharePermit, Error> {
+    pub fn enter(self: &Arc<Self>, holder: Option<ShareOwner>) -> Result<SharePermit, Error> {
         let Some(holder) = holder else {
             return Ok(SharePermit::default());
         };
@@ -161,7 +161,7 @@ impl SharedLimit {
 
     fn enter_up_to(
         self: &Arc<Self>,
-        holder: Holder,
+        holder: ShareOwner,
         holder_max: usize,
     ) -> Result<SharePermit, Error> {
         let mut counts = self.counts.lock();
@@ -171,9 +171,9 @@ impl SharedLimit {
             .is_some_and(|count| *count >= holder_max)
         {
             let (kind, name) = match &holder {
-                Holder::User(id) => ("user", id),
-                Holder::Space(name) => ("space", name),
-                Holder::Visitor(name) => ("client", name),
+                ShareOwner::User(id) => ("user", id),
+                ShareOwner::Space(name) => ("space", name),
+                ShareOwner::Visitor(name) => ("client", name),
             };
             return Err(Error::share_used(&format!("{kind} {name}"), self.what));
         }
@@ -270,13 +270,13 @@ mod tests {
     #[test]
     fn users_leave_live_streams_for_others_and_for_admins() {
         let live = Shares::new(&LimitsSettings::default()).live;
-        let enter = |user: usize| live.enter(Some(Holder::User(user.to_string())));
+        let enter = |user: usize| live.enter(Some(ShareOwner::User(user.to_string())));
         let mut held: Vec<_> = (0..32).map(|_| enter(0).unwrap()).collect();
         assert_eq!(enter(0).unwrap_err().code(), ErrorCode::RateLimited);
         held.extend((1..).map_while(|user| enter(user).ok()));
         assert_eq!(held.len(), 192);
         assert_eq!(enter(1).unwrap_err().code(), ErrorCode::Overloaded);
-        assert!(live.enter(Holder::of(&Caller::operator())).is_ok());
+        assert!(live.enter(ShareOwner::of(&Caller::operator())).is_ok());
         drop(held);
         assert!(live.counts.lock().holders.is_empty() && live.counts.lock().total == 0);
     }

@@ -8,10 +8,14 @@ use protocol::ErrorCode;
 use protocol::invocation::{Chain, TraceContext};
 use tracing::Span;
 
-use crate::shared::Shared;
+use crate::shared::GatewayState;
 
 /// Opens the span of an invocation if traces are recorded, and sets the trace context that the request forwards.
-pub fn open_span(shared: &Shared, request: &mut invoker::Request, fields: &HeaderMap) -> Span {
+pub fn open_span(
+    shared: &GatewayState,
+    request: &mut invoker::Request,
+    fields: &HeaderMap,
+) -> Span {
     let chain = request.trace.chain.take();
     let Some(propagate) = &shared.propagate else {
         request.trace = incoming_trace(fields, chain);

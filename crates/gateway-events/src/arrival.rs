@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use actors::calls::HttpRequest;
 use bytes::Bytes;
-use gateway_core::{Error, Shared, body, headers};
+use gateway_core::{Error, GatewayState, body, headers};
 use http::header;
 use http::request::Parts;
 use protocol::event::cloudevents::{self, Mode};
-use protocol::event::{self, DEFAULT_DATA_TYPE, Encoded, HttpData, Payload};
+use protocol::event::{self, DEFAULT_DATA_TYPE, EncodedEvent, HttpData, Payload};
 use protocol::invocation::{Call, Chain};
 use protocol::{Event, Function, InvocationId};
 
@@ -99,14 +99,18 @@ impl Arrival {
     }
 
     /// Notifies the subscribers of received events.
-    pub(crate) fn notify_received(&self, shared: &Shared, event: &Event) {
+    pub(crate) fn notify_received(&self, shared: &GatewayState, event: &Event) {
         let headers = || event_headers(&self.parts.headers);
         let path = self.target.event_path();
         shared.emitter.received(&path, event, headers);
     }
 
     /// The unchanged request, for a function with the format `raw`. A function that gets no headers gets the body decompressed.
-    pub(crate) fn as_sent(&self, shared: &Shared, function: &Function) -> Result<Encoded, Error> {
+    pub(crate) fn as_sent(
+        &self,
+        shared: &GatewayState,
+        function: &Function,
+    ) -> Result<EncodedEvent, Error> {
         let fields = &self.parts.headers;
         let payload = match function.takes_compressed_data() {
             true => self.body.clone(),
@@ -114,7 +118,7 @@ impl Arrival {
         };
         let target = self.parts.uri.path_and_query();
         let target = target.map_or("/", |target| target.as_str());
-        Ok(Encoded {
+        Ok(EncodedEvent {
             payload,
             content_type: self.content_type().unwrap_or_default().to_owned(),
             call: Call {

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use actors::calls::HttpRequest;
-use actors::invoker::{self, Completed, Failed};
-use gateway_core::{Error, Shared, spans};
+use actors::invoker::{self, CompletedInvocation, FailedInvocation};
+use gateway_core::{Error, GatewayState, spans};
 use http::HeaderMap;
-use protocol::event::Encoded;
+use protocol::event::EncodedEvent;
 use protocol::invocation::{Body, Chain, TraceContext};
 use protocol::{Event, Failure, FunctionId, InvocationId, Phases, Space, Version};
 use tokio::time::Instant;
@@ -18,7 +18,7 @@ pub(crate) mod streamed;
 
 /// One call of a function for an event.
 pub(crate) struct FunctionCall<'a> {
-    pub(crate) shared: &'a Shared,
+    pub(crate) shared: &'a GatewayState,
     pub(crate) id: &'a InvocationId,
     /// The headers of the client's request, for its trace context.
     pub(crate) fields: &'a HeaderMap,
@@ -58,7 +58,7 @@ impl<'a> Cause<'a> {
 impl FunctionCall<'_> {
     /// The error for the client when a plugin refused the call. Notifies the subscribers of failed calls as well.
     pub(crate) fn refused(&self, failure: Failure) -> Error {
-        self.failed(Failed {
+        self.failed(FailedInvocation {
             failure,
             is_forwarded: false,
             phases: Phases::default(),
@@ -70,16 +70,16 @@ impl FunctionCall<'_> {
     ///
     /// # Errors
     /// The error for the client; the cause is in the log.
-    pub(crate) async fn run(&self, encoded: Encoded) -> Result<Completed, Error> {
+    pub(crate) async fn run(&self, encoded: EncodedEvent) -> Result<CompletedInvocation, Error> {
         self.run_for(encoded, None).await
     }
 
     /// Like [`Self::run`]; `http` is the visitor's request, for the list of calls.
     pub(crate) async fn run_for(
         &self,
-        encoded: Encoded,
+        encoded: EncodedEvent,
         http: Option<HttpRequest<'_>>,
-    ) -> Result<Completed, Error> {
+    ) -> Result<CompletedInvocation, Error> {
         let emitter = &self.shared.emitter;
         if let Some(event) = self.cause.event() {
             emitter.invoking(self.space, self.function_id, event);
@@ -98,7 +98,7 @@ impl FunctionCall<'_> {
         outcome.map_err(|failed| self.failed(*failed))
     }
 
-    fn failed(&self, failed: Failed) -> Error {
+    fn failed(&self, failed: FailedInvocation) -> Error {
         let failure = &failed.failure;
         let emitter = &self.shared.emitter;
         if let Some(event) = self.cause.event() {
@@ -111,15 +111,18 @@ impl FunctionCall<'_> {
     }
 
     /// Calls the function without notifying anybody.
-    pub(crate) async fn invoke(&self, encoded: Encoded) -> Result<Completed, Box<Failed>> {
+    pub(crate) async fn invoke(
+        &self,
+        encoded: EncodedEvent,
+    ) -> Result<CompletedInvocation, Box<FailedInvocation>> {
         self.invoke_for(encoded, None).await
     }
 
     async fn invoke_for(
         &self,
-        encoded: Encoded,
+        encoded: EncodedEvent,
         http: Option<HttpRequest<'_>>,
-    ) -> Result<Completed, Box<Failed>> {
+    ) -> Result<CompletedInvocation, Box<FailedInvocation>> {
         let begun = Instant::now();
         let mut request = invoker::Request {
             id: self.id.clone(),

@@ -2,7 +2,7 @@
 
 use events::emit::Emission;
 use gateway_core::access::named_space;
-use gateway_core::{AnswerBody, Error, Shared, warnings};
+use gateway_core::{AnswerBody, Error, GatewayState, warnings};
 use http::{Method, Response, StatusCode};
 use protocol::event::cloudevents::{self, Mode};
 use protocol::event::{self, Event};
@@ -14,7 +14,7 @@ use crate::{invoke, queueing, response};
 
 /// Answers an event that the `Event` header names.
 pub(crate) async fn answer(
-    shared: &Shared,
+    shared: &GatewayState,
     id: &InvocationId,
     arrival: &Arrival,
     name: String,
@@ -42,7 +42,7 @@ pub(crate) async fn answer(
 
 /// Answers a request that carries CloudEvents.
 pub(crate) async fn answer_cloud_events(
-    shared: &Shared,
+    shared: &GatewayState,
     id: &InvocationId,
     arrival: &Arrival,
     mode: Mode,
@@ -69,7 +69,7 @@ pub(crate) async fn answer_cloud_events(
 }
 
 async fn answer_batch(
-    shared: &Shared,
+    shared: &GatewayState,
     id: &InvocationId,
     arrival: &Arrival,
     events: &mut [Event],
@@ -121,7 +121,7 @@ pub(crate) fn check_method(method: &Method) -> Result<(), Error> {
 
 /// Answers an emitted event.
 pub(crate) async fn take(
-    shared: &Shared,
+    shared: &GatewayState,
     id: &InvocationId,
     arrival: &Arrival,
     mut event: Event,

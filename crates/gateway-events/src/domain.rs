@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use catalog::registry::HostDomains;
 use gateway_core::client::Client;
-use gateway_core::{AnswerBody, Error, Shared, body, headers, qualified};
+use gateway_core::{AnswerBody, Error, GatewayState, body, headers, qualified};
 use http::request::Parts;
 use http::{HeaderValue, Method, Response, StatusCode, header};
 use http1::server::Incoming;
@@ -43,7 +43,7 @@ struct Callee<'a> {
 
 impl DomainLookup {
     /// `None` unless the host of the request has a domain and is not reserved. Runs for every request to the events listener.
-    pub fn of(shared: &Shared, parts: &Parts) -> Option<Self> {
+    pub fn of(shared: &GatewayState, parts: &Parts) -> Option<Self> {
         if !shared.node.has_domains() {
             return None;
         }
@@ -65,7 +65,7 @@ impl DomainLookup {
     /// Answers a challenge, if the cluster is ordering a certificate with it.
     pub async fn answer_challenge(
         &self,
-        shared: &Shared,
+        shared: &GatewayState,
         token: &str,
     ) -> Option<Response<AnswerBody>> {
         let proof = shared
@@ -79,7 +79,7 @@ impl DomainLookup {
     }
 
     /// Redirects a client without TLS to `listen.https`, if the host has a certificate. The client is in the request's extensions.
-    pub fn redirect(&self, shared: &Shared, parts: &Parts) -> Option<Response<AnswerBody>> {
+    pub fn redirect(&self, shared: &GatewayState, parts: &Parts) -> Option<Response<AnswerBody>> {
         let (host, port) = (self.0.host(), shared.https_port?);
         if parts.extensions.get::<Client>()?.is_https {
             return None;
@@ -144,7 +144,7 @@ impl DomainLookup {
 /// # Errors
 /// When the call is refused or fails.
 pub async fn answer_domain(
-    shared: &Arc<Shared>,
+    shared: &Arc<GatewayState>,
     id: &InvocationId,
     domain: &Domain,
     parts: Parts,
@@ -213,7 +213,7 @@ fn refuse_grpc() -> Response<AnswerBody> {
 impl<'a> Callee<'a> {
     /// Verifies the token, chooses the version, and asks the authorizer.
     async fn choose(
-        shared: &Shared,
+        shared: &GatewayState,
         id: &InvocationId,
         domain: &'a Domain,
         parts: &Parts,
@@ -229,7 +229,7 @@ impl<'a> Callee<'a> {
     }
 
     /// `None` if this node has loaded the domain before its function or alias.
-    fn resolve(shared: &Shared, domain: &'a Domain, parts: &Parts) -> Option<Self> {
+    fn resolve(shared: &GatewayState, domain: &'a Domain, parts: &Parts) -> Option<Self> {
         let (registry, space, id) = (shared.node.registry(), &domain.space, &domain.function_id);
         let version = match &domain.alias {
             Some(alias) => {
@@ -250,7 +250,7 @@ impl<'a> Callee<'a> {
     /// Calls the authorizer with the head of the request. The function has the time that it leaves.
     async fn authorize(
         &self,
-        shared: &Shared,
+        shared: &GatewayState,
         id: &InvocationId,
         authorizer: &FunctionId,
         parts: &Parts,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use gateway_core::{AnswerBody, Error, Shared, headers};
+use gateway_core::{AnswerBody, Error, GatewayState, headers};
 use http::request::Parts;
 use http::{HeaderMap, Response, header};
 use protocol::event::lambda_proxy::IamCaller;
@@ -32,7 +32,7 @@ pub struct UrlLookup {
 
 impl UrlLookup {
     /// `None` unless the host of the request is that of a function URL.
-    pub fn of(shared: &Shared, parts: &Parts) -> Option<Box<Self>> {
+    pub fn of(shared: &GatewayState, parts: &Parts) -> Option<Box<Self>> {
         let url = find(shared, &url_id(shared, parts)?);
         let rules = url.as_ref().ok().and_then(|url| url.cors.as_ref());
         let is_preflight = rules.is_some() && headers::is_preflight(&parts.method, &parts.headers);
@@ -72,7 +72,7 @@ impl UrlCall<'_> {
     /// When the call is refused or fails.
     pub async fn answer(
         self,
-        shared: &Arc<Shared>,
+        shared: &Arc<GatewayState>,
         id: &InvocationId,
         parts: Parts,
     ) -> Result<Response<AnswerBody>, Error> {
@@ -93,7 +93,7 @@ impl UrlCall<'_> {
 }
 
 /// The id in the host of a request, if that is the host of a function URL. Runs for every request to the events listener.
-fn url_id(shared: &Shared, parts: &Parts) -> Option<String> {
+fn url_id(shared: &GatewayState, parts: &Parts) -> Option<String> {
     let host = match parts.uri.authority() {
         Some(authority) => authority.as_str().as_bytes(),
         None => parts.headers.get(header::HOST)?.as_bytes(),
@@ -108,7 +108,7 @@ fn url_id(shared: &Shared, parts: &Parts) -> Option<String> {
     is_url.then(|| String::from_utf8_lossy(id).to_ascii_lowercase())
 }
 
-fn find(shared: &Shared, url_id: &str) -> Result<Arc<FunctionUrl>, Error> {
+fn find(shared: &GatewayState, url_id: &str) -> Result<Arc<FunctionUrl>, Error> {
     if shared.closing.is_cancelled() {
         return Err(Error::draining());
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use catalog::Registry;
 use gateway_core::access::named_space;
-use gateway_core::{AnswerBody, Error, Shared, warnings};
+use gateway_core::{AnswerBody, Error, GatewayState, warnings};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode};
 use protocol::event::Payload;
@@ -19,7 +19,7 @@ use crate::{jwt, plugins, response};
 
 /// Answers an `http` event.
 pub(crate) async fn answer(
-    shared: &Shared,
+    shared: &GatewayState,
     id: &InvocationId,
     arrival: &mut Arrival,
 ) -> Result<Response<AnswerBody>, Error> {
@@ -124,7 +124,7 @@ fn not_found(registry: &Registry, parts: &Parts, space: Option<&Space>, path: &s
 
 /// Passes a request to the plugins and subscribers of received events. Returns its body after their changes.
 async fn announce(
-    shared: &Shared,
+    shared: &GatewayState,
     id: &InvocationId,
     arrival: &mut Arrival,
 ) -> Result<Payload, Error> {
@@ -139,7 +139,7 @@ async fn announce(
     Ok(payload)
 }
 
-fn read_payload(shared: &Shared, arrival: &Arrival) -> Result<Payload, Error> {
+fn read_payload(shared: &GatewayState, arrival: &Arrival) -> Result<Payload, Error> {
     match arrival.payload() {
         // The function decides about malformed JSON.
         Err(_) if is_taken_as_sent(shared, arrival) => {
@@ -149,7 +149,7 @@ fn read_payload(shared: &Shared, arrival: &Arrival) -> Result<Payload, Error> {
     }
 }
 
-fn is_taken_as_sent(shared: &Shared, arrival: &Arrival) -> bool {
+fn is_taken_as_sent(shared: &GatewayState, arrival: &Arrival) -> bool {
     let (parts, registry) = (&arrival.parts, shared.node.registry());
     named_space(&parts.headers)
         .is_ok_and(|space| has_raw_route(shared, &registry, parts, &arrival.target, space.as_ref()))
@@ -158,7 +158,7 @@ fn is_taken_as_sent(shared: &Shared, arrival: &Arrival) -> bool {
 /// Whether the function that would answer a request as an `http` event takes it as it was sent. The weights of an alias are
 /// ignored, so that equal requests are of the same kind.
 pub(crate) fn has_raw_route(
-    shared: &Shared,
+    shared: &GatewayState,
     registry: &Registry,
     parts: &Parts,
     target: &Target,
@@ -179,7 +179,7 @@ pub(crate) fn has_raw_route(
 
 /// The subscription that would answer a request as an `http` event.
 pub(crate) fn route_of(
-    shared: &Shared,
+    shared: &GatewayState,
     registry: &Registry,
     parts: &Parts,
     target: &Target,
@@ -216,7 +216,7 @@ fn routed_method<'a>(parts: &'a Parts, requested: Option<&HeaderValue>) -> Cow<'
 
 /// Answers a preflight, unless the function gets it like any other request.
 fn answer_preflight(
-    shared: &Shared,
+    shared: &GatewayState,
     arrival: &Arrival,
     matched: Option<&(Arc<Subscription>, Params)>,
     rules: Option<&Rules<'_, String>>,

@@ -1,7 +1,7 @@
 //! `invoke` events: runs one function, and responds with the body of its result alone.
 
 use gateway_core::executions::IDEMPOTENCY_KEY;
-use gateway_core::{AnswerBody, Error, Shared, headers, qualified, warnings};
+use gateway_core::{AnswerBody, Error, GatewayState, headers, qualified, warnings};
 use http::{HeaderMap, Response};
 use protocol::{Event, InvocationId, Qualifier, Space};
 
@@ -11,7 +11,7 @@ use crate::{dispatch, response};
 
 /// Answers an `invoke` event. The function must have a subscription for it, on exactly this path.
 pub(crate) async fn answer(
-    shared: &Shared,
+    shared: &GatewayState,
     id: &InvocationId,
     arrival: &Arrival,
     event: Event,
@@ -39,7 +39,7 @@ pub(crate) async fn answer(
 }
 
 async fn run(
-    shared: &Shared,
+    shared: &GatewayState,
     id: &InvocationId,
     arrival: &Arrival,
     mut event: Event,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use gateway_core::access::bearer;
-use gateway_core::{AnswerBody, Error, Shared};
+use gateway_core::{AnswerBody, Error, GatewayState};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use oidc::VerifiedToken;
@@ -22,7 +22,7 @@ pub(crate) struct AdmittedRoute {
 
 /// The token of a request for the route that it has now. Routes may have changed while its body was read.
 pub(crate) async fn token_for_route(
-    shared: &Shared,
+    shared: &GatewayState,
     route: Option<&Arc<Subscription>>,
     parts: &Parts,
 ) -> Result<Option<Arc<VerifiedToken>>, Error> {
@@ -38,7 +38,7 @@ pub(crate) async fn token_for_route(
 
 /// Verifies the bearer token of a request, if one is required.
 pub(crate) async fn verify(
-    shared: &Shared,
+    shared: &GatewayState,
     required: Option<&JwtRequirement>,
     fields: &HeaderMap,
 ) -> Result<Option<Arc<VerifiedToken>>, Error> {
@@ -49,7 +49,7 @@ pub(crate) async fn verify(
     // The function might read a second one, which nobody has verified.
     let only = values.next().filter(|_| values.next().is_none());
     let error = match only.and_then(|value| bearer(value.as_bytes())) {
-        None => Error::jwt_needed(),
+        None => Error::jwt_required(),
         Some(token) => match shared
             .verifier
             .verify(token, &required.issuer, &required.audience)

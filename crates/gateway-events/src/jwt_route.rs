@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use gateway_core::access::named_space;
-use gateway_core::{Error, Shared, headers};
+use gateway_core::{Error, GatewayState, headers};
 use http::HeaderValue;
 use http::request::Parts;
 use protocol::{Space, Subscription};
@@ -19,7 +19,7 @@ pub struct JwtRoute(Arc<Subscription>);
 
 impl JwtRoute {
     /// The route of a request, if it requires a token. Runs for every request to the events API.
-    pub fn of(shared: &Shared, parts: &Parts) -> Option<Self> {
+    pub fn of(shared: &GatewayState, parts: &Parts) -> Option<Self> {
         let registry = shared.node.registry();
         if !registry.subscriptions.has_jwt_routes()
             || cors::preflight_method(&parts.method, &parts.headers).is_some()
@@ -49,10 +49,10 @@ impl JwtRoute {
     ///
     /// # Errors
     /// When it is missing or invalid, or lacks a scope.
-    pub async fn admit(self, shared: &Shared, parts: &mut Parts) -> Result<(), Error> {
+    pub async fn admit(self, shared: &GatewayState, parts: &mut Parts) -> Result<(), Error> {
         let token = verify(shared, self.0.jwt.as_deref(), &parts.headers)
             .await?
-            .ok_or_else(Error::jwt_needed)?;
+            .ok_or_else(Error::jwt_required)?;
         if shared.requires_token
             && parts
                 .headers

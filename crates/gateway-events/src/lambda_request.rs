@@ -4,10 +4,10 @@ use std::borrow::Cow;
 use std::net::{IpAddr, Ipv4Addr};
 
 use bytes::Bytes;
-use gateway_core::Shared;
+use gateway_core::GatewayState;
 use gateway_core::client::Client;
 use http::Version;
-use protocol::event::Encoded;
+use protocol::event::EncodedEvent;
 use protocol::event::lambda_proxy::{Format, Request, Stage};
 use protocol::invocation::Call;
 use protocol::{Event, Subscription};
@@ -32,10 +32,10 @@ const SEPARATE_HEADERS: [&str; 4] = [
 pub(crate) fn encode(
     format: Format,
     arrival: &Arrival,
-    shared: &Shared,
+    shared: &GatewayState,
     (subscription, event): (&Subscription, &Event),
     authorization: Option<&Value>,
-) -> Encoded {
+) -> EncodedEvent {
     let request = match subscription.is_http() {
         true => Request {
             route: Some(&subscription.path),
@@ -50,7 +50,7 @@ pub(crate) fn encode(
         stage: metadata.map(Stage::of_metadata).unwrap_or_default(),
         ..request
     };
-    Encoded {
+    EncodedEvent {
         payload: format.encode(&request),
         content_type: "application/json".to_owned(),
         call: Call::default(),
@@ -59,7 +59,11 @@ pub(crate) fn encode(
 
 impl Arrival {
     /// The request without a route, with the headers that AWS's gateways add.
-    pub(crate) fn as_lambda_request<'a>(&'a self, shared: &'a Shared, id: &'a str) -> Request<'a> {
+    pub(crate) fn as_lambda_request<'a>(
+        &'a self,
+        shared: &'a GatewayState,
+        id: &'a str,
+    ) -> Request<'a> {
         let fields = &self.parts.headers;
         let mut headers = passed_headers(fields, &self.target.host).to_pairs();
         for name in SEPARATE_HEADERS {

@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use events::emit::About;
+use events::emit::SystemEventDetails;
 use events::plugins::{EventSubject, read_data};
-use gateway_core::{Error, Shared};
+use gateway_core::{Error, GatewayState};
 use http::header::{self, HeaderName};
 use http::{HeaderMap, HeaderValue};
 use plugins::{Mode, Stage, Subject};
@@ -23,7 +23,7 @@ use crate::request_headers::{connection_options, event_headers, is_event_header}
 struct RequestSubject<'a> {
     arrival: &'a mut Arrival,
     event: &'a mut Event,
-    about: About<'a>,
+    about: SystemEventDetails<'a>,
 }
 
 /// The result of the plugins that run before a call.
@@ -41,7 +41,7 @@ impl Arrival {
     /// When a plugin refuses an event.
     pub(crate) async fn run_received_plugins(
         &self,
-        shared: &Shared,
+        shared: &GatewayState,
         events: &mut [Event],
     ) -> Result<(), Error> {
         let plugins = shared.emitter.plugins();
@@ -52,7 +52,7 @@ impl Arrival {
         let headers = event_headers(&self.parts.headers);
         let run = async {
             for event in events {
-                let about = About::Received {
+                let about = SystemEventDetails::Received {
                     path: &path,
                     headers: headers.clone(),
                 };
@@ -70,7 +70,7 @@ impl Arrival {
 /// # Errors
 /// When a plugin refuses the request.
 pub(crate) async fn run_received_plugins(
-    shared: &Shared,
+    shared: &GatewayState,
     id: &InvocationId,
     arrival: &mut Arrival,
     payload: &mut Payload,
@@ -80,7 +80,7 @@ pub(crate) async fn run_received_plugins(
         return Ok(());
     }
     let path = arrival.target.event_path();
-    let about = About::Received {
+    let about = SystemEventDetails::Received {
         path: &path,
         headers: event_headers(&arrival.parts.headers),
     };
@@ -100,7 +100,7 @@ pub(crate) async fn run_received_plugins(
 
 /// Runs the plugins before a call is made for a request. They may change copies of the request and of its event.
 pub(crate) async fn run_invoking_plugins(
-    shared: &Shared,
+    shared: &GatewayState,
     arrival: &Arrival,
     event: &Event,
     space: &Space,
@@ -115,7 +115,7 @@ pub(crate) async fn run_invoking_plugins(
     }
     let mut changed = Box::new((arrival.clone(), event.clone()));
     let (arrival, event) = &mut *changed;
-    let about = About::invoking(space, function_id);
+    let about = SystemEventDetails::invoking(space, function_id);
     let outcome = match event.event_type.as_str() {
         event::HTTP | HTTP_REQUEST => {
             let mut subject = RequestSubject {

@@ -4,7 +4,7 @@
 //! CloudEvents and headers named `Event` too. Events win on the path `/`, and where a subscription to the event has the path.
 
 use catalog::Registry;
-use gateway_core::Shared;
+use gateway_core::GatewayState;
 use gateway_core::access::named_space;
 use http::Method;
 use http::request::Parts;
@@ -22,7 +22,7 @@ use crate::{http_event, typed};
 ///
 /// # Errors
 /// When the headers declare CloudEvents in an unsupported format, and no route takes the request.
-pub(crate) fn decide(shared: &Shared, parts: &Parts) -> Result<Kind, Invalid> {
+pub(crate) fn decide(shared: &GatewayState, parts: &Parts) -> Result<Kind, Invalid> {
     if parts.extensions.get::<AdmittedRoute>().is_some() {
         return Ok(Kind::Http);
     }
@@ -34,7 +34,11 @@ pub(crate) fn decide(shared: &Shared, parts: &Parts) -> Result<Kind, Invalid> {
 }
 
 /// Whether a subscription on the path of a request is for one of its CloudEvents.
-pub(crate) fn carries_subscribed_event(shared: &Shared, arrival: &Arrival, mode: Mode) -> bool {
+pub(crate) fn carries_subscribed_event(
+    shared: &GatewayState,
+    arrival: &Arrival,
+    mode: Mode,
+) -> bool {
     let events = match (mode, arrival.plain_body()) {
         (Mode::Batch, Ok(body)) => {
             cloudevents::read_batch(body, arrival.received_at_ms).unwrap_or_default()
@@ -48,7 +52,7 @@ pub(crate) fn carries_subscribed_event(shared: &Shared, arrival: &Arrival, mode:
 }
 
 /// The kind of a request that declares an event, if a route changes it. `declared` is `None` for an invalid event.
-fn kind_on_route(shared: &Shared, parts: &Parts, declared: Option<&Kind>) -> Option<Kind> {
+fn kind_on_route(shared: &GatewayState, parts: &Parts, declared: Option<&Kind>) -> Option<Kind> {
     let target = Target::of(&parts.uri, &parts.headers).ok()?;
     let space = named_space(&parts.headers).ok()?;
     let (space, registry) = (space.as_ref(), shared.node.registry());

@@ -4,9 +4,9 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use actors::calls::HttpRequest;
-use actors::invoker::{self, Completed};
+use actors::invoker::{self, CompletedInvocation};
 use bytes::Bytes;
-use gateway_core::{AnswerBody, Error, Shared, body, headers, spans};
+use gateway_core::{AnswerBody, Error, GatewayState, body, headers, spans};
 use http::request::Parts;
 use http::{HeaderMap, Method, Response, header};
 use http1::server::{FieldLines, Incoming};
@@ -48,7 +48,7 @@ pub(crate) struct ProxyTarget<'a> {
 
 /// A request without its body.
 struct ProxyRequest<'a> {
-    shared: &'a Arc<Shared>,
+    shared: &'a Arc<GatewayState>,
     id: &'a InvocationId,
     parts: &'a Parts,
     target: &'a ProxyTarget<'a>,
@@ -56,7 +56,7 @@ struct ProxyRequest<'a> {
 
 /// Sends a request to a function as the client sent it. Takes the in-flight permit, and discards the body if it refuses.
 pub(crate) async fn forward(
-    shared: &Arc<Shared>,
+    shared: &Arc<GatewayState>,
     id: &InvocationId,
     parts: &Parts,
     mut body: Incoming,
@@ -105,7 +105,7 @@ impl ProxyRequest<'_> {
     }
 
     /// The node's own headers. Those of rate limits go into `fields`.
-    fn description(&self, fields: &mut HeaderMap, completed: &Completed) -> FieldLines {
+    fn description(&self, fields: &mut HeaderMap, completed: &CompletedInvocation) -> FieldLines {
         (self.shared).description_for_visitor(fields, completed, self.target.has_debug_headers)
     }
 
@@ -136,7 +136,7 @@ impl ProxyRequest<'_> {
         &self,
         payload: Bytes,
         stream: Option<RequestStream>,
-    ) -> Result<Completed, Error> {
+    ) -> Result<CompletedInvocation, Error> {
         let (shared, target, fields) = (self.shared, self.target, &self.parts.headers);
         let content_type = fields.get(header::CONTENT_TYPE);
         let content_type = content_type.and_then(|value| value.to_str().ok());

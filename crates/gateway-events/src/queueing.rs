@@ -3,7 +3,7 @@
 use events::emit::Emission;
 use events::event_keys::{self, EventKey};
 use gateway_core::executions::{IDEMPOTENCY_KEY, idempotency_key};
-use gateway_core::{Error, Shared};
+use gateway_core::{Error, GatewayState};
 use protocol::Space;
 
 use crate::arrival::Arrival;
@@ -13,7 +13,7 @@ use crate::arrival::Arrival;
 /// # Errors
 /// When they are not accepted, or the key is invalid or was sent with another body.
 pub(crate) async fn queue(
-    shared: &Shared,
+    shared: &GatewayState,
     arrival: &Arrival,
     emissions: &[Emission<'_>],
     space: Option<&Space>,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use gateway_core::access::named_space;
-use gateway_core::{AnswerBody, Error, Shape, Shared, body};
+use gateway_core::{AnswerBody, Error, ErrorFormat, GatewayState, body};
 use http::request::Parts;
 use http::{HeaderMap, Method, Response};
 use http1::server::Incoming;
@@ -20,7 +20,7 @@ use crate::{cors, custom, http_event, precedence, response};
 
 /// Answers a request. `is_trusted` says whether its credential was checked, which is not so for a preflight.
 pub async fn answer(
-    shared: &Arc<Shared>,
+    shared: &Arc<GatewayState>,
     id: &InvocationId,
     parts: Parts,
     mut body: Incoming,
@@ -29,7 +29,7 @@ pub async fn answer(
     // Only a preflight is answered without a credential, since it runs no function.
     if !is_trusted && cors::preflight_method(&parts.method, &parts.headers).is_none() {
         body::discard(&parts.headers, &mut body).await;
-        return Error::unauthorized().answer(Shape::EventGateway, id, shared.node.name());
+        return Error::unauthorized().answer(ErrorFormat::EventGateway, id, shared.node.name());
     }
     let kind = precedence::decide(shared, &parts);
     // The page that emitted a custom event may read the response, whatever the outcome.
@@ -51,8 +51,8 @@ pub async fn answer(
             Err(Error::invalid(error.to_string()))
         }
     };
-    let mut response =
-        answered.unwrap_or_else(|error| error.answer(Shape::EventGateway, id, shared.node.name()));
+    let mut response = answered
+        .unwrap_or_else(|error| error.answer(ErrorFormat::EventGateway, id, shared.node.name()));
     if !fields.is_empty() {
         response.headers_mut().extend(fields);
     }
@@ -71,7 +71,7 @@ pub fn route_path(parts: &Parts) -> Option<String> {
 }
 
 async fn read_and_answer(
-    shared: &Arc<Shared>,
+    shared: &Arc<GatewayState>,
     id: &InvocationId,
     parts: Parts,
     mut body: Incoming,
@@ -117,7 +117,7 @@ async fn read_and_answer(
 
 /// Answers a request with an event whose method only typed subscriptions accept. Without such a subscription it is a plain request.
 async fn answer_typed(
-    shared: &Shared,
+    shared: &GatewayState,
     id: &InvocationId,
     mut arrival: Arrival,
     mode: Mode,
@@ -141,7 +141,7 @@ async fn answer_typed(
 
 /// Answers CloudEvents that were sent to the path of a route. Without a subscription to one of them it is a plain request.
 async fn answer_on_route(
-    shared: &Shared,
+    shared: &GatewayState,
     id: &InvocationId,
     mut arrival: Arrival,
     mode: Mode,

@@ -26,7 +26,7 @@ pub(crate) enum Malformed {
     Object,
     /// AWS would not accept it.
     #[error(transparent)]
-    OfLambda(#[from] lambda_proxy::Malformed),
+    OfLambda(#[from] lambda_proxy::MalformedResponse),
 }
 
 /// The format of a function's responses to requests.

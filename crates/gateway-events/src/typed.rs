@@ -5,10 +5,10 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use actors::invoker::Completed;
+use actors::invoker::CompletedInvocation;
 use catalog::Registry;
 use events::emit::Emission;
-use gateway_core::{AnswerBody, Error, Shared, qualified, warnings};
+use gateway_core::{AnswerBody, Error, GatewayState, qualified, warnings};
 use http::{HeaderMap, Method, Response, StatusCode};
 use protocol::event::Payload;
 use protocol::event::cloudevents::{self, Mode};
@@ -30,7 +30,7 @@ use crate::response::{self, AnswerFormat};
 
 /// A request whose event typed subscriptions may get.
 pub(crate) struct TypedRequest<'a> {
-    pub(crate) shared: &'a Shared,
+    pub(crate) shared: &'a GatewayState,
     pub(crate) id: &'a InvocationId,
     pub(crate) arrival: &'a Arrival,
     pub(crate) registry: &'a Registry,
@@ -56,7 +56,7 @@ struct Callee<'a> {
 
 impl<'a> TypedRequest<'a> {
     pub(crate) fn new(
-        shared: &'a Shared,
+        shared: &'a GatewayState,
         id: &'a InvocationId,
         arrival: &'a Arrival,
         registry: &'a Registry,
@@ -376,7 +376,7 @@ impl<'a> TypedRequest<'a> {
     fn respond(
         &self,
         subscription: &Subscription,
-        completed: Completed,
+        completed: CompletedInvocation,
         format: AnswerFormat,
         fields: HeaderMap,
     ) -> Result<Response<AnswerBody>, Error> {
@@ -391,7 +391,7 @@ impl<'a> TypedRequest<'a> {
 
     fn check_token(&self, subscription: &Subscription) -> Result<(), Error> {
         if subscription.jwt.is_some() && self.token.is_none() {
-            return Err(Error::jwt_needed());
+            return Err(Error::jwt_required());
         }
         Ok(())
     }
@@ -401,7 +401,7 @@ impl<'a> TypedRequest<'a> {
         subscription: &Subscription,
         event: &Event,
         authorizer_event: Option<&Event>,
-    ) -> Result<(Completed, AnswerFormat), Error> {
+    ) -> Result<(CompletedInvocation, AnswerFormat), Error> {
         self.check_token(subscription)?;
         let admitted = match self.has_authorizer(subscription) {
             // Boxed, to keep the future of requests without an authorizer small.

@@ -6,9 +6,9 @@ use accounts::Scope;
 use axum::Json;
 use axum::body::Bytes;
 use axum::response::{IntoResponse, Response};
-use catalog::{Expected, VersionError, Versioned};
+use catalog::{AliasPrecondition, VersionError, Versioned};
 use config::retry_on_conflict;
-use gateway_core::{Error, Query, Segments};
+use gateway_core::{Error, PathParams, Query};
 use http::StatusCode;
 use protocol::version::{LATEST, Target};
 use protocol::{Alias, AliasName, Qualifier, Version};
@@ -146,7 +146,7 @@ fn version_text(alias: &Alias) -> String {
     ),
 )]
 pub(crate) async fn create(
-    Segments(name): Segments<String>,
+    PathParams(name): PathParams<String>,
     context: Context,
     body: Bytes,
 ) -> Result<Response, Error> {
@@ -169,7 +169,7 @@ pub(crate) async fn create(
         previous: None,
     };
     let catalog = context.catalog();
-    let written = catalog.set_alias(alias, Expected::Absent).await;
+    let written = catalog.set_alias(alias, AliasPrecondition::Absent).await;
     let written = written.map_err(|error| refused(error, &context, &named))?;
     Ok((
         StatusCode::CREATED,
@@ -193,7 +193,7 @@ pub(crate) async fn create(
     ),
 )]
 pub(crate) async fn update(
-    Segments((name, alias)): Segments<(String, String)>,
+    PathParams((name, alias)): PathParams<(String, String)>,
     context: Context,
     body: Bytes,
 ) -> Result<Json<Value>, Error> {
@@ -220,7 +220,7 @@ pub(crate) async fn update(
             alias.description = Some(text.clone()).filter(|text| !text.is_empty());
         }
         match catalog
-            .set_alias(alias, Expected::At(stored.revision))
+            .set_alias(alias, AliasPrecondition::At(stored.revision))
             .await
         {
             Ok(written) => return Ok(Json(alias_json(&context, &written.stored))),
@@ -243,7 +243,7 @@ pub(crate) async fn update(
     ),
 )]
 pub(crate) async fn get(
-    Segments((name, alias)): Segments<(String, String)>,
+    PathParams((name, alias)): PathParams<(String, String)>,
     context: Context,
 ) -> Result<Json<Value>, Error> {
     context.may(Scope::Read)?;
@@ -278,7 +278,7 @@ pub(crate) struct AliasFilter {
     ),
 )]
 pub(crate) async fn list(
-    Segments(name): Segments<String>,
+    PathParams(name): PathParams<String>,
     Query(filter): Query<AliasFilter>,
     Query(page): Query<Page>,
     context: Context,
@@ -315,7 +315,7 @@ pub(crate) async fn list(
     ),
 )]
 pub(crate) async fn delete(
-    Segments((name, alias)): Segments<(String, String)>,
+    PathParams((name, alias)): PathParams<(String, String)>,
     context: Context,
 ) -> Result<StatusCode, Error> {
     context.may(Scope::Write)?;

@@ -1,7 +1,7 @@
 //! Reads and changes the record that holds the settings attached to a function, its versions and its aliases.
 
 use catalog::Versioned;
-use catalog::attached::Attached;
+use catalog::attached::AttachedSetting;
 use gateway_core::Error;
 use protocol::Function;
 
@@ -37,9 +37,9 @@ pub(crate) async fn change(
 /// Removes the settings of a version or an alias that was deleted.
 pub(crate) async fn forget(context: &Context, named: &Named) -> Result<(), Error> {
     let kinds = [
-        Attached::Policy,
-        Attached::Provisioned,
-        Attached::RuntimeUpdates,
+        AttachedSetting::Policy,
+        AttachedSetting::Provisioned,
+        AttachedSetting::RuntimeUpdates,
     ];
     let (function, qualifier) = (named.unqualified(), named.qualifier.as_ref());
     let stored = read(context, &function).await?;

@@ -5,7 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use blob_store::CheckedArchive;
 use bytes::Bytes;
 use gateway_core::body::EdgeLimits;
-use gateway_core::{AwsKind, Error, Shared};
+use gateway_core::{AwsKind, Error, GatewayState};
 use http::Method;
 use http::request::Parts;
 use protocol::Function;
@@ -142,7 +142,7 @@ pub(crate) fn sha256(archive: &Archive) -> String {
 }
 
 /// The limits for the body of a request that may have a `ZipFile`; `None` for other requests.
-pub(crate) fn upload_limits(shared: &Shared, parts: &Parts) -> Option<EdgeLimits> {
+pub(crate) fn upload_limits(shared: &GatewayState, parts: &Parts) -> Option<EdgeLimits> {
     let path = parts.uri.path();
     let is_upload = match parts.method {
         Method::POST => path == "/2015-03-31/functions" || path.starts_with("/2018-10-31/layers/"),
@@ -162,7 +162,7 @@ pub(crate) fn upload_limits(shared: &Shared, parts: &Parts) -> Option<EdgeLimits
 }
 
 /// The error for a `ZipFile` over the limit.
-pub(crate) fn too_large(shared: &Shared) -> Error {
+pub(crate) fn too_large(shared: &GatewayState) -> Error {
     match shared.packages() {
         Ok(packages) => {
             let max = packages.settings().upload_max.as_u64();
@@ -175,7 +175,7 @@ pub(crate) fn too_large(shared: &Shared) -> Error {
     }
 }
 
-async fn decode(shared: &Shared, encoded: String, within: &str) -> Result<Bytes, Error> {
+async fn decode(shared: &GatewayState, encoded: String, within: &str) -> Result<Bytes, Error> {
     let decoded = shared
         .tasks
         .spawn_blocking(move || STANDARD.decode(encoded));

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use accounts::{Caller, Scope};
 use axum::extract::FromRequestParts;
 use catalog::Catalog;
-use gateway_core::{Error, InFlight, Shared, access};
+use gateway_core::{Error, GatewayState, InFlight, access};
 use http::request::Parts;
 use protocol::{FunctionId, InvocationId, Space};
 
@@ -24,7 +24,7 @@ pub struct LambdaCaller {
 /// What every operation needs of its request.
 #[derive(Debug, Clone)]
 pub(crate) struct Context {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<GatewayState>,
     pub(crate) id: InvocationId,
     pub(crate) caller: Caller,
     /// The space of everything that the request names.
@@ -38,7 +38,11 @@ pub(crate) struct Context {
 }
 
 impl Context {
-    pub(crate) fn new(id: &InvocationId, verified: LambdaCaller, shared: &Arc<Shared>) -> Self {
+    pub(crate) fn new(
+        id: &InvocationId,
+        verified: LambdaCaller,
+        shared: &Arc<GatewayState>,
+    ) -> Self {
         let settings = &shared.lambda;
         let is_region = |text: &&str| {
             let is_plain = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';

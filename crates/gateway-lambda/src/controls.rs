@@ -3,7 +3,7 @@
 use accounts::Scope;
 use axum::Json;
 use axum::body::Bytes;
-use catalog::attached::Attached;
+use catalog::attached::AttachedSetting;
 use gateway_core::Error;
 use http::StatusCode;
 use protocol::function::LAMBDA_HOPS_MAX;
@@ -39,8 +39,14 @@ const RUNTIME_UPDATES: Choice = Choice {
     member: "UpdateRuntimeOn",
     default: "Auto",
     other: "FunctionUpdate",
-    is_other: |function, qualifier| Attached::RuntimeUpdates.get(function, qualifier).is_some(),
-    set: |function, qualifier, other| Attached::RuntimeUpdates.set(function, qualifier, other),
+    is_other: |function, qualifier| {
+        AttachedSetting::RuntimeUpdates
+            .get(function, qualifier)
+            .is_some()
+    },
+    set: |function, qualifier, other| {
+        AttachedSetting::RuntimeUpdates.set(function, qualifier, other)
+    },
 };
 
 /// Read the code signing configuration of a function (AWS Lambda's `GetFunctionCodeSigningConfig`).

@@ -6,7 +6,7 @@ use axum::extract::{FromRequestParts, State};
 use axum::response::Response;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use gateway_core::{AwsKind, Error, Segments, Shared};
+use gateway_core::{AwsKind, Error, GatewayState, PathParams};
 use http::request::Parts;
 use http::uri::Authority;
 use protocol::Space;
@@ -25,7 +25,7 @@ impl Endpoint {
     /// The URL of an archive.
     pub(crate) async fn location(
         &self,
-        shared: &Shared,
+        shared: &GatewayState,
         space: &Space,
         archive: Archive,
     ) -> Result<String, Error> {
@@ -42,11 +42,14 @@ impl Endpoint {
     }
 }
 
-impl FromRequestParts<Arc<Shared>> for Endpoint {
+impl FromRequestParts<Arc<GatewayState>> for Endpoint {
     type Rejection = Error;
 
     /// The headers need no trust: the URL only goes back to their sender.
-    async fn from_request_parts(parts: &mut Parts, shared: &Arc<Shared>) -> Result<Self, Error> {
+    async fn from_request_parts(
+        parts: &mut Parts,
+        shared: &Arc<GatewayState>,
+    ) -> Result<Self, Error> {
         let header = |name: &str| parts.headers.get(name)?.to_str().ok();
         let [(scheme, port), ..] = shared.places;
         let scheme = header("x-forwarded-proto")
@@ -73,8 +76,8 @@ impl FromRequestParts<Arc<Shared>> for Endpoint {
     responses((status = 200, description = "The archive", content(("application/zip")))),
 )]
 pub(crate) async fn get(
-    State(shared): State<Arc<Shared>>,
-    Segments(token): Segments<String>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams(token): PathParams<String>,
 ) -> Result<Response, Error> {
     let denied = || {
         Error::aws(

@@ -7,7 +7,7 @@ use actors::invoker::Request;
 use axum::Json;
 use axum::body::{Body, Bytes};
 use axum::response::Response;
-use gateway_core::{AwsKind, Error, Query, Segments, Shared, headers, routes};
+use gateway_core::{AwsKind, Error, GatewayState, PathParams, Query, headers, routes};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use protocol::version::LATEST;
 use protocol::{ExecutionId, Qualifier};
@@ -15,7 +15,10 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
-use workflows::{CallbackAction, Checkpoint, Notify, Refusal, Start, Status, execution_id_of};
+use workflows::{
+    CallbackAction, Checkpoint, CompletionOptions, StartOptions, Status, TransitionError,
+    execution_id_of,
+};
 
 use crate::answer_headers::{EXECUTED_VERSION, FUNCTION_ERROR};
 use crate::context::Context;
@@ -34,7 +37,7 @@ const PAGE_LEN: usize = 100;
 const PAGE_LEN_MAX: usize = 1_000;
 
 /// The routes of the nine operations.
-pub(crate) fn routes() -> OpenApiRouter<Arc<Shared>> {
+pub(crate) fn routes() -> OpenApiRouter<Arc<GatewayState>> {
     OpenApiRouter::new()
         .routes(routes!(checkpoint))
         .routes(routes!(state))
@@ -118,12 +121,12 @@ pub(crate) async fn invoke(
     let head = workflows
         .start(
             &request,
-            Start {
+            StartOptions {
                 name,
                 not_before: None,
-                notify: Notify {
+                notify: CompletionOptions {
                     qualifier,
-                    ..Notify::default()
+                    ..CompletionOptions::default()
                 },
             },
         )
@@ -179,7 +182,7 @@ pub(crate) fn require_no_name(fields: &HeaderMap) -> Result<(), Error> {
 )]
 async fn checkpoint(
     context: Context,
-    Segments(arn): Segments<String>,
+    PathParams(arn): PathParams<String>,
     body: Bytes,
 ) -> Result<Json<Value>, Error> {
     context.may(Scope::Invoke)?;
@@ -219,7 +222,7 @@ struct StateQuery {
 )]
 async fn state(
     context: Context,
-    Segments(arn): Segments<String>,
+    PathParams(arn): PathParams<String>,
     Query(query): Query<StateQuery>,
 ) -> Result<Json<Value>, Error> {
     context.may(Scope::Read)?;
@@ -251,7 +254,7 @@ async fn state(
 )]
 async fn succeed(
     context: Context,
-    Segments(id): Segments<String>,
+    PathParams(id): PathParams<String>,
     body: Bytes,
 ) -> Result<Json<Value>, Error> {
     send(&context, &id, CallbackAction::succeed(&body)).await
@@ -269,7 +272,7 @@ async fn succeed(
 )]
 async fn fail(
     context: Context,
-    Segments(id): Segments<String>,
+    PathParams(id): PathParams<String>,
     body: Bytes,
 ) -> Result<Json<Value>, Error> {
     send(&context, &id, CallbackAction::fail(&body)).await
@@ -284,14 +287,17 @@ async fn fail(
     params(("callback" = String, Path, description = "The id of the callback")),
     responses((status = 200, description = "The callback is still open", body = Value), (status = 404, description = "There is no such callback")),
 )]
-async fn heartbeat(context: Context, Segments(id): Segments<String>) -> Result<Json<Value>, Error> {
+async fn heartbeat(
+    context: Context,
+    PathParams(id): PathParams<String>,
+) -> Result<Json<Value>, Error> {
     send(&context, &id, Ok(CallbackAction::Heartbeat)).await
 }
 
 async fn send(
     context: &Context,
     id: &str,
-    action: Result<CallbackAction, Refusal>,
+    action: Result<CallbackAction, TransitionError>,
 ) -> Result<Json<Value>, Error> {
     context.may(Scope::Invoke)?;
     let (workflows, action) = (
@@ -300,14 +306,14 @@ async fn send(
     );
     match workflows.callback(&context.space, id, &action).await {
         Ok(()) => Ok(Json(json!({}))),
-        Err(error @ workflows::Error::Refused(Refusal::CallbackEnded(_))) => {
+        Err(error @ workflows::Error::Refused(TransitionError::CallbackEnded(_))) => {
             Err(Error::aws(AwsKind::CallbackTimeout, error.to_string()))
         }
         Err(error) => Err(error.into()),
     }
 }
 
-fn refused(refusal: Refusal) -> Error {
+fn refused(refusal: TransitionError) -> Error {
     workflows::Error::from(refusal).into()
 }
 

@@ -2,7 +2,7 @@
 
 use accounts::Scope;
 use axum::extract::FromRequestParts;
-use gateway_core::{Error, Segments};
+use gateway_core::{Error, PathParams};
 use http::Uri;
 use http::request::Parts;
 use serde::Deserialize;
@@ -48,7 +48,7 @@ impl<S: Send + Sync> FromRequestParts<S> for FunctionRequest {
     type Rejection = Error;
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Error> {
-        let Segments(name) = Segments::from_request_parts(parts, state).await?;
+        let PathParams(name) = PathParams::from_request_parts(parts, state).await?;
         let context = Context::from_request_parts(parts, state).await?;
         let uri = parts.uri.clone();
         Ok(Self { context, name, uri })

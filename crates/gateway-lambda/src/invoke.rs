@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use accounts::Scope;
-use actors::invoker::{self, Completed, Failed};
+use actors::invoker::{self, CompletedInvocation, FailedInvocation};
 use axum::body::{Body, Bytes};
 use axum::response::Response;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use gateway_core::executions::{self, Wanted};
+use gateway_core::executions::{self, AsyncOptions};
 use gateway_core::spans::{note_failure, open_span};
-use gateway_core::{AwsKind, Error, Shared, headers, qualified};
+use gateway_core::{AwsKind, Error, GatewayState, headers, qualified};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use protocol::function::Contract;
 use protocol::invocation::{AnswerRule, Call, Chain, TraceContext};
@@ -135,7 +135,7 @@ pub(crate) async fn invoke(
         }
         Kind::Event => {
             check_event_size(&request.payload, shared.lambda.event_payload_max.as_u64())?;
-            let now = Wanted::default();
+            let now = AsyncOptions::default();
             let submitted = executions::submit(shared, (request, named.qualifier), &now, &fields);
             let (execution, _) = Box::pin(submitted).await?;
             let mut response = empty(StatusCode::ACCEPTED);
@@ -297,7 +297,7 @@ pub(crate) fn request(
 }
 
 /// The ARN with the alias or `$LATEST` that a client called: the instance itself only knows its version.
-fn invoked_by_alias(shared: &Shared, named: &Named) -> Option<(String, Bytes)> {
+fn invoked_by_alias(shared: &GatewayState, named: &Named) -> Option<(String, Bytes)> {
     if matches!(named.qualifier, Some(Qualifier::Version(_))) {
         return None;
     }
@@ -337,7 +337,7 @@ async fn run(
     mut request: invoker::Request,
     fields: &HeaderMap,
 ) -> Result<Response, Error> {
-    let shared: &Shared = &context.shared;
+    let shared: &GatewayState = &context.shared;
     let is_lambda = request.call.is_some();
     let begun = Instant::now();
     let span = open_span(shared, &mut request, fields);
@@ -359,13 +359,13 @@ async fn run(
 }
 
 /// The largest answer that is not streamed: the lower of AWS's limit and this node's.
-fn answer_bytes_max(shared: &Shared) -> usize {
+fn answer_bytes_max(shared: &GatewayState) -> usize {
     let max = shared.lambda.answer_max.min(shared.limits.answer_max);
     usize::try_from(max.as_u64()).unwrap_or(usize::MAX)
 }
 
 /// AWS's error for a function whose answer is too large.
-fn answer_too_large(shared: &Shared) -> serde_json::Value {
+fn answer_too_large(shared: &GatewayState) -> serde_json::Value {
     let bytes_max = answer_bytes_max(shared);
     json!({
         "errorMessage": format!("Response payload size exceeded maximum allowed payload size ({bytes_max} bytes)."),
@@ -373,7 +373,7 @@ fn answer_too_large(shared: &Shared) -> serde_json::Value {
     })
 }
 
-fn succeeded(shared: &Shared, completed: Completed) -> Response {
+fn succeeded(shared: &GatewayState, completed: CompletedInvocation) -> Response {
     let mut fields = HeaderMap::new();
     shared.describe(&mut fields, &completed);
     let Reply {
@@ -397,8 +397,12 @@ fn succeeded(shared: &Shared, completed: Completed) -> Response {
 }
 
 /// Answers a failed call. If the function itself failed, AWS's call succeeds; other failures are errors of the service.
-fn failure(context: &Context, failed: Failed, is_lambda: bool) -> Result<Response, Error> {
-    let shared: &Shared = &context.shared;
+fn failure(
+    context: &Context,
+    failed: FailedInvocation,
+    is_lambda: bool,
+) -> Result<Response, Error> {
+    let shared: &GatewayState = &context.shared;
     let mut fields = HeaderMap::new();
     headers::describe_failed(&mut fields, &failed);
     let failure = failed.failure;

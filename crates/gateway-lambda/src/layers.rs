@@ -7,7 +7,7 @@ use accounts::Scope;
 use axum::Json;
 use axum::body::Bytes;
 use catalog::Versioned;
-use gateway_core::{AwsKind, Error, Segments, Shared, routes};
+use gateway_core::{AwsKind, Error, GatewayState, PathParams, routes};
 use http::StatusCode;
 use protocol::package::LayerVersion;
 use serde_json::{Value, json};
@@ -23,7 +23,7 @@ mod list;
 mod policy;
 
 /// The routes of layers.
-pub(crate) fn routes() -> OpenApiRouter<Arc<Shared>> {
+pub(crate) fn routes() -> OpenApiRouter<Arc<GatewayState>> {
     OpenApiRouter::new()
         .routes(routes!(list::layers))
         .routes(routes!(list::versions, publish))
@@ -46,7 +46,7 @@ pub(crate) fn routes() -> OpenApiRouter<Arc<Shared>> {
     ),
 )]
 async fn publish(
-    Segments(layer): Segments<String>,
+    PathParams(layer): PathParams<String>,
     context: Context,
     endpoint: Endpoint,
     body: Bytes,
@@ -95,7 +95,7 @@ async fn publish(
     ),
 )]
 async fn get(
-    Segments((layer, version)): Segments<(String, String)>,
+    PathParams((layer, version)): PathParams<(String, String)>,
     context: Context,
     endpoint: Endpoint,
 ) -> Result<Json<Value>, Error> {
@@ -121,7 +121,7 @@ async fn get(
     responses((status = 204, description = "Removed, or there was none")),
 )]
 async fn delete(
-    Segments((layer, version)): Segments<(String, String)>,
+    PathParams((layer, version)): PathParams<(String, String)>,
     context: Context,
 ) -> Result<StatusCode, Error> {
     context.may(Scope::Write)?;

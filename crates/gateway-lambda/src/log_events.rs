@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use accounts::Scope;
 use boxed_async::boxed_async;
-use gateway_core::{AnswerBody, AwsKind, Error, Shared};
+use gateway_core::{AnswerBody, AwsKind, Error, GatewayState};
 use http::request::Parts;
 use http::{HeaderValue, Method, Response, header};
 use monitor::Filter;
@@ -61,7 +61,7 @@ pub fn is_logs_call(parts: &Parts) -> bool {
 /// When the request is invalid, the caller's space has no such function, or a node that is up gives no complete answer.
 #[boxed_async]
 pub async fn filter_log_events(
-    shared: &Arc<Shared>,
+    shared: &Arc<GatewayState>,
     id: &InvocationId,
     body: &[u8],
     caller: LambdaCaller,

@@ -8,7 +8,7 @@ use axum::body::Bytes;
 use catalog::Versioned;
 use config::retry_on_conflict;
 use events::sources::{Queue, SqsError};
-use gateway_core::{AwsKind, Error, Query, Segments};
+use gateway_core::{AwsKind, Error, PathParams, Query};
 use http::StatusCode;
 use protocol::EventSourceMapping;
 use serde::Deserialize;
@@ -66,7 +66,7 @@ pub(crate) async fn create(
     ),
 )]
 pub(crate) async fn get(
-    Segments(uuid): Segments<String>,
+    PathParams(uuid): PathParams<String>,
     context: Context,
 ) -> Result<Json<Value>, Error> {
     context.may(Scope::Read)?;
@@ -143,7 +143,7 @@ pub(crate) async fn list(
     ),
 )]
 pub(crate) async fn update(
-    Segments(uuid): Segments<String>,
+    PathParams(uuid): PathParams<String>,
     context: Context,
     body: Bytes,
 ) -> Result<(StatusCode, Json<Value>), Error> {
@@ -172,7 +172,7 @@ pub(crate) async fn update(
     ),
 )]
 pub(crate) async fn delete(
-    Segments(uuid): Segments<String>,
+    PathParams(uuid): PathParams<String>,
     context: Context,
 ) -> Result<(StatusCode, Json<Value>), Error> {
     context.may(Scope::Write)?;

@@ -3,8 +3,8 @@
 use accounts::Scope;
 use axum::Json;
 use axum::body::Bytes;
-use catalog::attached::Attached;
-use gateway_core::{AwsKind, Error, Query, Segments};
+use catalog::attached::AttachedSetting;
+use gateway_core::{AwsKind, Error, PathParams, Query};
 use http::StatusCode;
 use protocol::Function;
 use serde::Deserialize;
@@ -149,7 +149,7 @@ pub(crate) async fn get(function: FunctionRequest) -> Result<Json<Value>, Error>
     ),
 )]
 pub(crate) async fn remove(
-    Segments((name, id)): Segments<(String, String)>,
+    PathParams((name, id)): PathParams<(String, String)>,
     Query(query): Query<Qualified>,
     Query(expected): Query<ExpectedRevision>,
     context: Context,
@@ -237,7 +237,7 @@ pub(crate) fn take_statement(sent: &mut Sent, resource: &str) -> Result<Value, E
 }
 
 fn statements(function: &Function, named: &Named) -> Vec<Value> {
-    let stored = Attached::Policy.get(function, named.qualifier.as_ref());
+    let stored = AttachedSetting::Policy.get(function, named.qualifier.as_ref());
     stored
         .and_then(|text| serde_json::from_str(text).ok())
         .unwrap_or_default()
@@ -245,7 +245,7 @@ fn statements(function: &Function, named: &Named) -> Vec<Value> {
 
 fn store(function: &mut Function, named: &Named, statements: &[Value]) {
     let text = (!statements.is_empty()).then(|| json!(statements).to_string());
-    Attached::Policy.set(function, named.qualifier.as_ref(), text);
+    AttachedSetting::Policy.set(function, named.qualifier.as_ref(), text);
 }
 
 pub(crate) fn document(statements: &[Value]) -> String {

@@ -3,7 +3,7 @@
 use accounts::Scope;
 use axum::Json;
 use axum::body::Bytes;
-use catalog::attached::{Attached, INSTANCES_MAX, Provisioned};
+use catalog::attached::{AttachedSetting, INSTANCES_MAX, ProvisionedConcurrency};
 use gateway_core::{AwsKind, Error, Query};
 use http::StatusCode;
 use protocol::api::NodeScaling;
@@ -59,7 +59,7 @@ pub(crate) async fn put(
     let instances = sent.number(member, (1, INSTANCES_MAX))?;
     let instances = instances.ok_or_else(|| mismatch(member, &Value::Null, "1 to 10000"))?;
     sent.finish("")?;
-    let provisioned = Provisioned {
+    let provisioned = ProvisionedConcurrency {
         instances,
         modified: configuration::time(support::clock::now()),
     };
@@ -71,7 +71,7 @@ pub(crate) async fn put(
             );
             return Err(Error::aws(AwsKind::InvalidParameterValue, message));
         }
-        Attached::Provisioned.set(
+        AttachedSetting::Provisioned.set(
             function,
             Some(qualifier),
             Some(json!(provisioned).to_string()),
@@ -114,7 +114,7 @@ pub(crate) async fn get(
     let (context, named) = function.authorize_qualified(Scope::Read)?;
     let stored = attached::read(&context, &named).await?;
     let nodes = context.shared.node.scaling(&context.space, &named.id).await;
-    let to_json = |(qualifier, provisioned): &(Qualifier, Provisioned)| {
+    let to_json = |(qualifier, provisioned): &(Qualifier, ProvisionedConcurrency)| {
         let mut item = describe(
             provisioned,
             &versions_of(&context, &named, qualifier),
@@ -123,7 +123,7 @@ pub(crate) async fn get(
         item["FunctionArn"] = json!(context.arn(&named.id, Some(&qualifier.to_string())));
         item
     };
-    let all: Vec<_> = Provisioned::all(&stored.record).collect();
+    let all: Vec<_> = ProvisionedConcurrency::all(&stored.record).collect();
     if listing.list.is_some() {
         let (items, next) = page.select(
             all,
@@ -164,7 +164,7 @@ pub(crate) async fn delete(function: FunctionRequest) -> Result<StatusCode, Erro
     let (context, named) = function.authorize_qualified(Scope::Write)?;
     let qualifier = qualifier_of(&named)?;
     let edit = |function: &mut Function| {
-        Attached::Provisioned.set(function, Some(qualifier), None);
+        AttachedSetting::Provisioned.set(function, Some(qualifier), None);
         Ok(())
     };
     // Also for a version or an alias that another API has deleted.
@@ -174,7 +174,7 @@ pub(crate) async fn delete(function: FunctionRequest) -> Result<StatusCode, Erro
 
 /// Checks that no more is provisioned than reserved.
 pub(crate) fn check_reserved(function: &Function) -> Result<(), Error> {
-    let total: u64 = Provisioned::all(function)
+    let total: u64 = ProvisionedConcurrency::all(function)
         .map(|(_, provisioned)| u64::from(provisioned.instances))
         .sum();
     match function
@@ -218,7 +218,11 @@ fn versions_of(context: &Context, named: &Named, qualifier: &Qualifier) -> Vec<V
 }
 
 /// The status follows from the instances that run on all nodes. Failed starts are repeated, so it is never `FAILED`.
-fn describe(provisioned: &Provisioned, versions: &[Version], nodes: &[NodeScaling]) -> Value {
+fn describe(
+    provisioned: &ProvisionedConcurrency,
+    versions: &[Version],
+    nodes: &[NodeScaling],
+) -> Value {
     let is_provisioned =
         |version: Option<Version>| version.is_some_and(|version| versions.contains(&version));
     let instances = nodes.iter().flat_map(|node| &node.instances);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use gateway_core::{Error, Shared, body, headers};
+use gateway_core::{Error, GatewayState, body, headers};
 use http::request::Parts;
 use http::{HeaderMap, Method, Request};
 use http1::server::Incoming;
@@ -46,7 +46,7 @@ pub fn is_download(path: &str) -> bool {
 /// # Errors
 /// As [`body::read`], with AWS's messages for a body that is too large.
 pub async fn read_body(
-    shared: &Shared,
+    shared: &GatewayState,
     parts: &Parts,
     body: &mut Incoming,
 ) -> Result<Bytes, Error> {
@@ -65,7 +65,7 @@ pub async fn read_body(
 
 /// The request as the handlers of operations expect it.
 pub fn prepare(
-    shared: &Arc<Shared>,
+    shared: &Arc<GatewayState>,
     id: &InvocationId,
     mut parts: Parts,
     body: Bytes,

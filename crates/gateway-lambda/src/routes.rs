@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use axum::extract::DefaultBodyLimit;
-use gateway_core::Shared;
+use gateway_core::GatewayState;
 use gateway_core::routes;
 use utoipa::ToSchema;
 use utoipa_axum::router::OpenApiRouter;
@@ -35,7 +35,7 @@ pub struct ErrorBody {
 }
 
 /// The routes of the API.
-pub fn routes() -> OpenApiRouter<Arc<Shared>> {
+pub fn routes() -> OpenApiRouter<Arc<GatewayState>> {
     OpenApiRouter::new()
         .routes(routes!(invoke::invoke))
         .routes(routes!(stream::invoke))

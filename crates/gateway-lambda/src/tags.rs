@@ -3,7 +3,7 @@
 use accounts::Scope;
 use axum::Json;
 use axum::body::Bytes;
-use gateway_core::{AwsKind, Error, Segments};
+use gateway_core::{AwsKind, Error, PathParams};
 use http::{StatusCode, Uri};
 use protocol::{EventSourceMapping, Function};
 use serde_json::{Value, json};
@@ -28,7 +28,7 @@ use crate::sent::Sent;
     ),
 )]
 pub(crate) async fn list(
-    Segments(arn): Segments<String>,
+    PathParams(arn): PathParams<String>,
     context: Context,
 ) -> Result<Json<Value>, Error> {
     context.may(Scope::Read)?;
@@ -55,7 +55,7 @@ pub(crate) async fn list(
     ),
 )]
 pub(crate) async fn add(
-    Segments(arn): Segments<String>,
+    PathParams(arn): PathParams<String>,
     context: Context,
     body: Bytes,
 ) -> Result<StatusCode, Error> {
@@ -103,7 +103,7 @@ pub(crate) async fn add(
     ),
 )]
 pub(crate) async fn remove(
-    Segments(arn): Segments<String>,
+    PathParams(arn): PathParams<String>,
     uri: Uri,
     context: Context,
 ) -> Result<StatusCode, Error> {

@@ -4,7 +4,7 @@ use accounts::Scope;
 use axum::Json;
 use axum::body::Bytes;
 use config::retry_on_conflict;
-use gateway_core::{Error, Query, Shared};
+use gateway_core::{Error, GatewayState, Query};
 use http::StatusCode;
 use protocol::event::rfc3339;
 use protocol::function_url::{AuthType, InvokeMode};
@@ -201,7 +201,7 @@ fn to_json(context: &Context, url: &FunctionUrl) -> Value {
 }
 
 /// The address at which clients reach a URL.
-fn address(shared: &Shared, url: &FunctionUrl) -> String {
+fn address(shared: &GatewayState, url: &FunctionUrl) -> String {
     let (settings, [_, (scheme, port), _]) = (&shared.lambda, shared.places);
     let scheme = settings.url_scheme.as_deref().unwrap_or(scheme);
     let host = format!("{}.{}", url.url_id, settings.url_domain);

@@ -6,7 +6,7 @@ use axum::body::Bytes;
 use axum::response::{IntoResponse, Response};
 use catalog::{VersionError, Versioned};
 use config::retry_on_conflict;
-use config::store::retry::Contended;
+use config::store::retry::ContentionError;
 use gateway_core::{AwsKind, Error, Query};
 use http::StatusCode;
 use protocol::version::LATEST;
@@ -46,7 +46,7 @@ pub(crate) async fn publish_if(
             Err(error) => return Err(refused(error, context, named)),
         }
     })
-    .map_err(|Contended(_)| changed_meanwhile())
+    .map_err(|ContentionError(_)| changed_meanwhile())
 }
 
 /// Publish a version of a function (AWS Lambda's `PublishVersion`).

@@ -19,11 +19,11 @@ use std::sync::Arc;
 
 use accounts::{Accounts, Caller, Scope};
 use bytes::Bytes;
-use catalog::quotas::Admitted;
+use catalog::quotas::QuotaPermit;
 use config::settings::Secret;
 use gateway_core::invoke::{self, CallerIdentity, batch};
-use gateway_core::shares::{Holder, SharePermit};
-use gateway_core::{AnswerBody, Error, InFlight, Shared, body, headers};
+use gateway_core::shares::{ShareOwner, SharePermit};
+use gateway_core::{AnswerBody, Error, GatewayState, InFlight, body, headers};
 use gateway_events::{DomainLookup, JwtRoute, Target, UrlCall, UrlLookup};
 use gateway_lambda::{self, DurableOperation, LambdaCaller};
 use http::request::Parts;
@@ -109,7 +109,7 @@ pub(crate) enum Destination<'a> {
 pub(crate) struct Admission {
     /// The allowed origin of the page that sent the request.
     pub(crate) origin: Option<HeaderValue>,
-    pub(crate) quota: Admitted,
+    pub(crate) quota: QuotaPermit,
     pub(crate) share: SharePermit,
     /// The access that a streamed response needs.
     pub(crate) grant: Option<Grant>,
@@ -120,7 +120,7 @@ pub(crate) struct Admission {
 impl<'a> Entrance<'a> {
     /// The entrance of a request. Only the inner listener has `callers`.
     pub(crate) fn of(
-        shared: &Shared,
+        shared: &GatewayState,
         listener: Listener,
         callers: Option<&'a dyn Callers>,
         from: IpAddr,
@@ -213,7 +213,7 @@ impl Guard {
             }
             admission.share = self
                 .shared
-                .enter_call(|| Some(Holder::Space(route.space().to_string())))?;
+                .enter_call(|| Some(ShareOwner::Space(route.space().to_string())))?;
             route.admit(&self.shared, parts).await?;
             return Ok(Destination::Events { is_trusted: true });
         }
@@ -283,7 +283,7 @@ impl Guard {
         if api == InnerApi::Events {
             instances::prepare_headers(&mut parts.headers, &space, is_confined)?;
         }
-        let holder = || Some(Holder::Space(space.to_string()));
+        let holder = || Some(ShareOwner::Space(space.to_string()));
         admission.share = self.shared.enter_call(holder)?;
         let chain = chain.map(Arc::new);
         if api == InnerApi::Functions && parts.uri.path() == invoke::PATH {
@@ -323,7 +323,7 @@ impl Guard {
         let body = gateway_lambda::read_body(shared, parts, body).await?;
         let (caller, region) = self.verify_signature(unverified, parts, &body).await?;
         DurableOperation::check(&parts.method, parts.uri.path())?;
-        admission.share = shared.enter_call(|| Holder::of(&caller))?;
+        admission.share = shared.enter_call(|| ShareOwner::of(&caller))?;
         admission.quota = self.count(&caller).await?;
         // No other operation streams.
         if parts.uri.path().contains("/response-streaming-invocations") {
@@ -350,7 +350,7 @@ impl Guard {
         if lookup.is_preflight {
             return Ok(Destination::UrlPreflight);
         }
-        let share = shared.enter_call(|| Some(Holder::Space(url.space.to_string())))?;
+        let share = shared.enter_call(|| Some(ShareOwner::Space(url.space.to_string())))?;
         let target = Target::read(parts)?;
         let permit = shared.enter_in_flight()?;
         let unverified = match url.auth_type {
@@ -401,18 +401,19 @@ impl Guard {
             return Ok(Destination::Answered(Box::new(redirect)));
         }
         let domain = lookup.domain(parts)?;
-        admission.share = shared.enter_call(|| Some(Holder::Space(domain.space.to_string())))?;
+        admission.share =
+            shared.enter_call(|| Some(ShareOwner::Space(domain.space.to_string())))?;
         Ok(Destination::Domain(domain))
     }
 
     /// Counts a request against the limits of its user.
-    async fn count(&self, caller: &Caller) -> Result<Admitted, Error> {
+    async fn count(&self, caller: &Caller) -> Result<QuotaPermit, Error> {
         let Some(quotas) = self.shared.node.quotas() else {
-            return Ok(Admitted::default());
+            return Ok(QuotaPermit::default());
         };
         let limits = quotas.limits_of_request(caller);
         if limits.is_empty() {
-            return Ok(Admitted::default());
+            return Ok(QuotaPermit::default());
         }
         let admitted = quotas.admit(limits).await;
         admitted.map_err(|exceeded| Error::exceeded(&exceeded))
@@ -427,11 +428,11 @@ impl Guard {
     ) -> Result<SharePermit, Error> {
         let shared = &self.shared;
         match (listener, caller) {
-            (Listener::Config, _) => shared.shares.config.enter(caller.and_then(Holder::of)),
-            (_, Some(caller)) => shared.enter_call(|| Holder::of(caller)),
+            (Listener::Config, _) => shared.shares.config.enter(caller.and_then(ShareOwner::of)),
+            (_, Some(caller)) => shared.enter_call(|| ShareOwner::of(caller)),
             (Listener::Events, None) => shared.enter_call(|| {
                 let space = fields.get(headers::SPACE)?.to_str().ok()?;
-                Some(Holder::Space(space.to_owned()))
+                Some(ShareOwner::Space(space.to_owned()))
             }),
             (_, None) => Ok(SharePermit::default()),
         }

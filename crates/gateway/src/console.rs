@@ -9,7 +9,7 @@ use axum::response::{Html, IntoResponse, Redirect, Response};
 use axum::routing::get;
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use gateway_core::{Error, Segments, Shared, headers};
+use gateway_core::{Error, GatewayState, PathParams, headers};
 use http::{HeaderMap, StatusCode, header};
 use sha2::{Digest, Sha256};
 use utoipa_axum::router::OpenApiRouter;
@@ -40,7 +40,7 @@ static FILES: LazyLock<BTreeMap<&str, File>> = LazyLock::new(|| {
 });
 
 /// The routes of the console, which the functions and the config API have.
-pub(crate) fn routes() -> OpenApiRouter<Arc<Shared>> {
+pub(crate) fn routes() -> OpenApiRouter<Arc<GatewayState>> {
     OpenApiRouter::new()
         .routes(routes!(page))
         .route("/console/", get(index))
@@ -61,7 +61,7 @@ async fn page() -> Redirect {
 }
 
 /// The page, which may call the three APIs of this node, and run nothing but its own files.
-async fn index(State(shared): State<Arc<Shared>>, fields: HeaderMap) -> Response {
+async fn index(State(shared): State<Arc<GatewayState>>, fields: HeaderMap) -> Response {
     // An authority may have characters that mean something in HTML or in a policy. No host name has them.
     let is_plain = |letter: &char| letter.is_ascii_alphanumeric() || " .-_:/[]".contains(*letter);
     let apis: String = shared
@@ -82,7 +82,7 @@ async fn index(State(shared): State<Arc<Shared>>, fields: HeaderMap) -> Response
         .into_response()
 }
 
-async fn file(Segments(name): Segments<String>, fields: HeaderMap) -> Result<Response, Error> {
+async fn file(PathParams(name): PathParams<String>, fields: HeaderMap) -> Result<Response, Error> {
     let not_found = || Error::no_such_path(&format!("{PAGE}/{name}"));
     let file = FILES.get(name.as_str()).ok_or_else(not_found)?;
     let content_type = match name.rsplit('.').next() {

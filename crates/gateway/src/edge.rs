@@ -14,7 +14,7 @@ use gateway_admin::{deletion, join_tokens, releases};
 use gateway_core::body::EdgeLimits;
 use gateway_core::meters::{EventMeters, InvocationMeters};
 use gateway_core::shares::Shares;
-use gateway_core::{Node, Propagate, RenderMetrics, Shared, headers};
+use gateway_core::{GatewayState, Node, RenderMetrics, TracePropagator, headers};
 use monitor::Monitor;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::Semaphore;
@@ -82,7 +82,7 @@ pub struct Edge {
     listeners: Vec<(TcpListener, Surface)>,
     inner: Option<(InnerListener, Surface)>,
     addresses: Addresses,
-    shared: Arc<Shared>,
+    shared: Arc<GatewayState>,
     reload_interval: Duration,
     deletion_interval: Duration,
 }
@@ -117,7 +117,7 @@ pub struct BindError {
 /// The edge while it is served.
 #[derive(Debug)]
 #[must_use = "dropping it abandons the connections; finish() and end() wait for them"]
-pub struct Serving {
+pub struct RunningEdge {
     clients: Connections,
     instances: Connections,
     instances_closing: CancellationToken,
@@ -235,7 +235,7 @@ impl Edge {
         emitter: Arc<Emitter>,
         access: Access,
         render_metrics: RenderMetrics,
-        propagate: Option<Propagate>,
+        propagate: Option<TracePropagator>,
     ) -> Self {
         let Listeners {
             functions,
@@ -252,7 +252,7 @@ impl Edge {
             (functions_scheme, addresses.functions),
             (config_scheme, addresses.config),
         ];
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(GatewayState {
             places: [
                 (functions_scheme, addresses.functions.port()),
                 (events_scheme, addresses.events.port()),
@@ -393,9 +393,9 @@ impl Edge {
     }
 
     /// Starts to accept connections, in tasks of `tracker`. When `shutdown` is cancelled, the edge stops accepting clients,
-    /// closes idle connections shortly after, and closes each busy one after its current answer. [`Serving::finish`] waits for
-    /// this, up to a deadline. Instances are served until [`Serving::end`].
-    pub fn serve(self, shutdown: CancellationToken, tracker: &TaskTracker) -> Serving {
+    /// closes idle connections shortly after, and closes each busy one after its current answer. [`RunningEdge::finish`] waits for
+    /// this, up to a deadline. Instances are served until [`RunningEdge::end`].
+    pub fn serve(self, shutdown: CancellationToken, tracker: &TaskTracker) -> RunningEdge {
         let clients = Connections {
             tasks: self.shared.tasks.clone(),
             ..Connections::default()
@@ -433,7 +433,7 @@ impl Edge {
             }
             None => CancellationToken::new(),
         };
-        Serving {
+        RunningEdge {
             clients,
             instances,
             instances_closing,
@@ -449,14 +449,14 @@ impl fmt::Debug for Edge {
     }
 }
 
-impl Serving {
+impl RunningEdge {
     /// After `shutdown` was cancelled, waits until all client connections have ended, and closes those that remain at the
     /// deadline. Returns whether all ended by themselves. Instances are still served.
     pub async fn finish(&self, deadline: Instant) -> bool {
         self.clients.finish(deadline).await
     }
 
-    /// Stops serving instances, and waits for their connections as [`Serving::finish`] does for those of clients.
+    /// Stops serving instances, and waits for their connections as [`RunningEdge::finish`] does for those of clients.
     pub async fn end(self, deadline: Instant) -> bool {
         self.instances_closing.cancel();
         self.instances.finish(deadline).await

@@ -16,7 +16,7 @@ mod surface;
 mod tls;
 
 pub use auth::{Access, Callers, CallingInstance, UnknownCaller};
-pub use edge::{Addresses, BindError, Edge, InnerListener, ListenError, Listeners, Serving};
+pub use edge::{Addresses, BindError, Edge, InnerListener, ListenError, Listeners, RunningEdge};
 pub use gateway_core::spans::incoming_trace;
-pub use gateway_core::{Machines, Node, Propagate, RenderMetrics};
+pub use gateway_core::{Machines, Node, RenderMetrics, TracePropagator};
 pub use tls::CertificateError;

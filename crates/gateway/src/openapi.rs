@@ -10,7 +10,7 @@ use axum::extract::{Path, State};
 use axum::response::{IntoResponse, Redirect, Response as Answer};
 use axum::routing::get;
 use gateway_admin::{config_api, users_api};
-use gateway_core::{Error, Shared, headers};
+use gateway_core::{Error, GatewayState, headers};
 use http::{HeaderMap, StatusCode, header};
 use utoipa::OpenApi;
 use utoipa::openapi::path::{Operation, PathItem};
@@ -281,19 +281,19 @@ static JSON: LazyLock<String> = LazyLock::new(|| {
 });
 
 /// The described routes of the functions listener.
-pub(crate) fn functions_routes() -> OpenApiRouter<Arc<Shared>> {
+pub(crate) fn functions_routes() -> OpenApiRouter<Arc<GatewayState>> {
     users_api::routes()
         .merge(pages())
         .merge(gateway_lambda::routes())
 }
 
 /// The described routes of the config listener.
-pub(crate) fn config_routes(debug_kill: bool) -> OpenApiRouter<Arc<Shared>> {
+pub(crate) fn config_routes(debug_kill: bool) -> OpenApiRouter<Arc<GatewayState>> {
     config_api::routes(debug_kill).merge(pages())
 }
 
 /// The routes of the description, its page and the console, which both listeners have.
-fn pages() -> OpenApiRouter<Arc<Shared>> {
+fn pages() -> OpenApiRouter<Arc<GatewayState>> {
     OpenApiRouter::new()
         .routes(routes!(describe))
         .routes(routes!(page))
@@ -313,13 +313,13 @@ fn pages() -> OpenApiRouter<Arc<Shared>> {
     security(()),
     responses((status = 200, description = "This document", body = serde_json::Value)),
 )]
-async fn describe(State(shared): State<Arc<Shared>>, fields: HeaderMap) -> Answer {
+async fn describe(State(shared): State<Arc<GatewayState>>, fields: HeaderMap) -> Answer {
     let content_type = [(header::CONTENT_TYPE, headers::JSON)];
     (content_type, of_node(&JSON, &shared, &fields)).into_response()
 }
 
 /// The description with the addresses of this node.
-fn of_node(json: &str, shared: &Shared, fields: &HeaderMap) -> String {
+fn of_node(json: &str, shared: &GatewayState, fields: &HeaderMap) -> String {
     let mut json = json.to_owned();
     for (api, origin) in Api::ALL.into_iter().zip(shared.origins(fields)) {
         let default = format!("http://127.0.0.1:{}\"", api.port());
@@ -342,13 +342,13 @@ async fn page() -> Redirect {
 }
 
 /// `GET /docs/`
-async fn index(State(shared): State<Arc<Shared>>, fields: HeaderMap) -> Answer {
+async fn index(State(shared): State<Arc<GatewayState>>, fields: HeaderMap) -> Answer {
     file(&shared, &fields, "index.html")
 }
 
 /// `GET /docs/{file}`
 async fn named(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
     Path(name): Path<String>,
     fields: HeaderMap,
 ) -> Answer {
@@ -356,7 +356,7 @@ async fn named(
 }
 
 /// A file of the page, which may call the three APIs of this node, and load nothing from elsewhere.
-fn file(shared: &Shared, fields: &HeaderMap, name: &str) -> Answer {
+fn file(shared: &GatewayState, fields: &HeaderMap, name: &str) -> Answer {
     static CONFIG: LazyLock<Arc<Config<'static>>> = LazyLock::new(|| {
         let url = Url::new("Hearth", "/openapi.json");
         let config = Config::new([url]).persist_authorization(false);

@@ -6,13 +6,13 @@ use axum::Router;
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::any;
 use gateway_admin::config_api;
-use gateway_core::{Error, Shared, headers, invoke, warnings};
+use gateway_core::{Error, GatewayState, headers, invoke, warnings};
 use http::{HeaderMap, Method, Uri, header};
 
 use crate::{console, openapi};
 
 /// The router of the functions listener and of the inner one. `POST /invoke` and its batches do not pass it.
-pub(crate) fn functions() -> Router<Arc<Shared>> {
+pub(crate) fn functions() -> Router<Arc<GatewayState>> {
     let (router, _) = openapi::functions_routes().split_for_parts();
     router
         .route(
@@ -31,7 +31,7 @@ pub(crate) fn functions() -> Router<Arc<Shared>> {
 }
 
 /// The router of the config listener. `debug_kill` adds the route that kills actors.
-pub(crate) fn config(debug_kill: bool) -> Router<Arc<Shared>> {
+pub(crate) fn config(debug_kill: bool) -> Router<Arc<GatewayState>> {
     let pages = [openapi::PAGE, console::PAGE];
     config_api::router(openapi::config_routes(debug_kill), &pages).route("/", any(config_root))
 }

@@ -9,7 +9,9 @@ use axum::Router;
 use axum::body::Body;
 use config::Settings;
 use config::settings::Network;
-use gateway_core::{AnswerBody, Error, OtherService, Shape, Shared, body, headers, invoke};
+use gateway_core::{
+    AnswerBody, Error, ErrorFormat, GatewayState, OtherService, body, headers, invoke,
+};
 use gateway_events::DomainLookup;
 use gateway_lambda::LambdaCaller;
 use http::request::Parts;
@@ -45,7 +47,7 @@ const NOSNIFF: HeaderValue = HeaderValue::from_static("nosniff");
 #[derive(Clone)]
 pub(crate) struct Surface {
     pub(crate) listener: Listener,
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<GatewayState>,
     pub(crate) meters: ListenerMeters,
     /// Tracks how many more files the process may open.
     pub(crate) open_files: OpenFiles,
@@ -67,11 +69,11 @@ impl Surface {
     /// Makes the surface of a listener for clients.
     pub(crate) fn new(
         listener: Listener,
-        shared: &Arc<Shared>,
+        shared: &Arc<GatewayState>,
         guard: &Arc<Guard>,
         open_files: &OpenFiles,
         settings: &Settings,
-        router: Router<Arc<Shared>>,
+        router: Router<Arc<GatewayState>>,
     ) -> Self {
         Self {
             listener,
@@ -175,7 +177,7 @@ impl Surface {
                 answered.unwrap_or_else(|error| {
                     // The error shows no rate limit but its own.
                     admission = Admission::default();
-                    error.answer(Shape::Aws, &id, shared.node.name())
+                    error.answer(ErrorFormat::Aws, &id, shared.node.name())
                 })
             }
             Ok(Destination::Domain(domain)) => {
@@ -209,7 +211,7 @@ impl Surface {
                     Box::pin(body::discard(&parts.headers, &mut body)).await;
                 }
                 let shape = match &entrance {
-                    Entrance::FunctionUrl(_) | Entrance::InstanceEndpoint(..) => Shape::Aws,
+                    Entrance::FunctionUrl(_) | Entrance::InstanceEndpoint(..) => ErrorFormat::Aws,
                     Entrance::Instance(.., api) => api.shape(),
                     _ => self.shape(parts.uri.path()),
                 };
@@ -408,7 +410,7 @@ impl Surface {
         &self,
         id: &InvocationId,
         request: Request<Body>,
-        shape: Shape,
+        shape: ErrorFormat,
     ) -> Response<AnswerBody> {
         let Ok(mut response) = self.router.clone().oneshot(request).await;
         let Some(error) = response.extensions_mut().remove::<Error>() else {
@@ -450,17 +452,19 @@ impl Surface {
     }
 
     /// The error format of the API that a path belongs to.
-    fn shape(&self, path: &str) -> Shape {
+    fn shape(&self, path: &str) -> ErrorFormat {
         match self.listener {
-            Listener::Functions | Listener::Inner if gateway_lambda::is_path(path) => Shape::Aws,
-            Listener::Functions | Listener::Inner => Shape::Functions,
+            Listener::Functions | Listener::Inner if gateway_lambda::is_path(path) => {
+                ErrorFormat::Aws
+            }
+            Listener::Functions | Listener::Inner => ErrorFormat::Functions,
             Listener::Events | Listener::Config | Listener::Http | Listener::Https => {
-                Shape::EventGateway
+                ErrorFormat::EventGateway
             }
         }
     }
 
-    fn render(&self, error: &Error, id: &InvocationId, shape: Shape) -> Response<AnswerBody> {
+    fn render(&self, error: &Error, id: &InvocationId, shape: ErrorFormat) -> Response<AnswerBody> {
         if error.code() == ErrorCode::Internal {
             tracing::error!(request = %id, ?error, "request failed");
         }

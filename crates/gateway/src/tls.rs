@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use config::settings::CertificateFiles;
-use gateway_core::Shared;
+use gateway_core::GatewayState;
 use metrics::{Gauge, gauge};
 use rustls::ServerConfig;
 use rustls::crypto::ring::{Ticketer, default_provider};
@@ -54,7 +54,7 @@ pub(crate) enum Acceptor {
 }
 
 /// Finds the certificates of domains. It is set once the edge is built, which is after the listeners' certificates are read.
-pub(crate) type DomainCertificates = Arc<OnceLock<Arc<Shared>>>;
+pub(crate) type DomainCertificates = Arc<OnceLock<Arc<GatewayState>>>;
 
 /// Chooses the certificate of a handshake.
 #[derive(Debug)]

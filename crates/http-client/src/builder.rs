@@ -13,7 +13,7 @@ pub const USER_AGENT: &str = concat!("hearth/", env!("CARGO_PKG_VERSION"));
 
 /// Who chose the URLs that a client requests.
 #[derive(Debug, Clone)]
-pub enum ChosenBy {
+pub enum UrlSource {
     /// Requests never pass a proxy, whose connections could not be checked. Names resolve only to addresses that the policy
     /// allows; there is none without authentication. The caller must pass each URL to [`OutboundPolicy::check_literal`].
     User(Option<Arc<OutboundPolicy>>),
@@ -27,7 +27,7 @@ pub enum ChosenBy {
 /// # Errors
 /// When `finish` also fails with the built-in roots.
 pub fn build<C>(
-    chosen_by: &ChosenBy,
+    chosen_by: &UrlSource,
     finish: impl Fn(ClientBuilder) -> reqwest::Result<C>,
 ) -> reqwest::Result<C> {
     static LOGGED: Once = Once::new();
@@ -42,12 +42,12 @@ pub fn build<C>(
     })
 }
 
-fn builder(chosen_by: &ChosenBy) -> ClientBuilder {
+fn builder(chosen_by: &UrlSource) -> ClientBuilder {
     let builder = Client::builder().user_agent(USER_AGENT);
     let builder = builder.redirect(Policy::none()).no_proxy();
     match chosen_by {
-        ChosenBy::User(Some(policy)) => builder.dns_resolver(Arc::clone(policy)),
-        ChosenBy::User(None) => builder,
-        ChosenBy::Operator => ENVIRONMENT.apply(builder),
+        UrlSource::User(Some(policy)) => builder.dns_resolver(Arc::clone(policy)),
+        UrlSource::User(None) => builder,
+        UrlSource::Operator => ENVIRONMENT.apply(builder),
     }
 }

@@ -4,6 +4,6 @@ mod builder;
 mod outbound;
 mod proxy;
 
-pub use builder::{ChosenBy, USER_AGENT, build};
-pub use outbound::{Forbidden, OutboundPolicy, OwnAddresses, find_forbidden};
+pub use builder::{USER_AGENT, UrlSource, build};
+pub use outbound::{ForbiddenAddress, OutboundPolicy, OwnAddresses, find_forbidden};
 pub use proxy::proxy_for;

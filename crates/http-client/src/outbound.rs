@@ -32,7 +32,7 @@ enum AllowedTarget {
 #[error(
     "{host} is at {address}, which is loopback, link-local, or of this machine or the cluster, and not in outbound.allow"
 )]
-pub struct Forbidden {
+pub struct ForbiddenAddress {
     host: String,
     address: IpAddr,
 }
@@ -48,8 +48,8 @@ impl OutboundPolicy {
     /// Checks a URL whose host is an address, which no resolver sees.
     ///
     /// # Errors
-    /// [`Forbidden`].
-    pub fn check_literal(&self, url: &Url) -> Result<(), Forbidden> {
+    /// [`ForbiddenAddress`].
+    pub fn check_literal(&self, url: &Url) -> Result<(), ForbiddenAddress> {
         let address = match url.host() {
             Some(Host::Ipv4(address)) => IpAddr::V4(address),
             Some(Host::Ipv6(address)) => IpAddr::V6(address),
@@ -58,7 +58,7 @@ impl OutboundPolicy {
         self.check(&address.to_string(), address)
     }
 
-    fn check(&self, host: &str, address: IpAddr) -> Result<(), Forbidden> {
+    fn check(&self, host: &str, address: IpAddr) -> Result<(), ForbiddenAddress> {
         let address = effective_address(address);
         let is_allowed = |target: &AllowedTarget| match target {
             AllowedTarget::Host(allowed) => allowed.eq_ignore_ascii_case(host),
@@ -68,7 +68,7 @@ impl OutboundPolicy {
             !is_internal(address) && !(self.own)().iter().any(|own| own.contains(&address));
         match is_open || self.allowed.iter().any(is_allowed) {
             true => Ok(()),
-            false => Err(Forbidden {
+            false => Err(ForbiddenAddress {
                 host: host.to_owned(),
                 address,
             }),
@@ -78,7 +78,7 @@ impl OutboundPolicy {
     /// Resolves a name to the addresses that may be connected to.
     ///
     /// # Errors
-    /// When it has none, or [`Forbidden`] when none is allowed.
+    /// When it has none, or [`ForbiddenAddress`] when none is allowed.
     pub async fn lookup(
         &self,
         host: &str,
@@ -90,8 +90,12 @@ impl OutboundPolicy {
     /// Removes the addresses that may not be connected to.
     ///
     /// # Errors
-    /// [`Forbidden`], when that removes all.
-    fn filter(&self, host: &str, addresses: Vec<SocketAddr>) -> Result<Vec<SocketAddr>, Forbidden> {
+    /// [`ForbiddenAddress`], when that removes all.
+    fn filter(
+        &self,
+        host: &str,
+        addresses: Vec<SocketAddr>,
+    ) -> Result<Vec<SocketAddr>, ForbiddenAddress> {
         let mut refused = None;
         let mut allowed = Vec::with_capacity(addresses.len());
         for address in addresses {
@@ -180,10 +184,10 @@ fn effective_address(address: IpAddr) -> IpAddr {
 }
 
 /// Finds the guard's error inside a library's error.
-pub fn find_forbidden<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a Forbidden> {
+pub fn find_forbidden<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a ForbiddenAddress> {
     let mut next = Some(error);
     while let Some(error) = next {
-        if let Some(forbidden) = error.downcast_ref::<Forbidden>() {
+        if let Some(forbidden) = error.downcast_ref::<ForbiddenAddress>() {
             return Some(forbidden);
         }
         // An I/O error does not return the error that it wraps as its source.
@@ -255,7 +259,10 @@ mod tests {
             found.map(|found| found.count() > 0)
         };
         let refused = resolve(&[]).await.unwrap_err();
-        assert!(refused.downcast_ref::<Forbidden>().is_some(), "{refused}");
+        assert!(
+            refused.downcast_ref::<ForbiddenAddress>().is_some(),
+            "{refused}"
+        );
         assert!(resolve(&["localhost"]).await.unwrap());
         assert!(resolve(&["127.0.0.0/8", "::1"]).await.unwrap());
         let mixed = ["127.0.0.1:0", "93.184.216.34:0"].map(|address| address.parse().unwrap());

@@ -10,7 +10,7 @@ use protocol::invocation::{Headers, is_hop_by_hop};
 
 mod body;
 
-pub use self::body::{BUFFERED_BYTES_MAX, Framing, Rest};
+pub use self::body::{BUFFERED_BYTES_MAX, Framing, RemainingBody};
 
 /// An answer, either whole or with a body that is still to be read.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,7 +21,7 @@ pub struct Answer {
     pub headers: Headers,
     pub body: Bytes,
     /// The body, if it is streamed.
-    pub rest: Option<Box<Rest>>,
+    pub rest: Option<Box<RemainingBody>>,
     /// Whether the other side takes another request on the connection.
     pub is_kept: bool,
     /// How long it keeps the connection open, as it announced.
@@ -154,7 +154,7 @@ impl Parser {
         }
         let rest = std::mem::replace(framing, Framing::UntilClose);
         Ok(Some(Answer {
-            rest: Some(Box::new(Rest::new(rest, bytes_max))),
+            rest: Some(Box::new(RemainingBody::new(rest, bytes_max))),
             ..head.answer(Bytes::new())
         }))
     }

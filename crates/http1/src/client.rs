@@ -7,4 +7,4 @@ mod pool;
 
 pub use self::connection::{Connection, Error, peek};
 pub use self::duplex::{Duplex, DuplexError, SendProgress, SendState};
-pub use self::pool::{Bounds, Content, Exchanged, Pool};
+pub use self::pool::{Content, ExchangeOutcome, Pool, RequestTimeouts};

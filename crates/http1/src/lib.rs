@@ -12,12 +12,12 @@ pub mod server;
 mod timer;
 mod when_woken;
 
-pub use self::answer::{Answer, AnswerOptions, Rest, RetryHints};
+pub use self::answer::{Answer, AnswerOptions, RemainingBody, RetryHints};
 pub use self::batch::join_batch;
 pub use self::boxed::boxed;
 pub use self::client::{
-    Bounds, Connection, Content, Duplex, DuplexError, Error, Exchanged, Pool, SendProgress,
-    SendState, peek,
+    Connection, Content, Duplex, DuplexError, Error, ExchangeOutcome, Pool, RequestTimeouts,
+    SendProgress, SendState, peek,
 };
 pub use self::output::{Output, write_content_length, write_field};
 pub use self::timer::Timer;

@@ -10,7 +10,7 @@ pub(crate) enum Error {
     Store(#[from] store::Error),
     /// Other nodes changed the record at each try.
     #[error(transparent)]
-    Contended(#[from] store::retry::Contended),
+    Contended(#[from] store::retry::ContentionError),
     /// The record is not what a limit writes.
     #[error("the record {key} is not a limit's")]
     Damaged {

@@ -18,5 +18,5 @@ mod table;
 pub use bucket::Rate;
 pub use concurrency::{ExternalUsage, Permit};
 pub use rate::RateLimitStatus;
-pub use subject::{Exceeded, LimitKind, Subject};
+pub use subject::{LimitExceeded, LimitKind, Subject};
 pub use table::{Args, Limits};

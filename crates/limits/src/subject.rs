@@ -32,7 +32,7 @@ pub enum LimitKind {
 
 /// A call that exceeded a limit. Nothing ran.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Exceeded {
+pub struct LimitExceeded {
     /// Whose limit.
     pub subject: Subject,
     /// Which limit.
@@ -98,7 +98,7 @@ impl fmt::Display for Subject {
     }
 }
 
-impl fmt::Display for Exceeded {
+impl fmt::Display for LimitExceeded {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let subject = &self.subject;
         match self.what {
@@ -118,10 +118,10 @@ impl fmt::Display for Exceeded {
     }
 }
 
-impl std::error::Error for Exceeded {}
+impl std::error::Error for LimitExceeded {}
 
-impl From<&Exceeded> for Failure {
-    fn from(exceeded: &Exceeded) -> Self {
+impl From<&LimitExceeded> for Failure {
+    fn from(exceeded: &LimitExceeded) -> Self {
         let (limited, gateway) = (ErrorCode::RateLimited, Component::Gateway);
         let retry_after = exceeded.retry_after.as_millis();
         Self::new(limited, gateway, Effect::Refused, exceeded.to_string())

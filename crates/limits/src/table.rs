@@ -20,7 +20,7 @@ use crate::bucket::Rate;
 use crate::concurrency::{ConcurrencyLimit, ExternalUsage, Permit};
 use crate::error::Error;
 use crate::rate::{RateLimit, RateLimitStatus, Verdict};
-use crate::subject::{Exceeded, LimitKind, Subject};
+use crate::subject::{LimitExceeded, LimitKind, Subject};
 
 mod jobs;
 
@@ -75,7 +75,7 @@ struct SettledRate {
 
 impl SettledRate {
     /// Counts one call, if this node can decide it.
-    fn take(&self, subject: &Subject) -> Result<Option<RateLimitStatus>, Exceeded> {
+    fn take(&self, subject: &Subject) -> Result<Option<RateLimitStatus>, LimitExceeded> {
         let verdict = self.limit.try_take();
         if self.limit.is_low() || verdict == Verdict::Unknown {
             self.settle_requested.notify_one();
@@ -87,8 +87,8 @@ impl SettledRate {
         }
     }
 
-    fn exceeded(&self, subject: &Subject) -> Exceeded {
-        Exceeded {
+    fn exceeded(&self, subject: &Subject) -> LimitExceeded {
+        LimitExceeded {
             rate_limit_status: Some(self.limit.rate_limit_status()),
             retry_after: self.limit.retry_after(),
             ..exceeded(subject, LimitKind::Rate(self.rate))
@@ -132,12 +132,12 @@ impl Limits {
     /// Counts one call; `None` if only the next settlement can decide it.
     ///
     /// # Errors
-    /// [`Exceeded`]; nothing was counted then.
+    /// [`LimitExceeded`]; nothing was counted then.
     pub fn try_take(
         &self,
         subject: &Subject,
         rate: Rate,
-    ) -> Result<Option<RateLimitStatus>, Exceeded> {
+    ) -> Result<Option<RateLimitStatus>, LimitExceeded> {
         let limit = self.rate_limit(subject, rate)?;
         limit.take(subject)
     }
@@ -145,11 +145,15 @@ impl Limits {
     /// Counts one call. If this node cannot decide it, this waits for a settlement, at most `quotas.wait`.
     ///
     /// # Errors
-    /// [`Exceeded`]; nothing was counted then.
+    /// [`LimitExceeded`]; nothing was counted then.
     ///
     /// # Cancel safety
     /// A call that is dropped may have been counted.
-    pub async fn take(&self, subject: &Subject, rate: Rate) -> Result<RateLimitStatus, Exceeded> {
+    pub async fn take(
+        &self,
+        subject: &Subject,
+        rate: Rate,
+    ) -> Result<RateLimitStatus, LimitExceeded> {
         let limit = self.rate_limit(subject, rate)?;
         let until = Instant::now() + self.0.args.settings.wait;
         loop {
@@ -166,8 +170,8 @@ impl Limits {
     /// Returns a permit of which there may be `max` at once; `None` if this node has no room for it.
     ///
     /// # Errors
-    /// [`Exceeded`], if this node applies as many limits as it may.
-    pub fn try_enter(&self, subject: &Subject, max: u32) -> Result<Option<Permit>, Exceeded> {
+    /// [`LimitExceeded`], if this node applies as many limits as it may.
+    pub fn try_enter(&self, subject: &Subject, max: u32) -> Result<Option<Permit>, LimitExceeded> {
         if max == 0 {
             return Err(exceeded(subject, LimitKind::Concurrent(max)));
         }
@@ -179,11 +183,11 @@ impl Limits {
     /// back, at most `quotas.wait`.
     ///
     /// # Errors
-    /// [`Exceeded`].
+    /// [`LimitExceeded`].
     ///
     /// # Cancel safety
     /// Safe: a dropped call has no permit.
-    pub async fn enter(&self, subject: &Subject, max: u32) -> Result<Permit, Exceeded> {
+    pub async fn enter(&self, subject: &Subject, max: u32) -> Result<Permit, LimitExceeded> {
         let what = LimitKind::Concurrent(max);
         let limit = self.concurrency_limit(subject, what, max, || None)?;
         self.enter_one(&limit, subject, what, 1).await
@@ -193,14 +197,14 @@ impl Limits {
     /// counts those of this node that already are.
     ///
     /// # Errors
-    /// [`Exceeded`].
+    /// [`LimitExceeded`].
     pub async fn enqueue(
         &self,
         subject: &Subject,
         max: u32,
         count: u32,
         queued: impl FnOnce() -> ExternalUsage,
-    ) -> Result<Permit, Exceeded> {
+    ) -> Result<Permit, LimitExceeded> {
         let what = LimitKind::Queued(max);
         let limit = self.concurrency_limit(subject, what, max, || Some(queued()))?;
         self.enter_one(&limit, subject, what, count).await
@@ -212,7 +216,7 @@ impl Limits {
         subject: &Subject,
         what: LimitKind,
         count: u32,
-    ) -> Result<Permit, Exceeded> {
+    ) -> Result<Permit, LimitExceeded> {
         if let Some(permit) = limit.try_enter(count) {
             return Ok(permit);
         }
@@ -222,7 +226,7 @@ impl Limits {
         entered.ok_or_else(|| exceeded(subject, what))
     }
 
-    fn rate_limit(&self, subject: &Subject, rate: Rate) -> Result<Arc<SettledRate>, Exceeded> {
+    fn rate_limit(&self, subject: &Subject, rate: Rate) -> Result<Arc<SettledRate>, LimitExceeded> {
         let is_current = |limit: &SettledRate| limit.rate == rate;
         let existing = self.0.rates.get(subject);
         if let Some(limit) = existing.filter(|limit| is_current(limit)) {
@@ -253,7 +257,7 @@ impl Limits {
         what: LimitKind,
         max: u32,
         external_usage: impl FnOnce() -> Option<ExternalUsage>,
-    ) -> Result<Arc<ConcurrencyLimit>, Exceeded> {
+    ) -> Result<Arc<ConcurrencyLimit>, LimitExceeded> {
         let limit_key = (what.kind(), subject.clone());
         if let Some(limit) = self.0.concurrency.get(&limit_key) {
             limit.set_max(max);
@@ -429,10 +433,10 @@ impl SettlementFailures {
     }
 }
 
-fn exceeded(subject: &Subject, what: LimitKind) -> Exceeded {
+fn exceeded(subject: &Subject, what: LimitKind) -> LimitExceeded {
     metrics::counter!("hearth_limits_refused_total", "of" => subject.kind(), "limit" => what.kind())
         .increment(1);
-    Exceeded {
+    LimitExceeded {
         subject: subject.clone(),
         what,
         rate_limit_status: None,

@@ -17,5 +17,5 @@ mod writer;
 
 pub use export::{LineBatch, LineSink};
 pub use record::{CALLER_LEFT, Call, FunctionKey, Line};
-pub use search::{Filter, Found, FoundCall, FoundLine, StatusFilter};
+pub use search::{Filter, FoundCall, FoundLine, SearchResults, StatusFilter};
 pub use store::{Args, Error, Functions, LogStore, SEARCH_TIME_MAX};

@@ -53,7 +53,7 @@ pub enum StatusFilter {
 
 /// The result of a search.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Found<T> {
+pub struct SearchResults<T> {
     /// The newest records that pass the filter, oldest first.
     pub records: Vec<T>,
     /// Whether older ones pass it too.
@@ -186,7 +186,7 @@ impl Search<'_> {
         &self,
         filter: &Filter,
         only_earlier: bool,
-    ) -> Result<Found<FoundLine>, redb::Error> {
+    ) -> Result<SearchResults<FoundLine>, redb::Error> {
         let mut newest = Newest::new(filter, self.shared);
         let mut matcher = TextMatcher::new(filter);
         let invocation = filter.invocation.as_deref();
@@ -213,7 +213,7 @@ impl Search<'_> {
         Ok(newest.finish(is_whole))
     }
 
-    pub(crate) fn calls(&self, filter: &Filter) -> Result<Found<FoundCall>, redb::Error> {
+    pub(crate) fn calls(&self, filter: &Filter) -> Result<SearchResults<FoundCall>, redb::Error> {
         let mut newest = Newest::new(filter, self.shared);
         let mut matcher = TextMatcher::new(filter);
         let kinds: &[Kind] = match filter.status {
@@ -389,9 +389,9 @@ impl<'a, T> Newest<'a, T> {
         }
     }
 
-    fn finish(self, is_whole: bool) -> Found<T> {
+    fn finish(self, is_whole: bool) -> SearchResults<T> {
         let records = self.records.into_values().map(|(record, _)| record);
-        Found {
+        SearchResults {
             records: records.collect(),
             is_truncated: self.cut_at.is_some(),
             is_partial: !is_whole || self.has_unreadable,

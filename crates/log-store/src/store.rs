@@ -23,7 +23,7 @@ use crate::buffer::{Added, Buffers, Key};
 use crate::export::LineSink;
 use crate::file;
 use crate::record::{Call, FunctionKey, Kind, Line};
-use crate::search::{Filter, Found, FoundCall, FoundLine, Search};
+use crate::search::{Filter, FoundCall, FoundLine, Search, SearchResults};
 use crate::writer::{Request, Writer};
 
 /// How long a search may wait for its turn, and then read.
@@ -199,7 +199,7 @@ impl LogStore {
     ///
     /// # Errors
     /// When the file cannot be searched now.
-    pub async fn lines(&self, filter: Filter) -> Result<Found<FoundLine>, Error> {
+    pub async fn lines(&self, filter: Filter) -> Result<SearchResults<FoundLine>, Error> {
         let space = Some(filter.space.clone());
         let searched = self.search(space, move |search| search.lines(&filter, false));
         let (mut found, is_complete) = searched.await?;
@@ -221,7 +221,7 @@ impl LogStore {
     ///
     /// # Errors
     /// As [`Self::lines`].
-    pub async fn oldest_lines(&self, filter: Filter) -> Result<Found<FoundLine>, Error> {
+    pub async fn oldest_lines(&self, filter: Filter) -> Result<SearchResults<FoundLine>, Error> {
         let space = Some(filter.space.clone());
         let searched = self.search(space, move |search| search.oldest_lines(&filter));
         let (mut found, is_complete) = searched.await?;
@@ -233,7 +233,7 @@ impl LogStore {
     ///
     /// # Errors
     /// As [`Self::lines`].
-    pub async fn calls(&self, filter: Filter) -> Result<Found<FoundCall>, Error> {
+    pub async fn calls(&self, filter: Filter) -> Result<SearchResults<FoundCall>, Error> {
         let space = Some(filter.space.clone());
         let searched = self.search(space, move |search| search.calls(&filter));
         let (mut found, is_complete) = searched.await?;

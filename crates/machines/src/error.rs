@@ -3,7 +3,7 @@
 use std::fmt::Display;
 use std::path::Path;
 
-use config::store::retry::Contended;
+use config::store::retry::ContentionError;
 use protocol::{Component, Effect, ErrorCode, Failure};
 use serde::{Deserialize, Serialize};
 
@@ -74,8 +74,8 @@ impl From<config::store::Error> for Error {
     }
 }
 
-impl From<Contended> for Error {
-    fn from(error: Contended) -> Self {
+impl From<ContentionError> for Error {
+    fn from(error: ContentionError) -> Self {
         Self::new(ErrorCode::StoreUnavailable, error, "try again")
     }
 }

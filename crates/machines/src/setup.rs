@@ -14,16 +14,16 @@ mod service;
 mod settings_file;
 mod single_node;
 
-pub use init::{Init, init};
+pub use init::{InitOptions, init};
 pub use join::join;
-pub use recover::{Recover, Recovery, Restored, undo_recovery};
+pub use recover::{RecoverOptions, Recovery, RestoreSource, undo_recovery};
 pub(crate) use service::refuse_commands_as_root;
 pub(crate) use settings_file::read_shared;
-pub use single_node::{NodeRestore, is_drill_of_single_node, node_files};
+pub use single_node::{NodeRestore, is_single_node_drill, node_files};
 
 /// The options that all commands have.
 #[derive(Debug, Clone, Default)]
-pub struct Target {
+pub struct SetupOptions {
     /// The directory for all files. Without it, they are those of the service.
     pub dir: Option<PathBuf>,
     /// The host at which other machines reach this one.

@@ -1,13 +1,13 @@
 //! Searches the log stores of all nodes.
 
-use log_store::{Filter, Found, FoundCall, FoundLine};
+use log_store::{Filter, FoundCall, FoundLine, SearchResults};
 
 use crate::Monitor;
 use crate::api::{CallList, MissingNode};
 use crate::query::{Parts, Query};
 
 /// One node's result, or why it has none.
-type Part<T> = Result<Found<T>, String>;
+type Part<T> = Result<SearchResults<T>, String>;
 
 /// The result of all nodes.
 #[derive(Debug)]
@@ -106,8 +106,8 @@ fn merge<T>(
 mod tests {
     use super::*;
 
-    fn found(records: &[u64], is_truncated: bool, is_partial: bool) -> Found<u64> {
-        Found {
+    fn found(records: &[u64], is_truncated: bool, is_partial: bool) -> SearchResults<u64> {
+        SearchResults {
             records: records.to_vec(),
             is_truncated,
             is_partial,

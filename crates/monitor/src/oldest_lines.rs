@@ -1,6 +1,6 @@
 //! Reads the lines of one function on all nodes, forwards in time.
 
-use log_store::{Filter, Found, FoundLine};
+use log_store::{Filter, FoundLine, SearchResults};
 
 use crate::Monitor;
 use crate::api::MissingNode;
@@ -31,14 +31,14 @@ impl Monitor {
     pub(crate) async fn oldest_lines_here(
         &self,
         filter: Filter,
-    ) -> Result<Found<FoundLine>, String> {
+    ) -> Result<SearchResults<FoundLine>, String> {
         let found = self.control.output.disk().oldest_lines(filter).await;
         found.map_err(|error| error.to_string())
     }
 }
 
 fn merge(
-    parts: Parts<Result<Found<FoundLine>, String>>,
+    parts: Parts<Result<SearchResults<FoundLine>, String>>,
     limit: usize,
 ) -> Result<OldestLines, MissingNode> {
     if let Some(missing) = parts.missing.into_iter().next() {
@@ -77,7 +77,7 @@ mod tests {
         node: &str,
         times: &[u64],
         is_truncated: bool,
-    ) -> (String, Result<Found<FoundLine>, String>) {
+    ) -> (String, Result<SearchResults<FoundLine>, String>) {
         let line = |at_ms: &u64| FoundLine {
             at_ms: *at_ms,
             node: node.to_owned(),
@@ -87,7 +87,7 @@ mod tests {
             text: format!("{node}@{at_ms}"),
             function_id: "f".to_owned(),
         };
-        let found = Found {
+        let found = SearchResults {
             records: times.iter().map(line).collect(),
             is_truncated,
             is_partial: false,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use boxed_async::boxed_async;
 use http::header::{ACCEPT, AUTHORIZATION};
 use http::{Request, Response};
-use http_client::ChosenBy;
+use http_client::UrlSource;
 use protocol::jwt::secure_url;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -73,12 +73,12 @@ impl dyn Transport {
 
 /// Builds its client at the first request, since most nodes never send one.
 pub(crate) struct HttpTransport {
-    chosen_by: ChosenBy,
+    chosen_by: UrlSource,
     client: OnceLock<reqwest::Result<reqwest::Client>>,
 }
 
 impl HttpTransport {
-    pub(crate) fn new(chosen_by: ChosenBy) -> Self {
+    pub(crate) fn new(chosen_by: UrlSource) -> Self {
         Self {
             chosen_by,
             client: OnceLock::new(),
@@ -94,7 +94,7 @@ impl Transport for HttpTransport {
         let refused = |why: &str| Error::Unavailable(format!("{text:.200}: {why}"));
         let failed = |error: &reqwest::Error| refused(&support::root_cause(error));
         let url = secure_url(&text).ok_or_else(|| refused("expected an https URL"))?;
-        if let ChosenBy::User(Some(policy)) = &self.chosen_by {
+        if let UrlSource::User(Some(policy)) = &self.chosen_by {
             policy
                 .check_literal(&url)
                 .map_err(|why| refused(&why.to_string()))?;

@@ -14,6 +14,6 @@ mod token;
 mod verifier;
 
 pub use error::Error;
-pub use sign_in::{Attempt, Person, SignIn};
+pub use sign_in::{Attempt, AuthenticatedUser, SignIn};
 pub use token::{VerifiedToken, unverified_claims};
 pub use verifier::Verifier;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use config::Store;
 use config::settings::{OidcSettings, Secret};
-use http_client::ChosenBy;
+use http_client::UrlSource;
 use oauth2::basic::{
     BasicErrorResponse, BasicRevocationErrorResponse, BasicTokenIntrospectionResponse,
     BasicTokenType,
@@ -72,7 +72,7 @@ pub struct Attempt {
 
 /// Somebody whom the provider has authenticated.
 #[derive(Debug)]
-pub struct Person {
+pub struct AuthenticatedUser {
     /// The claim `iss`.
     pub issuer: String,
     /// The claim `sub`.
@@ -112,7 +112,7 @@ impl SignIn {
             issuer: settings.issuer.clone()?,
             client,
             verifier: Verifier::with_transport(
-                Arc::new(HttpTransport::new(ChosenBy::Operator)),
+                Arc::new(HttpTransport::new(UrlSource::Operator)),
                 store,
                 tasks,
             ),
@@ -169,7 +169,7 @@ impl SignIn {
         attempt: &Attempt,
         code: &Secret,
         verifier: &Secret,
-    ) -> Result<Person, Error> {
+    ) -> Result<AuthenticatedUser, Error> {
         let verifier = PkceCodeVerifier::new(verifier.expose().to_owned());
         // Checked here too, since a provider may ignore PKCE. The lengths are those of RFC 7636.
         if !(43..=128).contains(&verifier.secret().len())
@@ -221,7 +221,7 @@ impl SignIn {
             email = email.or_else(|| email_of(&more));
             groups = groups.or_else(|| self.groups_of(&more));
         }
-        Ok(Person {
+        Ok(AuthenticatedUser {
             issuer: self.issuer.clone(),
             subject: subject.to_owned(),
             email,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use config::Store;
 use foldhash::HashMap;
-use http_client::{ChosenBy, OutboundPolicy};
+use http_client::{OutboundPolicy, UrlSource};
 use parking_lot::Mutex;
 use support::clock::now_ms;
 use tokio_util::task::TaskTracker;
@@ -35,7 +35,7 @@ impl Verifier {
         tasks: TaskTracker,
     ) -> Self {
         Self::with_transport(
-            Arc::new(HttpTransport::new(ChosenBy::User(policy))),
+            Arc::new(HttpTransport::new(UrlSource::User(policy))),
             store,
             tasks,
         )

@@ -11,7 +11,7 @@ use std::time::Duration;
 use boxed_async::boxed_async;
 use bytes::Bytes;
 use config::settings::PluginsSettings;
-use plugins::{Hooks, Mode, Refusal, Stage, Subject};
+use plugins::{Hooks, Mode, PluginRejection, Stage, Subject};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -136,7 +136,11 @@ impl Hooks for Plugins {
             .any(|plugin| plugin.mode(stage) == Some(mode))
     }
 
-    async fn call_sync(&self, stage: Stage, subject: &mut dyn Subject) -> Result<(), Refusal> {
+    async fn call_sync(
+        &self,
+        stage: Stage,
+        subject: &mut dyn Subject,
+    ) -> Result<(), PluginRejection> {
         for plugin in &self.plugins {
             if plugin.mode(stage) == Some(Mode::Sync) {
                 plugin.call_sync(stage, subject).await?;

@@ -9,7 +9,7 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use config::settings::{OnFailure, PluginSettings, PluginsSettings};
 use parking_lot::Mutex;
-use plugins::{Mode, Refusal, Stage, Subject};
+use plugins::{Mode, PluginRejection, Stage, Subject};
 use support::failure_log::FailureLog;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
@@ -113,7 +113,7 @@ impl Plugin {
         &self,
         stage: Stage,
         subject: &mut dyn Subject,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), PluginRejection> {
         let deadline = Instant::now() + self.timeout;
         let permit = timeout_at(deadline, self.permits.acquire()).await;
         // A permit that is free only because another call timed out comes too late for those who waited as long.
@@ -121,7 +121,7 @@ impl Plugin {
             let why =
                 "no permit was free within plugins.timeout; plugins.concurrency limits the permits";
             self.record_problem(stage, Outcome::Busy, why);
-            return self.apply_failure_policy(Refusal::Busy {
+            return self.apply_failure_policy(PluginRejection::Busy {
                 plugin: self.name.to_string(),
                 stage,
             });
@@ -134,11 +134,11 @@ impl Plugin {
             Ok(AppliedAnswer::Changed) => self.count(stage, Outcome::Changed),
             Ok(AppliedAnswer::Vetoed(text)) => {
                 self.count(stage, Outcome::Vetoed);
-                return Err(Refusal::Vetoed { plugin, text });
+                return Err(PluginRejection::Vetoed { plugin, text });
             }
             Err(failure) => {
                 self.record_failure(stage, &failure);
-                return self.apply_failure_policy(Refusal::Failed { plugin, stage });
+                return self.apply_failure_policy(PluginRejection::Failed { plugin, stage });
             }
         }
         Ok(())
@@ -185,7 +185,7 @@ impl Plugin {
         outcome
     }
 
-    fn apply_failure_policy(&self, refusal: Refusal) -> Result<(), Refusal> {
+    fn apply_failure_policy(&self, refusal: PluginRejection) -> Result<(), PluginRejection> {
         match self.on_failure {
             OnFailure::Refuse => Err(refusal),
             OnFailure::Continue => Ok(()),

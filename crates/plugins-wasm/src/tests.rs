@@ -80,7 +80,7 @@ fn write(path: &Path, text: &str) {
     std::fs::write(path, wat::parse_str(text).unwrap()).unwrap();
 }
 
-async fn call_received(plugins: &Plugins) -> (Result<(), Refusal>, String) {
+async fn call_received(plugins: &Plugins) -> (Result<(), PluginRejection>, String) {
     let mut thing = Thing(r#"{"n":1}"#.to_owned());
     let outcome = plugins.call_sync(Stage::Received, &mut thing).await;
     (outcome, thing.0)
@@ -91,7 +91,7 @@ async fn outcome_of(files: &Files) -> String {
     let plugins = files.start().await.unwrap();
     match call_received(&plugins).await {
         (Ok(()), data) => data,
-        (Err(Refusal::Vetoed { plugin, text }), _) => format!("vetoed by {plugin}: {text}"),
+        (Err(PluginRejection::Vetoed { plugin, text }), _) => format!("vetoed by {plugin}: {text}"),
         (Err(refusal), _) => refusal.to_string(),
     }
 }
@@ -303,7 +303,10 @@ async fn call_without_permit_in_time_is_refused() {
     };
     let ((one, two), ()) = tokio::join!(refused, passes);
     for (outcome, _) in [one, two] {
-        assert!(matches!(outcome, Err(Refusal::Busy { .. })), "{outcome:?}");
+        assert!(
+            matches!(outcome, Err(PluginRejection::Busy { .. })),
+            "{outcome:?}"
+        );
     }
     drop(permit);
     assert_eq!(call_received(&busy).await.0, Ok(()));
@@ -385,7 +388,7 @@ fn changed_plugin_file_is_reloaded_unless_broken() {
         std::fs::write(&path, "broken, and of another length").unwrap();
         until("the broken file is noticed", &|| reloads("refused")).await;
         assert!(
-            matches!(call_received(&plugins).await.0, Err(Refusal::Vetoed { text, .. }) if text == "one")
+            matches!(call_received(&plugins).await.0, Err(PluginRejection::Vetoed { text, .. }) if text == "one")
         );
         write(
             &path,

@@ -23,7 +23,11 @@ pub trait Hooks: Send + Sync + fmt::Debug + 'static {
     ///
     /// # Cancel safety
     /// Dropping the future ends the running call, and calls no further plugin.
-    async fn call_sync(&self, stage: Stage, subject: &mut dyn Subject) -> Result<(), Refusal>;
+    async fn call_sync(
+        &self,
+        stage: Stage,
+        subject: &mut dyn Subject,
+    ) -> Result<(), PluginRejection>;
 
     /// The time limit for all sync calls about one request.
     fn request_timeout(&self) -> Duration;
@@ -46,7 +50,7 @@ pub trait Subject: Send {
 
 /// A plugin did not let an event pass. The text is for the event's sender, the cause is in the log.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum PluginRejection {
     /// It vetoed the event, with this text.
     #[error("{text}")]
     Vetoed {

@@ -7,5 +7,5 @@
 pub mod hooks;
 mod stage;
 
-pub use hooks::{Hooks, Refusal, Subject};
+pub use hooks::{Hooks, PluginRejection, Subject};
 pub use stage::{Mode, Stage};

@@ -61,7 +61,7 @@ use crate::containers::volumes::NodeDisks;
 use crate::containers::volumes::store::DiskStore;
 use crate::containers::{Setup, bytecode};
 use crate::watchers::Watchers;
-use crate::{Error, FoundInstance, Invoke, Launch, LaunchSpec, Launched, ProviderEvent};
+use crate::{Error, FoundInstance, Invoke, Launch, LaunchSpec, LaunchedInstance, ProviderEvent};
 
 pub use self::engine::find_engine;
 pub use self::leftovers::remove_leftovers;
@@ -189,7 +189,7 @@ impl Docker {
 
 #[boxed_async]
 impl Launch for Docker {
-    async fn start(&self, spec: LaunchSpec) -> Result<Launched, Error> {
+    async fn start(&self, spec: LaunchSpec) -> Result<LaunchedInstance, Error> {
         let function = Arc::clone(&spec.function);
         let launched = launch::start(self, spec).await?;
         bytecode::compile_in_background(self, &self.shared.setup, &function);

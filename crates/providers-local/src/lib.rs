@@ -22,7 +22,7 @@ mod secrets;
 mod watchers;
 
 use providers::{
-    AnswerLimits, Error, FoundInstance, Invoke, Launch, LaunchSpec, Launched, Outputs,
+    AnswerLimits, Error, FoundInstance, Invoke, Launch, LaunchSpec, LaunchedInstance, Outputs,
     ProviderEvent, output,
 };
 

@@ -41,7 +41,7 @@ use self::spares::Spares;
 use crate::containers::volumes::NodeDisks;
 use crate::containers::{Setup, bytecode};
 use crate::watchers::Watchers;
-use crate::{Error, FoundInstance, Invoke, Launch, LaunchSpec, Launched, ProviderEvent};
+use crate::{Error, FoundInstance, Invoke, Launch, LaunchSpec, LaunchedInstance, ProviderEvent};
 
 pub use container::init::main as init;
 
@@ -161,7 +161,7 @@ impl Native {
 
 #[boxed_async]
 impl Launch for Native {
-    async fn start(&self, spec: LaunchSpec) -> Result<Launched, Error> {
+    async fn start(&self, spec: LaunchSpec) -> Result<LaunchedInstance, Error> {
         let launched = launch::start(self, &spec).await?;
         bytecode::compile_in_background(self, &self.0.setup, &spec.function);
         Ok(launched)

@@ -29,8 +29,8 @@ use crate::callers::{Callers, InstanceToken};
 use crate::secrets::{SecretDir, SecretDirs};
 use crate::watchers::Watchers;
 use crate::{
-    AnswerLimits, Error, FoundInstance, Invoke, Lambda, Launch, LaunchSpec, Launched, Outputs,
-    ProviderEvent,
+    AnswerLimits, Error, FoundInstance, Invoke, Lambda, Launch, LaunchSpec, LaunchedInstance,
+    Outputs, ProviderEvent,
 };
 
 /// The parts of the provider, which exists only where `process.allow` is set.
@@ -122,7 +122,7 @@ impl Process {
 
 #[boxed_async]
 impl Launch for Process {
-    async fn start(&self, spec: LaunchSpec) -> Result<Launched, Error> {
+    async fn start(&self, spec: LaunchSpec) -> Result<LaunchedInstance, Error> {
         match spec.function.contract() {
             Some(Contract::Lambda) => lambda::start(self, &spec).await,
             _ => launch::start(self, spec).await,

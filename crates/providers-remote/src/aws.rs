@@ -207,7 +207,7 @@ impl Aws {
 impl Remote for Aws {
     async fn invoke_after(
         &self,
-        start: Option<providers::Start<'_>>,
+        start: Option<providers::RemoteStartGate<'_>>,
         function: &Function,
         invocation: &Invocation,
     ) -> Result<Reply, Error> {

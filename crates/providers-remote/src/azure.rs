@@ -6,7 +6,7 @@ use boxed_async::boxed_async;
 use bytes::Bytes;
 use config::settings::{CloudSettings, HttpSettings};
 use protocol::function::Provider;
-use protocol::{Answered, Function, FunctionId, Space};
+use protocol::{FailureResponse, Function, FunctionId, Space};
 use reqwest::header::HeaderName;
 
 use crate::cloud::check_size;
@@ -71,7 +71,7 @@ impl Authorize for Keys {
         };
         Some(Error::Refused {
             why: format!("Azure, function at {origin}: status 401: {why}"),
-            answered: Some(Answered {
+            answered: Some(FailureResponse {
                 status: 401,
                 said: String::new(),
                 retry_after_ms: None,

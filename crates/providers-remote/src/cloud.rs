@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use config::settings::{CloudSettings, HttpSettings};
-use protocol::{Answered, Function, FunctionId, Invocation, Reply, Space};
+use protocol::{FailureResponse, Function, FunctionId, Invocation, Reply, Space};
 use support::Backoff;
 use tokio::time::Instant;
 
@@ -49,7 +49,7 @@ impl CloudCaller {
     /// Dropping the future closes the connection; the call may have been received.
     pub(crate) async fn call_with_retries<E: Future<Output = Result<Reply, Error>>>(
         &self,
-        start: Option<providers::Start<'_>>,
+        start: Option<providers::RemoteStartGate<'_>>,
         function: &Function,
         invocation: &Invocation,
         exchange: impl Fn() -> E,
@@ -170,7 +170,7 @@ fn needs_new_credential(error: &Error) -> bool {
         Error::Refused { answered, .. } => answered.as_ref(),
         _ => None,
     };
-    let requested_pause = answered.and_then(|answered: &Answered| answered.retry_after_ms);
+    let requested_pause = answered.and_then(|answered: &FailureResponse| answered.retry_after_ms);
     requested_pause == Some(NEW_CREDENTIAL_PAUSE_MS)
 }
 
@@ -229,7 +229,7 @@ mod tests {
     async fn a_refused_credential_is_replaced_once_and_at_once() {
         let refused = |retry_after_ms| Error::Refused {
             why: "status 401".into(),
-            answered: Some(Answered {
+            answered: Some(FailureResponse {
                 status: 401,
                 said: String::new(),
                 retry_after_ms,

@@ -11,7 +11,7 @@ use boxed_async::boxed_async;
 use bytes::Bytes;
 use config::settings::{CloudSettings, HttpSettings};
 use protocol::function::Provider;
-use protocol::{Answered, Function, FunctionId, Space};
+use protocol::{FailureResponse, Function, FunctionId, Space};
 
 use self::tokens::Tokens;
 use crate::cloud::{NEW_CREDENTIAL_PAUSE_MS, check_size};
@@ -70,7 +70,7 @@ impl Authorize for Tokens {
             why: format!(
                 "Google Cloud, function at {origin} as {account}: status {status}: {challenge}"
             ),
-            answered: Some(Answered {
+            answered: Some(FailureResponse {
                 status,
                 said: challenge.to_owned(),
                 retry_after_ms,

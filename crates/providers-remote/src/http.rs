@@ -19,8 +19,8 @@ use bytes::Bytes;
 use config::settings::CloudSettings;
 use config::settings::HttpSettings;
 use futures_util::FutureExt;
-use http_client::{Forbidden, USER_AGENT};
-use http1::{AnswerOptions, Bounds, RetryHints};
+use http_client::{ForbiddenAddress, USER_AGENT};
+use http1::{AnswerOptions, RequestTimeouts, RetryHints};
 use protocol::function::Provider;
 use protocol::invocation::{AnswerRule, Body, Call, Headers, RedirectRule};
 use protocol::{Function, FunctionId, Invocation, Reply, Space, shown_origin};
@@ -37,10 +37,10 @@ use self::target::Target;
 use crate::cloud::RetryPolicy;
 use crate::{AnswerLimits, Error, Remote};
 use providers::headers::{EventHeaders, status_failure, timeout_error};
-use providers::{HeaderSecrets, Start};
+use providers::{HeaderSecrets, RemoteStartGate};
 
 pub use self::client::BuildError;
-pub use self::post::{Notification, Poster};
+pub use self::post::{Notification, NotificationClient};
 pub use http_client::OutboundPolicy;
 
 /// Authenticates calls of a platform's webhooks, and recognizes the platform's refusals.
@@ -191,7 +191,7 @@ impl Webhook {
         &self,
         function: &Function,
         invocation: &Invocation,
-        (endpoint, bounds): (&Endpoint<WebhookRoute>, Bounds),
+        (endpoint, bounds): (&Endpoint<WebhookRoute>, RequestTimeouts),
         (authorize, retry_policy): &(Arc<dyn Authorize>, RetryPolicy),
     ) -> Result<(Reply, Option<Box<Rest>>), Error> {
         authorize.check(&invocation.payload)?;
@@ -211,7 +211,7 @@ impl Webhook {
         invocation: &Invocation,
         endpoint: &Endpoint<WebhookRoute>,
         headers: &[Credential],
-        bounds: Bounds,
+        bounds: RequestTimeouts,
     ) -> Result<(Reply, Option<Box<Rest>>), Error> {
         let credential = match &self.authorize {
             Some((authorize, _)) => authorize.credential(function).await?,
@@ -324,7 +324,7 @@ impl Webhook {
     async fn send(
         &self,
         secrets: Option<&HeaderSecrets>,
-        start: Option<Start<'_>>,
+        start: Option<RemoteStartGate<'_>>,
         function: &Function,
         invocation: &Invocation,
     ) -> Result<Reply, Error> {
@@ -334,7 +334,7 @@ impl Webhook {
         if let Some(start) = start {
             start.await?;
         }
-        let bounds = Bounds::new(limits.timeout, invocation.deadline);
+        let bounds = RequestTimeouts::new(limits.timeout, invocation.deadline);
         let endpoint = &*attempt.endpoint;
         let outcome = match &self.authorize {
             None => {
@@ -369,7 +369,7 @@ impl Webhook {
 impl Remote for Webhook {
     async fn invoke_after(
         &self,
-        start: Option<Start<'_>>,
+        start: Option<RemoteStartGate<'_>>,
         function: &Function,
         invocation: &Invocation,
     ) -> Result<Reply, Error> {
@@ -379,7 +379,7 @@ impl Remote for Webhook {
     async fn invoke_with_secrets(
         &self,
         secrets: &HeaderSecrets,
-        start: Option<Start<'_>>,
+        start: Option<RemoteStartGate<'_>>,
         function: &Function,
         invocation: &Invocation,
     ) -> Result<Reply, Error> {
@@ -396,7 +396,7 @@ impl Remote for Webhook {
 
 /// Limits a step that no connection's timer covers. It is boxed, to keep the future of plain calls small.
 fn within<T>(
-    bounds: Bounds,
+    bounds: RequestTimeouts,
     step: impl Future<Output = Result<T, Error>>,
 ) -> impl Future<Output = Result<T, Error>> {
     let step = tokio::time::timeout_at(bounds.until, step);
@@ -422,7 +422,7 @@ fn url_of(function: &Function) -> Result<Url, Error> {
     parsed.map_err(|error| unreachable(format!("its url is invalid: {error}")))
 }
 
-fn forbidden(refusal: &Forbidden) -> Error {
+fn forbidden(refusal: &ForbiddenAddress) -> Error {
     let why = refusal.to_string();
     Error::Forbidden { why }
 }

@@ -11,7 +11,7 @@ use config::settings::{CloudSettings, HttpSettings};
 use protocol::function::{OpenWhiskProvider, Provider};
 use protocol::invocation::Body;
 use protocol::time::duration_ms;
-use protocol::{Answered, Function, FunctionId, Invocation, Reply, Space};
+use protocol::{FailureResponse, Function, FunctionId, Invocation, Reply, Space};
 use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderValue};
 use serde::Deserialize;
 use serde_json::value::RawValue;
@@ -157,7 +157,7 @@ impl OpenWhisk {
 impl Remote for OpenWhisk {
     async fn invoke_after(
         &self,
-        start: Option<providers::Start<'_>>,
+        start: Option<providers::RemoteStartGate<'_>>,
         function: &Function,
         invocation: &Invocation,
     ) -> Result<Reply, Error> {
@@ -228,7 +228,7 @@ fn error_from_response(call: &Call, response: &ApiResponse) -> Error {
         500.. => Error::Interrupted { why },
         _ => Error::Refused {
             why,
-            answered: Some(Answered {
+            answered: Some(FailureResponse {
                 status,
                 said,
                 retry_after_ms: None,

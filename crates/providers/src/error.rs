@@ -1,6 +1,6 @@
 //! Why a provider could not start an instance or finish an invocation.
 
-use protocol::{Answered, Component, Effect, ErrorCode, Failure};
+use protocol::{Component, Effect, ErrorCode, Failure, FailureResponse};
 
 /// Why a provider could not start an instance or finish an invocation.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -87,7 +87,7 @@ pub enum Error {
         /// Which service and resource, and what it said.
         why: String,
         /// The platform's answer, if the call was sent.
-        answered: Option<Answered>,
+        answered: Option<FailureResponse>,
     },
     /// The function's platform throttles its calls; nothing ran.
     #[error("the function is throttled: {why}")]
@@ -149,7 +149,7 @@ pub enum Error {
         /// Status or exit code, with the end of its output.
         why: String,
         /// The function's answer, if it has a status.
-        answered: Option<Answered>,
+        answered: Option<FailureResponse>,
     },
     /// The function's answer does not follow its contract.
     #[error("the function's answer cannot be read: {why}")]
@@ -283,7 +283,7 @@ impl From<&Error> for Failure {
                 ..failure
             },
             Error::InitFailed { cause, object, .. } => Self {
-                answered: Some(Box::new(Answered {
+                answered: Some(Box::new(FailureResponse {
                     // As for an error of its handler.
                     status: 500,
                     said: object.as_ref().unwrap_or(cause).clone(),

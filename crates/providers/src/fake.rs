@@ -16,7 +16,9 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::headers::timeout_error;
-use crate::{Error, FoundInstance, Invoke, Launch, LaunchSpec, Launched, ProviderEvent, Remote};
+use crate::{
+    Error, FoundInstance, Invoke, Launch, LaunchSpec, LaunchedInstance, ProviderEvent, Remote,
+};
 
 /// A scripted provider, of pooled types and of remote ones. Clones share the script and the counts.
 #[derive(Debug, Clone)]
@@ -322,7 +324,7 @@ impl Drop for Starting {
 
 #[boxed_async]
 impl Launch for FakeProvider {
-    async fn start(&self, spec: LaunchSpec) -> Result<Launched, Error> {
+    async fn start(&self, spec: LaunchSpec) -> Result<LaunchedInstance, Error> {
         let starting = Starting::begin(self);
         self.check_available()?;
         let (delay, is_silent) = {
@@ -369,7 +371,7 @@ impl Launch for FakeProvider {
             start: Some(u64::try_from(delay.as_micros()).unwrap_or(u64::MAX)),
             ..Phases::default()
         };
-        Ok(Launched {
+        Ok(LaunchedInstance {
             invoke: self.instance(&id, death),
             id,
             phases,
@@ -554,7 +556,7 @@ impl Invoke for FakeInstance {
 impl Remote for FakeProvider {
     async fn invoke_after(
         &self,
-        start: Option<crate::Start<'_>>,
+        start: Option<crate::RemoteStartGate<'_>>,
         function: &Function,
         invocation: &Invocation,
     ) -> Result<Reply, Error> {

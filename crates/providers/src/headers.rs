@@ -9,7 +9,7 @@ use http1::{RetryHints, write_field};
 use protocol::invocation::{Headers, is_hop_by_hop};
 use protocol::text::truncate_middle;
 use protocol::time::duration_ms;
-use protocol::{Answered, Function, Invocation, shown_origin};
+use protocol::{FailureResponse, Function, Invocation, shown_origin};
 
 const CE_ID: HeaderName = HeaderName::from_static("ce-id");
 const CE_SOURCE: HeaderName = HeaderName::from_static("ce-source");
@@ -177,7 +177,7 @@ pub fn status_failure(status: u16, retry_hints: Option<&RetryHints>, body: &[u8]
         why.push_str(&message);
     }
     let retry_after_ms = retry_after(retry_hints).map(duration_ms);
-    let answered = Answered {
+    let answered = FailureResponse {
         status,
         said: message,
         retry_after_ms,

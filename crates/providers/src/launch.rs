@@ -50,7 +50,7 @@ pub struct Session {
 
 /// An instance that is ready.
 #[derive(Debug, Clone)]
-pub struct Launched {
+pub struct LaunchedInstance {
     /// Its id.
     pub id: InstanceId,
     /// Takes invocations.
@@ -97,7 +97,7 @@ pub trait Launch: Send + Sync + fmt::Debug + 'static {
     ///
     /// # Errors
     /// Always with [`protocol::Effect::Refused`].
-    async fn start(&self, spec: LaunchSpec) -> Result<Launched, Error>;
+    async fn start(&self, spec: LaunchSpec) -> Result<LaunchedInstance, Error>;
 
     /// Runs a `stdio` contract once: starts an instance, writes the payload, reads the result and removes the instance. The
     /// phases are those of this run. Dropping the future removes the instance too.
@@ -344,7 +344,7 @@ pub trait Invoke: Send + Sync + fmt::Debug + 'static {
 }
 
 /// What must succeed before a job is sent to a remote function.
-pub type Start<'a> = BoxFuture<'a, Result<(), Error>>;
+pub type RemoteStartGate<'a> = BoxFuture<'a, Result<(), Error>>;
 
 /// A remote provider: it has no instances to start.
 #[boxed_async]
@@ -356,7 +356,7 @@ pub trait Remote: Send + Sync + fmt::Debug + 'static {
     /// Of the call, or of `start`; then nothing was sent.
     async fn invoke_after(
         &self,
-        start: Option<Start<'_>>,
+        start: Option<RemoteStartGate<'_>>,
         function: &Function,
         invocation: &Invocation,
     ) -> Result<Reply, Error>;
@@ -377,7 +377,7 @@ pub trait Remote: Send + Sync + fmt::Debug + 'static {
     async fn invoke_with_secrets(
         &self,
         _secrets: &HeaderSecrets,
-        start: Option<Start<'_>>,
+        start: Option<RemoteStartGate<'_>>,
         function: &Function,
         invocation: &Invocation,
     ) -> Result<Reply, Error> {

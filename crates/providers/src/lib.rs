@@ -16,8 +16,8 @@ pub use answer_limits::AnswerLimits;
 pub use disks::{DiskArchive, DiskSnapshot, DiskStatus, Disks, VolumeMount};
 pub use error::Error;
 pub use launch::{
-    FINISH_GRACE, FoundInstance, InstanceUsage, Invoke, Launch, LaunchSpec, Launched,
-    ProviderEvent, Remote, Session, Start, import_failure,
+    FINISH_GRACE, FoundInstance, InstanceUsage, Invoke, Launch, LaunchSpec, LaunchedInstance,
+    ProviderEvent, Remote, RemoteStartGate, Session, import_failure,
 };
 pub use output::Outputs;
 pub use private_names::{PrivateNames, private_name};

@@ -86,7 +86,7 @@ impl Delivery {
         matches!(self.origin, Origin::Workflow(_))
     }
 
-    /// Its [`Leased::age`] after this many microseconds in a queue.
+    /// Its [`LeasedDelivery::age`] after this many microseconds in a queue.
     fn age_after(&self, queued_us: u64) -> Duration {
         let due = self
             .not_before
@@ -120,7 +120,7 @@ pub struct Lease {
 
 /// A delivery with its lease.
 #[derive(Debug, Clone)]
-pub struct Leased {
+pub struct LeasedDelivery {
     /// The lease.
     pub lease: Lease,
     /// The delivery.
@@ -158,7 +158,7 @@ pub enum Outcome {
     Retry {
         /// The pause before it may be leased again.
         after: Duration,
-        /// Whether this lease counts as an attempt in [`Leased::attempts`].
+        /// Whether this lease counts as an attempt in [`LeasedDelivery::attempts`].
         counts: bool,
     },
     /// Its function cannot take it now. It keeps its place in line and its attempts, and the function's other deliveries wait behind it.
@@ -289,7 +289,7 @@ pub trait Queue: Send + Sync + fmt::Debug + 'static {
     ///
     /// # Errors
     /// When the backend does not answer in time. What it leased by then can be leased again when those leases expire.
-    async fn lease(&self, permits: Permits) -> Result<Vec<Leased>, Error>;
+    async fn lease(&self, permits: Permits) -> Result<Vec<LeasedDelivery>, Error>;
 
     /// Waits until [`Queue::lease`] may find a delivery that it did not find before.
     ///

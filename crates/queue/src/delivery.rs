@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::backend::{
-    Delivery, DeliveryGuarantee, Leased, Outcome, Permits, Queue, Stats, WaitCause,
+    Delivery, DeliveryGuarantee, LeasedDelivery, Outcome, Permits, Queue, Stats, WaitCause,
 };
 
 mod attempt;
@@ -26,7 +26,7 @@ mod retry;
 pub use attempt::Attempt;
 use log_throttle::LogThrottle;
 pub use meters::Meters;
-pub use retry::{Retry, RetryOverride, attempts_exhausted, is_capacity_refusal, is_retryable};
+pub use retry::{Retry, RetryOverride, attempts_exhausted, is_capacity_rejection, is_retryable};
 
 /// The least time that the queue has to close.
 const CLOSE_TIME_MIN: Duration = Duration::from_secs(1);
@@ -82,7 +82,12 @@ pub trait Deliver: Send + Sync + fmt::Debug + 'static {
     }
 
     /// Records a failed attempt before the delivery is settled. Returns the outcome to settle it with.
-    async fn failed(&self, _leased: &Leased, _failure: &Failure, outcome: Outcome) -> Outcome {
+    async fn failed(
+        &self,
+        _leased: &LeasedDelivery,
+        _failure: &Failure,
+        outcome: Outcome,
+    ) -> Outcome {
         outcome
     }
 
@@ -269,7 +274,7 @@ async fn lease_deliveries(
 }
 
 /// Makes one attempt, and settles the delivery.
-async fn attempt(shared: Arc<Shared>, leased: Leased, permit: Permit) {
+async fn attempt(shared: Arc<Shared>, leased: LeasedDelivery, permit: Permit) {
     let Args {
         queue,
         deliver,
@@ -323,7 +328,7 @@ impl Shared {
     }
 
     /// Makes an attempt, and decides what happens to the delivery.
-    async fn deliver(&self, leased: &Leased) -> AttemptEnd {
+    async fn deliver(&self, leased: &LeasedDelivery) -> AttemptEnd {
         let Args { queue, deliver, .. } = &self.args;
         fault_point!("loop.begun");
         let readiness = deliver.ready().await;
@@ -371,7 +376,7 @@ impl Shared {
 
     /// Makes an attempt, and extends its lease meanwhile. When the lease is lost, this cancels the attempt and returns `None`, as
     /// another one may be running.
-    async fn deliver_under_lease(&self, leased: &Leased) -> Option<AttemptEnd> {
+    async fn deliver_under_lease(&self, leased: &LeasedDelivery) -> Option<AttemptEnd> {
         let queue = &self.args.queue;
         let mut delivering = std::pin::pin!(self.deliver(leased));
         let pause = self.args.lease_timeout / 3;

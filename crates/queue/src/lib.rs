@@ -15,6 +15,6 @@ pub mod delivery;
 pub use backend::JetStreamQueue;
 pub use backend::{
     Audit, Delivery, DeliveryGuarantee, DeliveryId, DlqEntry, EmbeddedQueue, Error, EtcdQueue,
-    Handling, Lease, Leased, Location, MemoryQueue, Origin, Outcome, Permits, Queue, Stats,
+    Handling, Lease, LeasedDelivery, Location, MemoryQueue, Origin, Outcome, Permits, Queue, Stats,
 };
 pub use delivery::{Attempt, Completion, Deliver, DeliveryLoop};

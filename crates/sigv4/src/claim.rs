@@ -25,7 +25,7 @@ const SIGNED_HEADERS_MAX: usize = 100;
 
 /// The signature of a request, with what it was made from.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Claim {
+pub struct RequestSignature {
     pub access_key_id: String,
     /// `20150830`, of the scope.
     day: String,
@@ -42,7 +42,7 @@ pub struct Claim {
     pub has_session_token: bool,
 }
 
-impl Claim {
+impl RequestSignature {
     /// Reads the signature of a request, if it has one.
     ///
     /// # Errors

@@ -1,13 +1,13 @@
 //! Verifies AWS Signature Version 4. This reads requests before their caller is known, so no input may make it panic.
 //!
 //! Follows <https://docs.aws.amazon.com/IAM/latest/UserGuide/reference_sigv-create-signed-request.html> for services other than
-//! S3: the path is encoded twice. A request passes [`Claim::read`], [`Claim::check`] and [`Claim::verify`], in this order.
+//! S3: the path is encoded twice. A request passes [`RequestSignature::read`], [`RequestSignature::check`] and [`RequestSignature::verify`], in this order.
 
 mod canonical;
 mod claim;
 mod time;
 
-pub use claim::Claim;
+pub use claim::RequestSignature;
 
 /// Why a signature is refused, in the words of AWS.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -9,14 +9,14 @@ use crate::LOOPBACK;
 
 /// A certificate authority. Its files are removed when it is dropped.
 #[derive(Debug)]
-pub struct Authority {
+pub struct CertificateAuthority {
     issuer: CertifiedIssuer<'static, KeyPair>,
     dir: TempDir,
     /// Its own certificate.
     pub ca_file: PathBuf,
 }
 
-impl Authority {
+impl CertificateAuthority {
     /// Creates an authority with a self-signed certificate.
     pub fn new(name: &str) -> Self {
         let mut params = params(name);

@@ -12,7 +12,7 @@ pub mod process;
 mod scratch;
 pub mod wait;
 
-pub use authority::Authority;
+pub use authority::CertificateAuthority;
 pub use etcd::Etcd;
 pub use link::Link;
 pub use nats::Nats;

@@ -13,7 +13,7 @@ use crate::{LOOPBACK, START_TIMEOUT};
 
 mod trio;
 
-pub use trio::Trio;
+pub use trio::NatsCluster;
 
 /// One NATS server; its data outlives [`Nats::kill9`].
 #[derive(Debug)]

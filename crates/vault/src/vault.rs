@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use config::store::retry::{Contended, STORE_TIMEOUT};
+use config::store::retry::{ContentionError, STORE_TIMEOUT};
 use config::store::{self, Entry, Epoch, Precondition};
 use config::{Keyring, Store, retry_on_conflict};
 use parking_lot::RwLock;
@@ -86,8 +86,8 @@ pub enum Error {
     SeveralSecrets,
 }
 
-impl From<Contended> for Error {
-    fn from(Contended(key): Contended) -> Self {
+impl From<ContentionError> for Error {
+    fn from(ContentionError(key): ContentionError) -> Self {
         Self::Store(store::Error::Precondition { key })
     }
 }

@@ -1,6 +1,6 @@
 //! Why an operation on a volume failed.
 
-use config::store::retry::Contended;
+use config::store::retry::ContentionError;
 use protocol::{Component, Effect, ErrorCode, Failure};
 use serde::{Deserialize, Serialize};
 
@@ -96,8 +96,8 @@ impl From<std::io::Error> for Error {
     }
 }
 
-impl From<Contended> for Error {
-    fn from(error: Contended) -> Self {
+impl From<ContentionError> for Error {
+    fn from(error: ContentionError) -> Self {
         Self::Conflict(error.to_string())
     }
 }

@@ -21,7 +21,7 @@ const STATUS_PREFIX: &str = "volume-backups/status/";
 /// The volumes of all spaces, and a change that requires them to be as they were read.
 pub(crate) struct Records {
     pub(crate) volumes: Vec<Volume>,
-    pub(crate) notes: BTreeMap<DiskId, DiskNote>,
+    pub(crate) notes: BTreeMap<DiskId, DiskTombstone>,
     entries: Vec<Entry>,
     change: Transaction,
 }
@@ -29,7 +29,7 @@ pub(crate) struct Records {
 /// Why a disk has no record. Its node removes the note when it has acted on it.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct DiskNote {
+pub(crate) struct DiskTombstone {
     pub(crate) node_id: NodeId,
     /// Whether the disk is to be deleted. Otherwise a restore replaced it while its node was away.
     pub(crate) is_deleted: bool,
@@ -126,7 +126,7 @@ impl Records {
 
     /// Notes that the disk of this record has none any more.
     pub(crate) fn put_note(&mut self, volume: &Volume, is_deleted: bool) {
-        let note = DiskNote {
+        let note = DiskTombstone {
             node_id: volume.node_id.clone(),
             is_deleted,
         };

@@ -12,7 +12,7 @@ const CLAIM_MS: u64 = 15_000;
 /// What the start of a workflow says about its end: who is notified, and which group it leaves.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Notify {
+pub struct CompletionOptions {
     /// The URL that its caller named.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub callback: Option<String>,
@@ -32,7 +32,7 @@ pub struct Notify {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct Ending {
-    pub(crate) notify: Notify,
+    pub(crate) notify: CompletionOptions,
     /// How many of its ends have needed the hook.
     pub(crate) count: u32,
     /// Whether the hook has yet to succeed for the last of them.
@@ -47,8 +47,8 @@ pub(crate) struct Ending {
 
 impl Ending {
     /// That of a new workflow; `None` if there is nothing to store.
-    pub(crate) fn new(notify: Notify) -> Option<Box<Self>> {
-        (notify != Notify::default()).then(|| {
+    pub(crate) fn new(notify: CompletionOptions) -> Option<Box<Self>> {
+        (notify != CompletionOptions::default()).then(|| {
             Box::new(Self {
                 notify,
                 ..Self::default()
@@ -68,11 +68,11 @@ impl Ending {
 
 impl Head {
     /// What its start said about notifications. A summary keeps only the group.
-    pub fn notify(&self) -> Notify {
+    pub fn notify(&self) -> CompletionOptions {
         if let Some(summary) = &self.log.summary {
-            return Notify {
+            return CompletionOptions {
                 group: summary.group.clone(),
-                ..Notify::default()
+                ..CompletionOptions::default()
             };
         }
         let ending = self.ending.as_ref();

@@ -1,14 +1,14 @@
 //! Why a workflow was not started, read or changed.
 
 use config::store::Error as StoreError;
-use config::store::retry::Contended;
+use config::store::retry::ContentionError;
 use protocol::{Component, Effect, ErrorCode, ExecutionId, Failure};
 
 use crate::Status;
 
 /// Why the state machine refused a change.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum TransitionError {
     /// The request breaks a rule of the protocol, or a limit.
     #[error("{0}")]
     Invalid(String),
@@ -55,10 +55,10 @@ pub enum Error {
     Full(String),
     /// Concurrent changes of the same execution exhausted the retries.
     #[error(transparent)]
-    Contended(#[from] Contended),
+    Contended(#[from] ContentionError),
     /// The state machine refused.
     #[error(transparent)]
-    Refused(#[from] Refusal),
+    Refused(#[from] TransitionError),
     /// The function is not known, or the archives failed.
     #[error(transparent)]
     Failed(#[from] Failure),
@@ -71,13 +71,19 @@ impl Error {
     /// The error's code.
     pub fn code(&self) -> ErrorCode {
         match self {
-            Self::NotFound(_) | Self::Refused(Refusal::UnknownCallback) => ErrorCode::NotFound,
+            Self::NotFound(_) | Self::Refused(TransitionError::UnknownCallback) => {
+                ErrorCode::NotFound
+            }
             Self::NameTaken { .. }
             | Self::ResultRemoved(_)
             | Self::Refused(
-                Refusal::CallbackEnded(_) | Refusal::Ended(_) | Refusal::NotResumable(_),
+                TransitionError::CallbackEnded(_)
+                | TransitionError::Ended(_)
+                | TransitionError::NotResumable(_),
             ) => ErrorCode::Conflict,
-            Self::Refused(Refusal::Invalid(_) | Refusal::StaleToken) => ErrorCode::InvalidRequest,
+            Self::Refused(TransitionError::Invalid(_) | TransitionError::StaleToken) => {
+                ErrorCode::InvalidRequest
+            }
             Self::Full(_) => ErrorCode::RateLimited,
             Self::Contended(_) => ErrorCode::Overloaded,
             Self::Failed(failure) => failure.code,

@@ -210,14 +210,14 @@ impl ErrorObject {
     ///
     /// # Errors
     /// When the body is something else.
-    pub fn parse(body: &[u8]) -> Result<Self, crate::Refusal> {
+    pub fn parse(body: &[u8]) -> Result<Self, crate::TransitionError> {
         if body.trim_ascii().is_empty() {
             return Ok(Self::default());
         }
         let object = serde_json::from_slice::<serde_json::Map<_, _>>(body);
         let error = object.and_then(|object| serde_json::from_value(object.into()));
         error.map_err(|error| {
-            crate::Refusal::Invalid(format!(
+            crate::TransitionError::Invalid(format!(
                 "the body is no error, expected an object with ErrorType, ErrorMessage or ErrorData: {error}"
             ))
         })

@@ -15,12 +15,14 @@ mod timeline;
 mod update;
 
 pub use aws::{Arns, HistoryQuery, execution_id_of};
-pub use ending::Notify;
-pub use error::{Error, Refusal};
+pub use ending::CompletionOptions;
+pub use error::{Error, TransitionError};
 pub use event::{ErrorObject, Outcome};
 pub use head::{Head, Status};
-pub use service::{Args, Call, EndHook, Ended, Filter, Page, Start, Workflows};
+pub use service::{
+    Args, EndHook, EndedWorkflow, Filter, FunctionCaller, Page, StartOptions, Workflows,
+};
 #[cfg(feature = "test-util")]
-pub use service::{Fill, FillSample};
+pub use service::{FixtureSample, WorkflowFixture};
 pub use state::{CallbackAction, State};
 pub use update::Checkpoint;

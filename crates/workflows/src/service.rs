@@ -22,7 +22,7 @@ use self::failures::Failures;
 use self::storage::Read;
 use self::usage::Usage;
 use crate::state::{Rules, execution_of_callback};
-use crate::{Arns, CallbackAction, Checkpoint, Error, ErrorObject, Head, Refusal, State};
+use crate::{Arns, CallbackAction, Checkpoint, Error, ErrorObject, Head, State, TransitionError};
 
 mod cache;
 mod checks;
@@ -44,12 +44,12 @@ mod tests;
 mod unreadable;
 mod usage;
 
-pub use deliver::Call;
-pub use end::{EndHook, Ended};
+pub use deliver::FunctionCaller;
+pub use end::{EndHook, EndedWorkflow};
 #[cfg(feature = "test-util")]
-pub use fill::{Fill, FillSample};
+pub use fill::{FixtureSample, WorkflowFixture};
 pub use list::{Filter, Page};
-pub use start::Start;
+pub use start::StartOptions;
 
 /// After a commit that took this long, the node may have been paused, and another may have taken over.
 const PAUSE_SUSPECTED: Duration = Duration::from_secs(1);
@@ -159,7 +159,7 @@ impl Workflows {
             let head = self.head(space, id).await.map_err(hide_absence)?;
             let token = head.invocation.map(|it| it.token(it.checkpoints));
             if token.as_deref() != answer["CheckpointToken"].as_str() {
-                return Err(Refusal::StaleToken.into());
+                return Err(TransitionError::StaleToken.into());
             }
         }
         self.checkpoints.increment(1);
@@ -169,7 +169,7 @@ impl Workflows {
     /// The body of the answer with a page of operations, for the invocation that has this token.
     ///
     /// # Errors
-    /// [`Refusal::StaleToken`], or the store's.
+    /// [`TransitionError::StaleToken`], or the store's.
     pub async fn operations(
         &self,
         (space, id): (&Space, ExecutionId),
@@ -192,26 +192,26 @@ impl Workflows {
     /// Completes a callback of a space, or extends it.
     ///
     /// # Errors
-    /// [`Refusal::UnknownCallback`], [`Refusal::CallbackEnded`], or the store's.
+    /// [`TransitionError::UnknownCallback`], [`TransitionError::CallbackEnded`], or the store's.
     pub async fn callback(
         &self,
         space: &Space,
         callback: &str,
         action: &CallbackAction,
     ) -> Result<(), Error> {
-        let id = execution_of_callback(callback).ok_or(Refusal::UnknownCallback)?;
+        let id = execution_of_callback(callback).ok_or(TransitionError::UnknownCallback)?;
         if *action != CallbackAction::Heartbeat {
             self.admit_progress(space, id).await?;
         }
         let changed = self.change((space, id), Read::First, |state, now_ms| {
             if state.head.is_reduced() {
                 let why = "its execution has ended, and its details were removed";
-                return Err(Refusal::CallbackEnded(why));
+                return Err(TransitionError::CallbackEnded(why));
             }
             state.callback(callback, action, now_ms)
         });
         changed.await.map_err(|error| match error {
-            Error::NotFound(_) => Refusal::UnknownCallback.into(),
+            Error::NotFound(_) => TransitionError::UnknownCallback.into(),
             error => error,
         })
     }
@@ -219,7 +219,7 @@ impl Workflows {
     /// Stops an execution, and returns it; also if it was stopped before, or a part of its history is lost.
     ///
     /// # Errors
-    /// [`Error::NotFound`], [`Refusal::Ended`], or the store's.
+    /// [`Error::NotFound`], [`TransitionError::Ended`], or the store's.
     pub async fn stop(
         &self,
         space: &Space,
@@ -274,9 +274,9 @@ impl Workflows {
     }
 }
 
-fn check_sender(head: &Head, sender: Option<&FunctionId>) -> Result<(), Refusal> {
+fn check_sender(head: &Head, sender: Option<&FunctionId>) -> Result<(), TransitionError> {
     match sender {
-        Some(function_id) if *function_id != head.function_id => Err(Refusal::StaleToken),
+        Some(function_id) if *function_id != head.function_id => Err(TransitionError::StaleToken),
         _ => Ok(()),
     }
 }
@@ -284,7 +284,7 @@ fn check_sender(head: &Head, sender: Option<&FunctionId>) -> Result<(), Refusal>
 /// A token says nothing about executions that it is not for.
 fn hide_absence(error: Error) -> Error {
     match error {
-        Error::NotFound(_) => Refusal::StaleToken.into(),
+        Error::NotFound(_) => TransitionError::StaleToken.into(),
         error => error,
     }
 }

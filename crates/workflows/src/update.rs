@@ -7,7 +7,7 @@ use protocol::function::DURABLE_SECONDS_MAX;
 use protocol::workflow::{OperationType, is_name};
 use serde::{Deserialize, Serialize};
 
-use crate::{ErrorObject, Outcome, Refusal};
+use crate::{ErrorObject, Outcome, TransitionError};
 
 /// The largest result or error of an operation, and input of a call.
 pub(crate) const PAYLOAD_BYTES_MAX: usize = 1 << 20;
@@ -78,11 +78,12 @@ impl Checkpoint {
     ///
     /// # Errors
     /// Names the first update that is invalid.
-    pub fn parse(body: &[u8]) -> Result<Self, Refusal> {
-        let checkpoint: Self = serde_json::from_slice(body)
-            .map_err(|error| Refusal::Invalid(format!("the body is no checkpoint: {error}")))?;
+    pub fn parse(body: &[u8]) -> Result<Self, TransitionError> {
+        let checkpoint: Self = serde_json::from_slice(body).map_err(|error| {
+            TransitionError::Invalid(format!("the body is no checkpoint: {error}"))
+        })?;
         check_len("ClientToken", checkpoint.client_token.as_deref(), 64)
-            .map_err(Refusal::Invalid)?;
+            .map_err(TransitionError::Invalid)?;
         for (index, update) in checkpoint.updates.iter().enumerate() {
             update.check().map_err(|why| invalid_update(index, &why))?;
         }
@@ -150,8 +151,8 @@ impl Update {
     }
 }
 
-pub(crate) fn invalid_update(index: usize, why: &str) -> Refusal {
-    Refusal::Invalid(format!("Updates[{index}]: {why}"))
+pub(crate) fn invalid_update(index: usize, why: &str) -> TransitionError {
+    TransitionError::Invalid(format!("Updates[{index}]: {why}"))
 }
 
 pub(crate) fn check_size(field: &str, bytes: usize, max: usize) -> Result<(), String> {

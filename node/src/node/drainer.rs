@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
-use actors::supervisor::Running;
+use actors::supervisor::RunningControlPlane;
 use catalog::drains::{PREFIX, mark_key};
 use cluster::Members;
 use config::settings::QueueBackend;
@@ -33,7 +33,7 @@ const COPY_BACKOFF: Backoff = Backoff::capped(Duration::from_secs(1), Duration::
 pub(super) struct Drainer {
     pub(super) settings: Arc<Settings>,
     pub(super) store: Arc<dyn Store>,
-    pub(super) running: Running,
+    pub(super) running: RunningControlPlane,
     pub(super) members: watch::Receiver<Arc<Members>>,
     pub(super) emitter: Arc<Emitter>,
     pub(super) event_sources: EventSources,

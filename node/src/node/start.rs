@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 
 use accounts::Accounts;
 use actors::Control;
-use actors::supervisor::Running;
+use actors::supervisor::RunningControlPlane;
 use cluster::identity::Identity;
 use cluster::listen::PeerSockets;
 use cluster::peer::client::{self, HttpPeerClient};
@@ -111,7 +111,7 @@ impl Node {
             settings_file: self.settings_file,
             is_drill: match &self.agent {
                 Some(agent) => agent.is_drill(),
-                None => machines::setup::is_drill_of_single_node(&settings.node.data_dir),
+                None => machines::setup::is_single_node_drill(&settings.node.data_dir),
             },
             agent: self.agent,
             base: wire::local_state(settings, ports.clients.addresses()),
@@ -345,7 +345,7 @@ impl Startup<'_> {
         membership: &Arc<Membership>,
         queues: &Queues,
         callers: &Callers,
-    ) -> Result<(Running, Accounts, Destinations), StartError> {
+    ) -> Result<(RunningControlPlane, Accounts, Destinations), StartError> {
         let (settings, tracker, stop) = (self.settings, &self.tracker, &self.stop);
         let outbound = wire::outbound(settings, membership);
         let blocked = wire::blocked_destinations(settings, membership, queues.custom()).await?;
@@ -402,7 +402,7 @@ impl Startup<'_> {
         &self,
         listener: TcpListener,
         membership: &Membership,
-        running: &Running,
+        running: &RunningControlPlane,
     ) -> Result<PeerServer, StartError> {
         PeerServer::start(server::Args {
             listener,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use config::Settings;
-use http_client::ChosenBy;
+use http_client::UrlSource;
 use opentelemetry::{Key, KeyValue, Value};
 use opentelemetry_otlp::OTEL_EXPORTER_OTLP_TIMEOUT_DEFAULT;
 use opentelemetry_sdk::Resource;
@@ -53,7 +53,7 @@ pub(super) fn client(signal: &str) -> reqwest::Result<Client> {
     // A blocking client cannot be built on a thread of the runtime.
     let thread = std::thread::spawn(move || {
         let _logging = tracing::dispatcher::set_default(&subscriber);
-        http_client::build(&ChosenBy::Operator, |builder| {
+        http_client::build(&UrlSource::Operator, |builder| {
             let builder = ClientBuilder::from(builder).redirect(Policy::default());
             builder.timeout(timeout).build()
         })

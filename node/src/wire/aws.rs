@@ -4,13 +4,13 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use backups::{Pieces, Storage};
+use backups::{ChunkStream, Storage};
 use blob_store::{Error, ObjectStore};
 use boxed_async::boxed_async;
 use bytes::Bytes;
 use config::Settings;
 use config::settings::AuthMode;
-use events::SendMessage;
+use events::MessageSender;
 use events::sources::{SqsApi, SqsError};
 use protocol::destination::{Message, MessageArn};
 use protocol::{Component, Effect, ErrorCode, Failure, Space};
@@ -58,7 +58,7 @@ impl SqsApi for Sqs {
 pub(crate) struct Messages(pub(crate) AwsClient);
 
 #[boxed_async]
-impl SendMessage for Messages {
+impl MessageSender for Messages {
     async fn send(
         &self,
         space: &Space,
@@ -149,7 +149,7 @@ impl Storage for S3Storage {
         })
     }
 
-    async fn write(&self, path: &str, content: Pieces) -> io::Result<()> {
+    async fn write(&self, path: &str, content: ChunkStream) -> io::Result<()> {
         let (bucket, key) = bucket_and_key(path);
         Box::pin(self.0.put_stream(bucket, key, content)).await
     }

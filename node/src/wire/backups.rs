@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::Context;
-use backups::Fetched;
+use backups::FetchedBackup;
 use backups::{Backups, ClusterSource, Machines};
 use blob_store::Packages;
 use config::{Settings, Store};
@@ -57,7 +57,7 @@ pub(crate) async fn fetch(
     settings: &Settings,
     location: &str,
     into: &Path,
-) -> anyhow::Result<Fetched> {
+) -> anyhow::Result<FetchedBackup> {
     let (location, s3) = (
         resolve(location).await?,
         backup_storage(&aws_client(settings)?),
@@ -70,12 +70,15 @@ pub(crate) async fn fetch(
 ///
 /// # Errors
 /// When there is no backup or those of several clusters.
-pub(crate) async fn is_of_single_node(settings: &Settings, location: &str) -> anyhow::Result<bool> {
+pub(crate) async fn is_single_node_backup(
+    settings: &Settings,
+    location: &str,
+) -> anyhow::Result<bool> {
     let (location, s3) = (
         resolve(location).await?,
         backup_storage(&aws_client(settings)?),
     );
-    Ok(Box::pin(backups::is_of_single_node(&location, &s3)).await?)
+    Ok(Box::pin(backups::is_single_node_backup(&location, &s3)).await?)
 }
 
 /// The last backup of each volume of the cluster whose backup [`fetch`] would read.

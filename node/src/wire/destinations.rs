@@ -4,19 +4,19 @@ use std::sync::Arc;
 
 use boxed_async::boxed_async;
 use config::Settings;
-use events::{Destinations, SendMessage, WebhookRequest};
+use events::{Destinations, MessageSender, WebhookRequest};
 use protocol::Failure;
-use providers_remote::http::{Notification, OutboundPolicy, Poster};
+use providers_remote::http::{Notification, NotificationClient, OutboundPolicy};
 
 use super::cluster_error;
 use crate::node::StartError;
 
 /// Posts to callbacks and destinations that are URLs.
 #[derive(Debug)]
-struct UrlPoster(Poster);
+struct UrlPoster(NotificationClient);
 
 #[boxed_async]
-impl events::Post for UrlPoster {
+impl events::WebhookSender for UrlPoster {
     async fn post(&self, url: &str, request: WebhookRequest) -> Result<(), Failure> {
         let notification = Notification {
             headers: request.headers,
@@ -31,11 +31,11 @@ impl events::Post for UrlPoster {
 pub(crate) fn destinations(
     settings: &Settings,
     policy: Option<Arc<OutboundPolicy>>,
-    messages: Arc<dyn SendMessage>,
+    messages: Arc<dyn MessageSender>,
 ) -> Result<Destinations, StartError> {
     let destinations = settings.destinations.clone();
-    let poster =
-        Poster::new(&settings.http, destinations.timeout, policy).map_err(cluster_error)?;
+    let poster = NotificationClient::new(&settings.http, destinations.timeout, policy)
+        .map_err(cluster_error)?;
     Ok(Destinations {
         settings: destinations,
         post: Arc::new(UrlPoster(poster)),

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use actors::Remotes;
+use actors::RemoteProviders;
 use providers::{AnswerLimits, Remote};
 use providers_remote::http::Webhook;
 use tokio_util::sync::CancellationToken;
@@ -17,13 +17,13 @@ impl Backends<'_> {
         limits: AnswerLimits,
         tracker: &TaskTracker,
         stop: &CancellationToken,
-    ) -> Result<Remotes, StartError> {
+    ) -> Result<RemoteProviders, StartError> {
         let settings = self.settings;
         let policy = || self.outbound.clone();
         let webhook = Webhook::new(&settings.http, limits, policy()).map_err(cluster_error)?;
-        let remotes = Remotes {
+        let remotes = RemoteProviders {
             http: remote(webhook.with_idle_sweeper(tracker, stop.clone())),
-            ..Remotes::default()
+            ..RemoteProviders::default()
         };
         #[cfg(feature = "aws")]
         let remotes = {
@@ -33,7 +33,7 @@ impl Backends<'_> {
                 limits,
                 policy(),
             );
-            Remotes {
+            RemoteProviders {
                 aws: remote(built.map_err(cluster_error)?),
                 ..remotes
             }
@@ -45,7 +45,7 @@ impl Backends<'_> {
                 limits,
                 policy(),
             );
-            Remotes {
+            RemoteProviders {
                 gcloud: remote(built.map_err(cluster_error)?),
                 ..remotes
             }
@@ -57,7 +57,7 @@ impl Backends<'_> {
                 limits,
                 policy(),
             );
-            Remotes {
+            RemoteProviders {
                 azure: remote(built.map_err(cluster_error)?),
                 ..remotes
             }
@@ -69,7 +69,7 @@ impl Backends<'_> {
                 limits,
                 policy(),
             );
-            Remotes {
+            RemoteProviders {
                 openwhisk: remote(built.map_err(cluster_error)?),
                 ..remotes
             }

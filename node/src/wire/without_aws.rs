@@ -4,12 +4,12 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use backups::{Pieces, Storage};
+use backups::{ChunkStream, Storage};
 use blob_store::{Error, ObjectStore};
 use boxed_async::boxed_async;
 use bytes::Bytes;
 use config::Settings;
-use events::SendMessage;
+use events::MessageSender;
 use events::sources::{SqsApi, SqsError};
 use protocol::destination::{Message, MessageArn};
 use protocol::{Component, Effect, ErrorCode, Failure, Space};
@@ -46,7 +46,7 @@ impl SqsApi for Sqs {
 pub(crate) struct Messages(pub(crate) AwsClient);
 
 #[boxed_async]
-impl SendMessage for Messages {
+impl MessageSender for Messages {
     async fn send(
         &self,
         _: &Space,
@@ -103,7 +103,7 @@ impl Storage for AwsClient {
         Err(io::Error::other(MISSING))
     }
 
-    async fn write(&self, _: &str, _: Pieces) -> io::Result<()> {
+    async fn write(&self, _: &str, _: ChunkStream) -> io::Result<()> {
         Err(io::Error::other(MISSING))
     }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use boxed_async::boxed_async;
 use config::Settings;
-use events::{Destinations, SendMessage, WebhookRequest};
+use events::{Destinations, MessageSender, WebhookRequest};
 use protocol::{Component, Effect, ErrorCode, Failure};
 
 use super::OutboundPolicy;
@@ -13,7 +13,7 @@ use crate::node::StartError;
 pub(crate) fn destinations(
     settings: &Settings,
     _: Option<Arc<OutboundPolicy>>,
-    messages: Arc<dyn SendMessage>,
+    messages: Arc<dyn MessageSender>,
 ) -> Result<Destinations, StartError> {
     Ok(Destinations {
         settings: settings.destinations.clone(),
@@ -26,7 +26,7 @@ pub(crate) fn destinations(
 struct NoPoster;
 
 #[boxed_async]
-impl events::Post for NoPoster {
+impl events::WebhookSender for NoPoster {
     async fn post(&self, _: &str, _: WebhookRequest) -> Result<(), Failure> {
         let message = "no URL can be notified: this hearth was built without the feature http";
         Err(Failure::new(

@@ -17,7 +17,7 @@ pub struct ContentCoding(String);
 
 /// Why a body cannot be decompressed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Undecodable {
+pub enum DecompressError {
     /// A coding is not supported.
     #[error(
         "content-encoding is \"{0}\", expected gzip, deflate or none: the body is needed uncompressed"
@@ -65,13 +65,13 @@ impl ContentCoding {
     ///
     /// # Errors
     /// When a coding is not supported, the body is not compressed with it, or the decompressed body is larger than that.
-    pub fn decode(&self, body: &Bytes, bytes_max: usize) -> Result<Bytes, Undecodable> {
+    pub fn decode(&self, body: &Bytes, bytes_max: usize) -> Result<Bytes, DecompressError> {
         // Compressed data fails to parse as JSON at its first byte, so this check costs nothing for it.
         if body.is_empty() || (body.len() <= bytes_max && is_json(body)) {
             return Ok(body.clone());
         }
         let codings: Vec<_> = self.0.split(", ").map(Coding::parse).collect();
-        let unsupported = || Undecodable::Unsupported(self.0.clone());
+        let unsupported = || DecompressError::Unsupported(self.0.clone());
         if codings.len() > CODINGS_MAX {
             return Err(unsupported());
         }
@@ -86,10 +86,10 @@ impl ContentCoding {
                 _ => bytes_max.saturating_add(bytes_max / 1000 + 64),
             };
             let decoded = coding.decode(&body, bytes_max);
-            let decoded = decoded.map_err(|_| Undecodable::Malformed(self.0.clone()))?;
+            let decoded = decoded.map_err(|_| DecompressError::Malformed(self.0.clone()))?;
             if decoded.len() > bytes_max {
                 let coding = self.0.clone();
-                return Err(Undecodable::TooLarge { coding, bytes_max });
+                return Err(DecompressError::TooLarge { coding, bytes_max });
             }
             body = decoded.into();
         }
@@ -172,7 +172,7 @@ mod tests {
         encoder.finish().unwrap().into()
     }
 
-    fn decode(coding: &str, body: &Bytes, bytes_max: usize) -> Result<Bytes, Undecodable> {
+    fn decode(coding: &str, body: &Bytes, bytes_max: usize) -> Result<Bytes, DecompressError> {
         let coding = ContentCoding::read([coding.as_bytes()].into_iter());
         coding.expect("a coding").decode(body, bytes_max)
     }

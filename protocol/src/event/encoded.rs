@@ -13,7 +13,7 @@ use crate::invocation::{AnswerRule, Call};
 
 /// An event in a function's format: the content of its invocation.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Encoded {
+pub struct EncodedEvent {
     /// The payload.
     pub payload: Bytes,
     /// The payload's media type.
@@ -53,7 +53,7 @@ impl Event {
         function: &Function,
         is_typed: bool,
         account: &AwsAccount,
-    ) -> Result<Encoded, Unencodable> {
+    ) -> Result<EncodedEvent, Unencodable> {
         let event = match function.takes_compressed_data() {
             true => Cow::Borrowed(self),
             false => self.plain(),
@@ -77,15 +77,18 @@ impl Event {
         &self,
         format: EventFormat,
         account: &AwsAccount,
-    ) -> Result<Encoded, Unencodable> {
+    ) -> Result<EncodedEvent, Unencodable> {
         match format {
-            EventFormat::Envelope => Ok(Encoded::envelope(self.to_version_01(), STRUCTURED_TYPE)),
+            EventFormat::Envelope => Ok(EncodedEvent::envelope(
+                self.to_version_01(),
+                STRUCTURED_TYPE,
+            )),
             _ => self.encode(format, account),
         }
     }
 
     /// Encodes the event as a CloudEvent in binary mode.
-    pub fn encode_binary(&self) -> Encoded {
+    pub fn encode_binary(&self) -> EncodedEvent {
         self.encode_data(self.to_binary_headers())
     }
 
@@ -95,13 +98,13 @@ impl Event {
         &self,
         format: EventFormat,
         account: &AwsAccount,
-    ) -> Result<Encoded, Unencodable> {
-        let json = |payload| Encoded::new(payload, "application/json");
+    ) -> Result<EncodedEvent, Unencodable> {
+        let json = |payload| EncodedEvent::new(payload, "application/json");
         let request = |format: Format| json(format.encode(&Request::of_event(self, account)));
         Ok(match format {
-            EventFormat::Envelope => Encoded::envelope(self.to_envelope(), "application/json"),
+            EventFormat::Envelope => EncodedEvent::envelope(self.to_envelope(), "application/json"),
             EventFormat::CloudeventsStructured => {
-                Encoded::new(self.to_structured(), STRUCTURED_TYPE)
+                EncodedEvent::new(self.to_structured(), STRUCTURED_TYPE)
             }
             EventFormat::CloudeventsBinary => self.encode_binary(),
             EventFormat::Raw => self.encode_data(Vec::new()),
@@ -116,8 +119,8 @@ impl Event {
     }
 
     /// The data as the payload, with these headers and that of its compression.
-    fn encode_data(&self, headers: Vec<(String, String)>) -> Encoded {
-        let mut encoded = Encoded::new(self.data.bare_bytes(&self.data_type), &self.data_type);
+    fn encode_data(&self, headers: Vec<(String, String)>) -> EncodedEvent {
+        let mut encoded = EncodedEvent::new(self.data.bare_bytes(&self.data_type), &self.data_type);
         let headers = headers.into_iter();
         let headers = headers.map(|(name, value)| (name, Bytes::from(value)));
         encoded.call.headers = headers.chain(self.content_encoding()).collect();
@@ -125,7 +128,7 @@ impl Event {
     }
 }
 
-impl Encoded {
+impl EncodedEvent {
     fn new(payload: Bytes, content_type: &str) -> Self {
         Self {
             payload,

@@ -17,7 +17,7 @@ mod apigateway_v2;
 mod fields;
 mod stream;
 
-pub use answer::{Answer, Malformed};
+pub use answer::{Answer, MalformedResponse};
 pub use apigateway_v2::decode_url_answer;
 pub use stream::HeadReader;
 
@@ -51,7 +51,11 @@ impl Format {
     ///
     /// # Errors
     /// When it is no response of this format.
-    pub fn decode(self, answer: &Bytes, content_type: Option<&str>) -> Result<Answer, Malformed> {
+    pub fn decode(
+        self,
+        answer: &Bytes,
+        content_type: Option<&str>,
+    ) -> Result<Answer, MalformedResponse> {
         match self {
             Self::ApigatewayV1 => apigateway_v1::decode(answer),
             Self::ApigatewayV2 => apigateway_v2::decode(answer, content_type),

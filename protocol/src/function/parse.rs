@@ -18,7 +18,7 @@ use super::{
     TOKEN_VARIABLE, TYPES, URL_VARIABLE,
 };
 use crate::id::{FunctionId, InvalidId, Space};
-use crate::json::{self, Sent as SentValue};
+use crate::json::{self, LenientJson as SentValue};
 use crate::origin::redact_quoted_urls;
 use crate::quota::check_calls;
 use crate::secret;

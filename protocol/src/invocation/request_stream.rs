@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::code::Failure;
 
 /// The pieces of a [`RequestStream`]. A failure is the last item.
-pub type RequestPieces = BoxStream<'static, Result<Bytes, Failure>>;
+pub type RequestChunks = BoxStream<'static, Result<Bytes, Failure>>;
 
 /// A stream that one attempt can take; clones share it. Until then the call may be tried again, and afterwards never.
 #[derive(Clone, Serialize, Deserialize)]
@@ -20,7 +20,7 @@ pub struct RequestStream {
     /// What the bytes are.
     pub kind: StreamKind,
     #[serde(skip)]
-    pieces: Arc<Mutex<Option<RequestPieces>>>,
+    pieces: Arc<Mutex<Option<RequestChunks>>>,
 }
 
 /// What the bytes of a [`RequestStream`] are.
@@ -43,7 +43,7 @@ impl RequestStream {
     pub const DURATION_MAX: Duration = Duration::from_secs(365 * 86_400);
 
     /// Creates a stream that was not taken yet.
-    pub fn new(kind: StreamKind, pieces: RequestPieces) -> Self {
+    pub fn new(kind: StreamKind, pieces: RequestChunks) -> Self {
         Self {
             kind,
             pieces: Arc::new(Mutex::new(Some(pieces))),
@@ -51,12 +51,12 @@ impl RequestStream {
     }
 
     /// Sets the pieces of a stream that was read from a peer's message.
-    pub fn attach(&self, pieces: RequestPieces) {
+    pub fn attach(&self, pieces: RequestChunks) {
         *self.pieces.lock() = Some(pieces);
     }
 
     /// Takes the pieces; `None` if they were taken before.
-    pub fn take(&self) -> Option<RequestPieces> {
+    pub fn take(&self) -> Option<RequestChunks> {
         self.pieces.lock().take()
     }
 

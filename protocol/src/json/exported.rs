@@ -35,7 +35,7 @@ fn make_integers(value: &mut Value) {
     }
 }
 
-/// Puts back what was sent at `pointer`, wherever the record stays readable. [`super::Sent`] cannot tell where that is, since
+/// Puts back what was sent at `pointer`, wherever the record stays readable. [`super::LenientJson`] cannot tell where that is, since
 /// serde reads flattened fields from a copy.
 fn restore_fractions<T: DeserializeOwned>(record: &mut Value, pointer: &str, sent: &Value) {
     let Some(place) = record.pointer_mut(pointer).filter(|place| **place != *sent) else {

@@ -80,7 +80,8 @@ impl Subscription {
     pub fn parse(space: &str, body: &[u8]) -> Result<Self, Invalid> {
         let sections = ["cors", "metadata", "filter", "delivery", "jwt"];
         let record = json::read_object(body, &sections).map_err(Invalid::Validation)?;
-        let sent: Sent = json::read_fields(json::Sent(&record)).map_err(Invalid::Validation)?;
+        let sent: Sent =
+            json::read_fields(json::LenientJson(&record)).map_err(Invalid::Validation)?;
         let subscription = match (&sent.event_type, &sent.mode, &sent.event) {
             (Some(_), ..) | (None, Some(_), None) => Self::of_typed(space, sent),
             _ => Self::of_named(space, sent),

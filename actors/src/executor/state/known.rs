@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use catalog::Index;
-use catalog::registry::{FunctionChanges, Registered, Registry};
+use catalog::registry::{FunctionChanges, RegisteredFunction, Registry};
 use protocol::application::Application;
 use protocol::{FunctionId, Space};
 
@@ -16,12 +16,12 @@ use super::{Action, name_of};
 pub(super) struct KnownFunctions {
     registry: Registry,
     /// Until the first registry: the records of an earlier incarnation's pools.
-    inherited: Vec<Arc<Registered>>,
+    inherited: Vec<Arc<RegisteredFunction>>,
 }
 
 impl KnownFunctions {
     /// Starts with what an earlier incarnation knew: at least the functions and versions that have pools.
-    pub(super) fn new(inherited: Vec<Arc<Registered>>) -> Self {
+    pub(super) fn new(inherited: Vec<Arc<RegisteredFunction>>) -> Self {
         Self {
             registry: Registry::default(),
             inherited,
@@ -79,7 +79,7 @@ const HTTP: &str = "http";
 
 /// Whether a function was deleted, or replaced by one that shares only the id, such as one of another type or a webhook with
 /// another URL. A published version is not the current record of its function, and says nothing about that.
-fn is_gone(old: &Registered, registry: &Registry) -> bool {
+fn is_gone(old: &RegisteredFunction, registry: &Registry) -> bool {
     let (function, type_name) = (&old.function, old.function.type_name());
     let newest = registry.function(&function.space, &function.function_id);
     let same_type = newest.filter(|newest| newest.function.type_name() == type_name);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use catalog::registry::Registered;
+use catalog::registry::RegisteredFunction;
 use protocol::{Function, InstanceKey};
 
 use crate::instances::PoolKind;
@@ -13,9 +13,9 @@ pub(in crate::executor) trait InstancePlacement {
     /// Instances that peers have or start.
     fn instances(&self, key: InstanceKey) -> u32;
     /// What this node should do about a pool, for which it adopts so many instances.
-    fn plan(&self, registered: &Registered, pool: &PoolKind, adopting: u32) -> Plan;
+    fn plan(&self, registered: &RegisteredFunction, pool: &PoolKind, adopting: u32) -> Plan;
     /// Whether this node has the function's volumes or, without any, the labels of its `placement`.
-    fn allows(&self, _registered: &Registered) -> bool {
+    fn allows(&self, _registered: &RegisteredFunction) -> bool {
         true
     }
     /// Why a function with volumes must stay stopped on this node.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use catalog::registry::{Registered, Registry};
+use catalog::registry::{RegisteredFunction, Registry};
 use tokio::time::Instant;
 
 use super::{Action, InstancePlacement, PoolEntry, State};
@@ -64,7 +64,7 @@ impl State {
     }
 
     /// Gives a pool its current record. Returns whether it had to be opened for that, or opened again.
-    pub(super) fn set_record(&mut self, registered: &Arc<Registered>) -> bool {
+    pub(super) fn set_record(&mut self, registered: &Arc<RegisteredFunction>) -> bool {
         let key = registered.key;
         let (pool, is_opened) = match self.entries.get_mut(&key) {
             Some(entry) => {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use catalog::registry::{Registered, Role};
+use catalog::registry::{RegisteredFunction, Role};
 use protocol::time::duration_ms;
 use protocol::{Component, Effect, ErrorCode, Failure, InstanceKey};
 use support::Backoff;
@@ -282,7 +282,7 @@ impl State {
 }
 
 impl PoolEntry {
-    pub(super) fn new(pool: PoolKind, registered: Arc<Registered>) -> Self {
+    pub(super) fn new(pool: PoolKind, registered: Arc<RegisteredFunction>) -> Self {
         Self {
             is_current: !pool.is_closed(),
             pool,

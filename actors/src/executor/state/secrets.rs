@@ -3,7 +3,7 @@
 use std::mem::swap;
 use std::sync::Arc;
 
-use catalog::registry::{FunctionChanges, Registered, Role};
+use catalog::registry::{FunctionChanges, RegisteredFunction, Role};
 use protocol::{Domain, InstanceKey, SecretName};
 use tokio::time::Instant;
 
@@ -24,7 +24,7 @@ impl State {
         }
     }
 
-    fn is_replaced_gradually(&self, registered: &Registered) -> bool {
+    fn is_replaced_gradually(&self, registered: &RegisteredFunction) -> bool {
         let (registry, function) = (self.known.registry(), &registered.function);
         let has_domain = || {
             let mut domains = registry.table::<Domain>().of_space(function.space.as_str());
@@ -75,7 +75,7 @@ impl State {
 }
 
 /// Whether two records differ only by secrets whose old values may stay in use for a while.
-fn may_serve_for(old: &Registered, new: &Registered) -> bool {
+fn may_serve_for(old: &RegisteredFunction, new: &RegisteredFunction) -> bool {
     let old_version = |name: &SecretName| {
         let secret = old.secrets.iter().find(|it| it.record.name == *name)?;
         Some(secret.record.version.as_str())

@@ -32,7 +32,7 @@ impl InstancePlacement for FakePlacement {
         self.instances
     }
 
-    fn plan(&self, registered: &Registered, pool: &PoolKind, adopting: u32) -> Plan {
+    fn plan(&self, registered: &RegisteredFunction, pool: &PoolKind, adopting: u32) -> Plan {
         let (scaling, status) = (registered.function.scaling(), pool.status());
         let kept = if self.is_home { scaling.min } else { 0 };
         let present = status.open + status.starting + adopting + self.instances;
@@ -67,15 +67,15 @@ struct StateFixture {
 }
 
 impl StateFixture {
-    fn new(records: &[&Arc<Registered>]) -> Self {
+    fn new(records: &[&Arc<RegisteredFunction>]) -> Self {
         Self::with_budget(records, 100_000)
     }
 
-    fn with_budget(records: &[&Arc<Registered>], memory_mb: u64) -> Self {
+    fn with_budget(records: &[&Arc<RegisteredFunction>], memory_mb: u64) -> Self {
         Self::with_limits(records, memory_mb, 1000)
     }
 
-    fn with_limits(records: &[&Arc<Registered>], memory_mb: u64, instances: u32) -> Self {
+    fn with_limits(records: &[&Arc<RegisteredFunction>], memory_mb: u64, instances: u32) -> Self {
         let budget = Budget::new(memory_mb, instances);
         let settings = ExecutorSettings {
             starts_max: 100,
@@ -103,16 +103,16 @@ impl StateFixture {
         fixture
     }
 
-    fn set_registry(&mut self, records: &[&Arc<Registered>]) -> Vec<Action> {
+    fn set_registry(&mut self, records: &[&Arc<RegisteredFunction>]) -> Vec<Action> {
         self.state
             .on_registry(&registry(records), self.now, &NOT_HOME)
     }
 
-    fn pool(&self, record: &Registered) -> Arc<Pool> {
+    fn pool(&self, record: &RegisteredFunction) -> Arc<Pool> {
         Arc::clone(self.state.entries[&record.key].pool.pool().unwrap())
     }
 
-    async fn wait(&mut self, record: &Registered, count: usize) {
+    async fn wait(&mut self, record: &RegisteredFunction, count: usize) {
         let pool = self.pool(record);
         for _ in 0..count {
             let (pool, until) = (Arc::clone(&pool), self.now + Duration::from_secs(3600));
@@ -127,7 +127,11 @@ impl StateFixture {
         }
     }
 
-    fn check_pool(&mut self, record: &Registered, placement: &FakePlacement) -> Vec<Action> {
+    fn check_pool(
+        &mut self,
+        record: &RegisteredFunction,
+        placement: &FakePlacement,
+    ) -> Vec<Action> {
         self.state.check_pool(record.key, self.now, placement)
     }
 
@@ -146,7 +150,7 @@ impl StateFixture {
     }
 
     /// Starts the pool's first instance and returns its slot.
-    async fn start_instance(&mut self, record: &Registered) -> Checkout {
+    async fn start_instance(&mut self, record: &RegisteredFunction) -> Checkout {
         self.wait(record, 1).await;
         let start = only(self.check_pool(record, &NOT_HOME));
         assert!(self.started(start, Ok(())).is_empty());
@@ -216,7 +220,7 @@ fn killed(actions: &[Action]) -> Vec<String> {
     killed.collect()
 }
 
-fn found(id: &str, record: &Registered, generation: Generation) -> FoundInstance {
+fn found(id: &str, record: &RegisteredFunction, generation: Generation) -> FoundInstance {
     FoundInstance {
         id: instance_id(id),
         space: record.function.space.clone(),
@@ -228,7 +232,7 @@ fn found(id: &str, record: &Registered, generation: Generation) -> FoundInstance
     }
 }
 
-fn function(more: Value) -> Arc<Registered> {
+fn function(more: Value) -> Arc<RegisteredFunction> {
     registered("function", &more)
 }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use catalog::registry::Registered;
+use catalog::registry::RegisteredFunction;
 
 use super::*;
 use crate::fixtures::registry;
@@ -10,14 +10,14 @@ use crate::fixtures::registry;
 /// An invoker that knows one function, which `cloud` answers for.
 fn invoker_of(node: &TestNode, cloud: &FakeProvider, record: &serde_json::Value) -> Invoker {
     let registered = crate::fixtures::registered("f", record);
-    let registry: Registry = registry(&[&registered as &Arc<Registered>]);
+    let registry: Registry = registry(&[&registered as &Arc<RegisteredFunction>]);
     let registry = catalog::snapshot::Publisher::new(registry);
     let parts = parts_with(&node.running.control.invoker, registry.reader());
-    Invoker::new(Parts {
-        remotes: Remotes {
+    Invoker::new(InvokerArgs {
+        remotes: RemoteProviders {
             http: Some(Arc::new(cloud.clone())),
             aws: Some(Arc::new(cloud.clone())),
-            ..Remotes::default()
+            ..RemoteProviders::default()
         },
         ..parts
     })

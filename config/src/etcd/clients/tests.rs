@@ -3,7 +3,7 @@
 use std::fs;
 
 use tempfile::NamedTempFile;
-use test_servers::Authority;
+use test_servers::CertificateAuthority;
 use tokio::time::timeout;
 
 use super::*;
@@ -66,7 +66,7 @@ async fn invalid_list_keeps_the_clients() {
 
 #[tokio::test]
 async fn certificate_is_taken_only_with_its_key_and_an_authority() {
-    let authority = Authority::new("authority");
+    let authority = CertificateAuthority::new("authority");
     let (certificate, key) = authority.issue("first");
     let (next_certificate, next_key) = authority.issue("next");
     let settings = EtcdSettings {

@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 use super::{
     EMAIL, check, login, new_key, node, refused, settings, sign_up, start_with_secret, store,
 };
-use crate::{Denied, Error, NewKey, Scope};
+use crate::{CredentialError, Error, NewKey, Scope};
 
 #[tokio::test]
 async fn key_works_within_its_scopes_until_revoked() {
@@ -173,11 +173,11 @@ async fn access_key_secret_is_same_on_all_nodes() {
     assert_eq!(plain.access_key_id, None);
     let of_plain = format!("HKIA{}{}", user.id, plain.id).to_uppercase();
     let denied = one.accounts.access_key(&of_plain).await.unwrap_err();
-    assert_eq!(denied, Denied::Invalid);
+    assert_eq!(denied, CredentialError::Invalid);
     one.accounts.revoke_key(&user.id, &key.id).await.unwrap();
     for accounts in [&one.accounts, &other.accounts] {
         let denied = accounts.access_key(&id).await.unwrap_err();
-        assert_eq!(denied, Denied::Ended);
+        assert_eq!(denied, CredentialError::Ended);
     }
 }
 
@@ -198,5 +198,5 @@ async fn access_key_is_unreadable_with_another_cluster_secret() {
     let secret = "another secret of enough bytes";
     let restored = start_with_secret(&store, settings(), &data_dir, &stop, secret).await;
     let denied = restored.access_key(&key.access_key_id.unwrap()).await;
-    assert_eq!(denied.unwrap_err(), Denied::Unreadable);
+    assert_eq!(denied.unwrap_err(), CredentialError::Unreadable);
 }

@@ -8,7 +8,7 @@ use config::settings::{AuthSettings, Secret};
 use super::{
     EMAIL, HERE, PASSWORD, check, login, new_key, node, refused, settings, sign_up, store,
 };
-use crate::{Denied, Error, Scope, UserState};
+use crate::{CredentialError, Error, Scope, UserState};
 
 #[tokio::test]
 async fn token_works_on_all_nodes_until_logout() {
@@ -28,8 +28,14 @@ async fn token_works_on_all_nodes_until_logout() {
     let caller = check(&one.accounts, &tokens.token).await.unwrap();
     one.accounts.logout(&caller).await.unwrap();
     // The node that ended it refuses it at once, the other one as soon as the watch reports it.
-    assert_eq!(refused(&one.accounts, &tokens.token).await, Denied::Ended);
-    assert_eq!(refused(&other.accounts, &tokens.token).await, Denied::Ended);
+    assert_eq!(
+        refused(&one.accounts, &tokens.token).await,
+        CredentialError::Ended
+    );
+    assert_eq!(
+        refused(&other.accounts, &tokens.token).await,
+        CredentialError::Ended
+    );
     let refreshed = other.accounts.refresh(&tokens.refresh_token).await;
     assert!(matches!(refreshed, Err(Error::SessionEnded)));
 }
@@ -49,7 +55,10 @@ async fn reused_refresh_token_ends_the_session() {
     );
     let stolen = accounts.refresh(&first.refresh_token).await;
     assert!(matches!(stolen, Err(Error::SessionEnded)));
-    assert_eq!(refused(accounts, &second.token).await, Denied::Ended);
+    assert_eq!(
+        refused(accounts, &second.token).await,
+        CredentialError::Ended
+    );
     let next = accounts.refresh(&second.refresh_token).await;
     assert!(matches!(next, Err(Error::SessionEnded)));
 }
@@ -70,7 +79,10 @@ async fn a_new_password_ends_every_session() {
         .await
         .unwrap();
     for tokens in [one, other] {
-        assert_eq!(refused(accounts, &tokens.token).await, Denied::Ended);
+        assert_eq!(
+            refused(accounts, &tokens.token).await,
+            CredentialError::Ended
+        );
     }
     let before = accounts.login(EMAIL, &old, HERE).await;
     assert!(matches!(before, Err(Error::WrongCredentials)));

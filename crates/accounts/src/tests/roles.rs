@@ -7,7 +7,7 @@ use config::Store;
 use config::settings::{AuthMode, AuthSettings, Secret, SignUp};
 
 use super::{EMAIL, PASSWORD, check, login, new_key, node, settings, sign_up, store};
-use crate::{Caller, Denied, Error, Events, Role, Scope, SpaceSettings};
+use crate::{Caller, CredentialError, Error, Events, Role, Scope, SpaceSettings};
 
 #[tokio::test]
 async fn role_and_space_changes_apply_immediately() {
@@ -74,9 +74,9 @@ async fn recheck_follows_membership_key_and_session_but_not_the_token() {
     accounts.leave_space(&id, &team).await.unwrap();
     assert_eq!(may_write(&with_token).await, Ok(false));
     accounts.revoke_key(&id, &key.id).await.unwrap();
-    assert_eq!(may_write(&with_key).await, Err(Denied::Ended));
+    assert_eq!(may_write(&with_key).await, Err(CredentialError::Ended));
     accounts.logout(&with_token).await.unwrap();
-    assert_eq!(may_write(&with_token).await, Err(Denied::Ended));
+    assert_eq!(may_write(&with_token).await, Err(CredentialError::Ended));
 }
 
 #[tokio::test]

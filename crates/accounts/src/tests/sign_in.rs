@@ -1,7 +1,7 @@
 //! Accounts of an identity provider.
 
 use config::settings::OidcSettings;
-use oidc::Person;
+use oidc::AuthenticatedUser;
 use protocol::api::RECOVERY_TOKEN_FILE;
 
 use super::*;
@@ -22,7 +22,7 @@ async fn team(store: &Arc<dyn Store>) -> (Node, Tokens) {
 }
 
 async fn sign_in(node: &Node, subject: &str, group: &str) -> Result<(User, Tokens), Error> {
-    let person = Person {
+    let person = AuthenticatedUser {
         issuer: "https://id.example.com".into(),
         subject: subject.into(),
         email: Some(EMAIL.into()),
@@ -75,7 +75,10 @@ async fn each_sign_in_sets_the_access_of_all_sessions_and_keys() {
         Err(Error::NoGroup { .. })
     ));
     for credential in [&tokens.token, &key] {
-        assert_eq!(refused(&node.accounts, credential).await, Denied::Ended);
+        assert_eq!(
+            refused(&node.accounts, credential).await,
+            CredentialError::Ended
+        );
     }
 }
 

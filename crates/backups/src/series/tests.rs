@@ -6,7 +6,7 @@ use tempfile::TempDir;
 
 use super::*;
 use crate::testing::{FakeSource, blob, no_s3};
-use crate::{Fetched, fetch};
+use crate::{FetchedBackup, fetch};
 
 /// A cluster with its backups in `destination` below a directory.
 struct Cluster {
@@ -64,7 +64,7 @@ impl Cluster {
         path(&self.series.code_file(&blob(text)))
     }
 
-    async fn fetch(&self, location: &str) -> Result<Fetched, Error> {
+    async fn fetch(&self, location: &str) -> Result<FetchedBackup, Error> {
         let (into, packages) = (self.root.join("into"), self.root.join("packages"));
         fetch(location, &no_s3(), &into, &packages).await
     }

@@ -117,7 +117,7 @@ impl Packages {
     ///
     /// # Errors
     /// When that would leave less than `containers.disk_reserve` free.
-    pub fn check_room_for_image(&self, bytes: u64) -> Result<(), Error> {
+    pub fn check_disk_space_for_image(&self, bytes: u64) -> Result<(), Error> {
         let args = &self.0.args;
         // The first blob creates the directory.
         let disk =

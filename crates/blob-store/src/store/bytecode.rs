@@ -16,7 +16,7 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use super::trees::trees_of;
-use super::{Packages, Unpacked};
+use super::{Packages, UnpackedPackage};
 use crate::archive::{create_dir, unpack};
 use crate::directory::{Lease, entry_name};
 use crate::{CheckedArchive, Error};
@@ -90,7 +90,11 @@ impl Compilations {
 
 impl Packages {
     /// Replaces the directories of a function with their compiled copies, as far as those exist.
-    pub fn with_bytecode(&self, function: &Function, mut unpacked: Unpacked) -> Unpacked {
+    pub fn with_bytecode(
+        &self,
+        function: &Function,
+        mut unpacked: UnpackedPackage,
+    ) -> UnpackedPackage {
         for copy in self.compiled_trees(function) {
             let lease = self.0.trees.lease(&copy.name);
             match copy.tree {

@@ -14,12 +14,12 @@ use crate::directory::{Lease, entry_name};
 
 /// The directories of a package. They are not removed while this exists.
 #[derive(Debug, Clone)]
-pub struct Unpacked {
+pub struct UnpackedPackage {
     pub(super) code: Arc<Lease>,
     pub(super) layers: Option<Arc<Lease>>,
 }
 
-impl Unpacked {
+impl UnpackedPackage {
     /// The directory of the code.
     pub fn code(&self) -> &Path {
         &self.code.path
@@ -36,7 +36,7 @@ impl Packages {
     ///
     /// # Errors
     /// When an archive cannot be fetched, or the disk is full.
-    pub async fn unpack(&self, space: &Space, package: &Package) -> Result<Unpacked, Error> {
+    pub async fn unpack(&self, space: &Space, package: &Package) -> Result<UnpackedPackage, Error> {
         let [code, layers] = trees_of(package);
         let layers = async {
             match layers.is_empty() {
@@ -45,7 +45,7 @@ impl Packages {
             }
         };
         let (code, layers) = tokio::try_join!(self.tree(space, code), layers)?;
-        Ok(Unpacked { code, layers })
+        Ok(UnpackedPackage { code, layers })
     }
 
     pub(super) fn tree_name(&self, space: &Space, archives: &[Archive]) -> String {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use config::retry_on_conflict;
 use config::store::Error as StoreError;
-use config::store::retry::Contended;
+use config::store::retry::ContentionError;
 use futures_util::FutureExt;
 use protocol::application::{Application, ApplicationClaim, LIVE_ALIAS, Release};
 use protocol::{
@@ -203,7 +203,7 @@ impl Lease {
         if catalog.commit_applied(change).await? {
             return Ok(());
         }
-        Err(Contended(describe::<Application>(name)).into())
+        Err(ContentionError(describe::<Application>(name)).into())
     }
 
     async fn clean_up(&self, application: &mut Application) -> Result<(), Error> {

@@ -3,7 +3,7 @@
 use std::borrow::Borrow;
 use std::collections::{BTreeMap, BTreeSet};
 
-use config::store::retry::Contended;
+use config::store::retry::ContentionError;
 use config::store::{Entry, Transaction};
 use futures_util::FutureExt;
 use protocol::application::{
@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 use super::{in_field, refused};
 use crate::versions::is_unchanged;
 use crate::volumes::Resize;
-use crate::{Catalog, Change, Error, Expected, Rules, Versioned, guards};
+use crate::{AliasPrecondition, Catalog, Change, Error, Rules, Versioned, guards};
 
 /// The most writes, and the most preconditions, of one step of a release. etcd takes 128; the rest is for the application's own
 /// records, and for the store's.
@@ -255,7 +255,7 @@ impl Catalog {
             );
             self.commit(change)
                 .await?
-                .ok_or_else(|| Contended(format!("the volumes of function {id}")))?;
+                .ok_or_else(|| ContentionError(format!("the volumes of function {id}")))?;
         }
         Ok(changes)
     }
@@ -321,7 +321,7 @@ impl Catalog {
                 target,
                 previous: None,
             };
-            self.set_alias(alias, Expected::Any).await?;
+            self.set_alias(alias, AliasPrecondition::Any).await?;
         }
         Ok(())
     }

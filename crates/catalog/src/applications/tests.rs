@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::testing::TestCatalog;
-use crate::{Backup, Capabilities, Expected};
+use crate::{AliasPrecondition, Backup, Capabilities};
 
 mod privileges;
 mod retention;

@@ -1,6 +1,6 @@
 //! The steps of an import that concern accounts: access keys keep their secrets, and the importer's account is replaced.
 
-use accounts::backup::{Replacement, SEALED_SECRET, is_access_key, reseal_access_key};
+use accounts::backup::{AccountReplacement, SEALED_SECRET, is_access_key, reseal_access_key};
 use config::store::{self, Transaction, Write};
 use serde_json::Value;
 
@@ -65,7 +65,7 @@ impl Backup {
     /// Replaces the importer's account, and deletes its keys and sessions.
     pub(super) async fn replace_account(
         &self,
-        replacement: Replacement,
+        replacement: AccountReplacement,
     ) -> Result<(), store::Error> {
         let mut deletions = Vec::new();
         for prefix in &replacement.credentials {

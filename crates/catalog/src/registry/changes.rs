@@ -5,16 +5,16 @@ use std::sync::Arc;
 
 use protocol::Space;
 
-use super::{Registered, Registry};
+use super::{RegisteredFunction, Registry};
 
 /// The functions and versions that only one of two registries has. A replaced one is in both lists. Each is sorted by function,
 /// and has a function's current record before its versions.
 #[derive(Debug, Default)]
 pub struct FunctionChanges {
     /// Those of the earlier registry.
-    pub removed: Vec<Arc<Registered>>,
+    pub removed: Vec<Arc<RegisteredFunction>>,
     /// Those of the later registry.
-    pub added: Vec<Arc<Registered>>,
+    pub added: Vec<Arc<RegisteredFunction>>,
 }
 
 impl Registry {
@@ -32,7 +32,12 @@ impl Registry {
     }
 
     /// The current record and the versions of a function, without those that another registry shares.
-    fn records_not_in(&self, other: &Self, space: &Space, id: &str) -> Vec<Arc<Registered>> {
+    fn records_not_in(
+        &self,
+        other: &Self,
+        space: &Space,
+        id: &str,
+    ) -> Vec<Arc<RegisteredFunction>> {
         let space = space.as_str();
         let Some(current) = self.functions.get(space, id) else {
             return Vec::new();

@@ -7,7 +7,7 @@ use protocol::application::{Application, LIVE_ALIAS, ReleaseId};
 use protocol::version::Target;
 use protocol::{Alias, AliasName, Function, FunctionId, Space, Version};
 
-use super::{Registered, Registry};
+use super::{RegisteredFunction, Registry};
 use crate::Versioned;
 
 /// What a record of a function is to its application.
@@ -45,7 +45,7 @@ impl Registry {
         space: &Space,
         id: &FunctionId,
         version: Option<Version>,
-    ) -> Option<&Arc<Registered>> {
+    ) -> Option<&Arc<RegisteredFunction>> {
         let same = || {
             self.versions
                 .get(space.as_str(), id.as_str())?
@@ -55,7 +55,7 @@ impl Registry {
     }
 
     /// The record in service: the version of the live release, or the current record of a function without one.
-    pub fn in_service(&self, space: &Space, id: &FunctionId) -> Option<&Arc<Registered>> {
+    pub fn in_service(&self, space: &Space, id: &FunctionId) -> Option<&Arc<RegisteredFunction>> {
         let application = self.application_of(space, id);
         self.at(
             space,
@@ -66,7 +66,11 @@ impl Registry {
 
     /// The record that has the function's volumes and private name now: the version that a release has started, or else the one in
     /// service.
-    pub fn active_record(&self, space: &Space, id: &FunctionId) -> Option<&Arc<Registered>> {
+    pub fn active_record(
+        &self,
+        space: &Space,
+        id: &FunctionId,
+    ) -> Option<&Arc<RegisteredFunction>> {
         let checking = self
             .application_of(space, id)
             .filter(|it| it.checking().is_some());
@@ -80,7 +84,7 @@ impl Registry {
     pub fn records_of(
         &self,
         function: &Function,
-    ) -> impl Iterator<Item = &Arc<Registered>> + use<'_> {
+    ) -> impl Iterator<Item = &Arc<RegisteredFunction>> + use<'_> {
         let (space, id) = (&function.space, &function.function_id);
         let versions = self.versions_of(space, id).into_iter();
         let versions = versions.flat_map(|of_function| of_function.versions.values());
@@ -88,7 +92,7 @@ impl Registry {
     }
 
     /// What a record is to its application.
-    pub fn role(&self, registered: &Registered) -> Role {
+    pub fn role(&self, registered: &RegisteredFunction) -> Role {
         let function = &registered.function;
         let (space, id) = (&function.space, &function.function_id);
         let Some(application) = self.application_of(space, id) else {
@@ -186,7 +190,7 @@ impl Registry {
 /// The version of a release that gets all calls of the alias `live`, if the current record differs only in `scaling.min`.
 pub(super) fn same_as_current(
     current: &Function,
-    versions: &BTreeMap<Version, Arc<Registered>>,
+    versions: &BTreeMap<Version, Arc<RegisteredFunction>>,
     aliases: &BTreeMap<AliasName, Versioned<Alias>>,
 ) -> Option<Version> {
     let target = aliases.get(LIVE_ALIAS)?.record.target.as_ref()?;

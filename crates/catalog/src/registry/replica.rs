@@ -17,7 +17,7 @@ use super::subscriptions::{GroupKey, Subscribed, read_subscription};
 use super::table::read;
 use super::tables::TableKind;
 use super::versions::read_version;
-use super::{Registered, Registry, Tables, volumes};
+use super::{RegisteredFunction, Registry, Tables, volumes};
 use crate::Versioned;
 use crate::kinds::table_kinds;
 use crate::persistent_map::PersistentMap;
@@ -34,10 +34,10 @@ const INDEXED: [&str; 5] = [
 /// The stored records, and the registry built from them. What did not change is shared with the previous registry.
 #[derive(Debug)]
 pub(crate) struct Replica {
-    functions: Records<Arc<Registered>>,
+    functions: Records<Arc<RegisteredFunction>>,
     subscriptions: Records<Arc<Subscribed>>,
     cors: Records<Versioned<CorsRecord>>,
-    pub(super) versions: Records<Arc<Registered>>,
+    pub(super) versions: Records<Arc<RegisteredFunction>>,
     pub(super) aliases: Records<Versioned<Alias>>,
     /// All other kinds.
     tables: Vec<Box<dyn TableKind>>,
@@ -101,7 +101,8 @@ impl Replica {
                 }
                 let applied = self.functions.apply(events);
                 let tables = &registry.tables;
-                let complete = |stored: &Arc<Registered>| with_references(stored, tables, None);
+                let complete =
+                    |stored: &Arc<RegisteredFunction>| with_references(stored, tables, None);
                 let functions = &mut registry.functions;
                 functions.update(&self.functions, &applied, complete);
                 self.rescale_versions(&mut registry, &applied.keys);
@@ -196,7 +197,7 @@ impl Replica {
     /// The instance keys of functions and of their versions follow from the versions of their secrets.
     fn rebuild_users_of_secret(&self, registry: &mut Registry, space: &Space, name: &str) {
         let users = registry.functions.naming(space.as_str(), name).into_iter();
-        let users: Vec<Arc<Registered>> = users.cloned().collect();
+        let users: Vec<Arc<RegisteredFunction>> = users.cloned().collect();
         for before in users {
             let after = with_references(&before, &registry.tables, Some(&before));
             if !Arc::ptr_eq(&before, &after) {
@@ -275,10 +276,10 @@ pub(super) fn split<'a>(prefix: &str, key: &'a str) -> Option<(Space, &'a str)> 
 
 /// A function with those of its secrets and volumes that are known. An unchanged one is shared with the previous registry.
 pub(super) fn with_references(
-    registered: &Arc<Registered>,
+    registered: &Arc<RegisteredFunction>,
     tables: &Tables,
-    before: Option<&Arc<Registered>>,
-) -> Arc<Registered> {
+    before: Option<&Arc<RegisteredFunction>>,
+) -> Arc<RegisteredFunction> {
     let function = &registered.function;
     if function.secrets().is_empty() && !function.has_volumes() {
         return Arc::clone(registered);
@@ -300,7 +301,7 @@ pub(super) fn with_references(
         {
             Arc::clone(before)
         }
-        _ => Arc::new(Registered {
+        _ => Arc::new(RegisteredFunction {
             function: Arc::clone(function),
             key: volumes::key_with_disks(
                 function.instance_key(|name| Some(known(name.as_str())?.record.version.as_str())),

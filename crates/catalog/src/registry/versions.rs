@@ -16,16 +16,16 @@ use protocol::{
 use super::releases::same_as_current;
 use super::replica::{Replica, gauge, split, with_references};
 use super::space_map::{References, SpaceMap};
-use super::{Registered, Registry};
+use super::{RegisteredFunction, Registry};
 use crate::Versioned;
-use crate::attached::{Attached, provisioned_instances};
+use crate::attached::{AttachedSetting, provisioned_instances};
 use crate::persistent_map::PersistentMap;
 
 /// The published versions and the aliases of a function.
 #[derive(Debug, Clone, Default)]
 pub struct Versions {
     /// Its versions. One that no alias sends calls to keeps no instances up, whatever its `scaling.min`, unless they are provisioned.
-    pub versions: BTreeMap<Version, Arc<Registered>>,
+    pub versions: BTreeMap<Version, Arc<RegisteredFunction>>,
     /// Its aliases. All versions that they name are in `versions`.
     pub aliases: BTreeMap<AliasName, Versioned<Alias>>,
     /// The version in service, unless the current record was changed by hand since its release.
@@ -44,7 +44,7 @@ pub struct VersionIndex {
 
 /// Why a qualifier cannot be resolved.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Unresolved {
+pub enum QualifierError {
     /// The space has no such function.
     #[error("function {id} is not registered in space {space}")]
     Function {
@@ -76,11 +76,11 @@ pub enum Unresolved {
 }
 
 /// The failure of a call with the qualifier; nothing ran.
-impl From<Unresolved> for Failure {
-    fn from(unresolved: Unresolved) -> Self {
+impl From<QualifierError> for Failure {
+    fn from(unresolved: QualifierError) -> Self {
         let code = match unresolved {
-            Unresolved::Function { .. } => ErrorCode::FunctionNotFound,
-            Unresolved::Version { .. } | Unresolved::Alias { .. } => ErrorCode::NotFound,
+            QualifierError::Function { .. } => ErrorCode::FunctionNotFound,
+            QualifierError::Version { .. } | QualifierError::Alias { .. } => ErrorCode::NotFound,
         };
         let message = unresolved.to_string();
         Self::new(code, Component::Gateway, Effect::Refused, message)
@@ -93,7 +93,7 @@ impl VersionIndex {
     }
 
     /// The versions that name a secret, by function and number.
-    pub(crate) fn naming(&self, space: &str, secret: &str) -> Vec<&Arc<Registered>> {
+    pub(crate) fn naming(&self, space: &str, secret: &str) -> Vec<&Arc<RegisteredFunction>> {
         let ids = self.secrets.to(space, secret).into_iter();
         ids.filter_map(|id| self.get(space, id))
             .flat_map(|of_function| of_function.versions.values())
@@ -144,7 +144,7 @@ impl Registry {
         space: &Space,
         id: &FunctionId,
         version: Version,
-    ) -> Option<&Arc<Registered>> {
+    ) -> Option<&Arc<RegisteredFunction>> {
         self.versions_of(space, id)?.versions.get(&version)
     }
 
@@ -154,7 +154,7 @@ impl Registry {
         space: &Space,
         id: &FunctionId,
         version: Option<Version>,
-    ) -> Option<&Arc<Registered>> {
+    ) -> Option<&Arc<RegisteredFunction>> {
         match version {
             None => self.function(space, id),
             Some(version) => self.version(space, id, version),
@@ -189,11 +189,11 @@ impl Registry {
         qualifier: &Qualifier,
         header: impl FnOnce(&str) -> Option<&'a [u8]>,
         dice: f64,
-    ) -> Result<Option<Version>, Unresolved> {
+    ) -> Result<Option<Version>, QualifierError> {
         let names = || (space.clone(), id.clone());
         if self.function(space, id).is_none() {
             let (space, id) = names();
-            return Err(Unresolved::Function { space, id });
+            return Err(QualifierError::Function { space, id });
         }
         match qualifier {
             Qualifier::Latest => Ok(None),
@@ -202,7 +202,7 @@ impl Registry {
             }
             Qualifier::Version(version) => {
                 let ((space, id), version) = (names(), *version);
-                Err(Unresolved::Version { space, id, version })
+                Err(QualifierError::Version { space, id, version })
             }
             Qualifier::Alias(name) => match self.alias(space, id, name) {
                 Some(found) => {
@@ -211,14 +211,14 @@ impl Registry {
                 }
                 None => {
                     let ((space, id), name) = (names(), name.clone());
-                    Err(Unresolved::Alias { space, id, name })
+                    Err(QualifierError::Alias { space, id, name })
                 }
             },
         }
     }
 
     /// All versions of all functions.
-    pub fn published(&self) -> impl Iterator<Item = &Arc<Registered>> {
+    pub fn published(&self) -> impl Iterator<Item = &Arc<RegisteredFunction>> {
         let functions = self.versions.functions.values();
         functions
             .flat_map(|of_function| of_function.versions.values())
@@ -267,7 +267,7 @@ impl Replica {
     ) -> Versions {
         let before = registry.versions.get(space.as_str(), id.as_str());
         let prefix = keys_of::<PublishedVersion>(space, id);
-        let stored: BTreeMap<Version, &Arc<Registered>> = self
+        let stored: BTreeMap<Version, &Arc<RegisteredFunction>> = self
             .versions
             .under(&prefix)
             .filter_map(|registered| Some((registered.function.version?, registered)))
@@ -303,7 +303,8 @@ impl Replica {
         let provisioned = current
             .map(|current| provisioned_instances(current, records))
             .unwrap_or_default();
-        let reserved = current.filter(|current| Attached::ReplacedMax.get(current, None).is_some());
+        let reserved =
+            current.filter(|current| AttachedSetting::ReplacedMax.get(current, None).is_some());
         let versions = numbers.into_iter().filter_map(|version| {
             let registered = known(version)?;
             let before = before.and_then(|before| before.versions.get(&version));
@@ -329,16 +330,16 @@ impl Replica {
 
 /// A version with its effective scaling. An unchanged one is shared with the previous registry.
 fn with_scaling(
-    registered: &Arc<Registered>,
+    registered: &Arc<RegisteredFunction>,
     (min, max): (u32, u32),
-    before: Option<&Arc<Registered>>,
-) -> Arc<Registered> {
-    let is_scaled = |version: &Registered| {
+    before: Option<&Arc<RegisteredFunction>>,
+) -> Arc<RegisteredFunction> {
+    let is_scaled = |version: &RegisteredFunction| {
         let scaling = version.function.scaling();
         (scaling.min, scaling.max) == (min, max)
     };
     // A version that was kept from before may have another `min`, so it is compared with the new one.
-    let is_same = |previous: &&Arc<Registered>| {
+    let is_same = |previous: &&Arc<RegisteredFunction>| {
         is_scaled(previous) && previous.revision == registered.revision
     };
     if let Some(unchanged) = before.filter(is_same) {
@@ -350,9 +351,9 @@ fn with_scaling(
     let mut function = Function::clone(&registered.function);
     let new_scaling = function.scaling.get_or_insert_default();
     (new_scaling.min, new_scaling.max) = (Some(min), Some(max));
-    Arc::new(Registered {
+    Arc::new(RegisteredFunction {
         function: Arc::new(function),
-        ..Registered::clone(registered)
+        ..RegisteredFunction::clone(registered)
     })
 }
 
@@ -368,12 +369,12 @@ fn function_of(key: &str) -> Option<(Space, FunctionId)> {
 }
 
 /// Reads a version; an unreadable one is skipped.
-pub(super) fn read_version(entry: &Entry) -> Option<Arc<Registered>> {
+pub(super) fn read_version(entry: &Entry) -> Option<Arc<RegisteredFunction>> {
     let published = Versioned::<PublishedVersion>::read(entry)?;
     let PublishedVersion {
         function, release, ..
     } = Arc::unwrap_or_clone(published.record);
-    Some(Arc::new(Registered {
+    Some(Arc::new(RegisteredFunction {
         key: function.instance_key(|_| None),
         secrets: Vec::new(),
         volumes: Vec::new(),

@@ -2,10 +2,10 @@
 
 use protocol::{Function, InstanceKey, Volume};
 
-use super::{Registered, Table};
+use super::{RegisteredFunction, Table};
 use crate::Versioned;
 
-impl Registered {
+impl RegisteredFunction {
     /// One of its volumes, whose node runs the function; `None` unless all have a record, and are on that node.
     pub fn placed_volume(&self) -> Option<&Volume> {
         let first = &*self.volumes.first()?.record;

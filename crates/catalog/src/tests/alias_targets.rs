@@ -7,7 +7,10 @@ use super::*;
 async fn set_live(node: &TestCatalog) {
     let (id, name) = ("f".parse().unwrap(), "live".parse().unwrap());
     let alias = Alias::parse(Space::default_space(), id, name, br#"{"version":1}"#).unwrap();
-    node.catalog.set_alias(alias, Expected::Any).await.unwrap();
+    node.catalog
+        .set_alias(alias, AliasPrecondition::Any)
+        .await
+        .unwrap();
 }
 
 async fn publish_f(node: &TestCatalog) {

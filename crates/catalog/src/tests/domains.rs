@@ -167,7 +167,7 @@ async fn function_alias_and_authorizer_exist_as_long_as_their_domain() {
     let (space, id) = (record.space.clone(), record.function_id.clone());
     let alias = Alias::parse(space, id, "live".parse().unwrap(), br#"{"version":1}"#);
     node.catalog
-        .set_alias(alias.unwrap(), Expected::Any)
+        .set_alias(alias.unwrap(), AliasPrecondition::Any)
         .await
         .unwrap();
     assert!(message(create().await).starts_with("authorizerId is \"gate\""));

@@ -15,7 +15,7 @@ async fn set(
     node: &TestCatalog,
     secret: &str,
     value: &str,
-) -> Result<Written<SecretRecord>, Error> {
+) -> Result<WrittenRecord<SecretRecord>, Error> {
     let space = Space::default_space();
     node.catalog
         .set_secret(&space, &name(secret), &plain(value))

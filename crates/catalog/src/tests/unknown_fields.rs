@@ -58,7 +58,9 @@ async fn subscription_alias_and_secret_keep_unknown_fields() {
     let write_all = async || {
         let subscription = Subscription::clone(&subscription);
         catalog.update(subscription, None).await.unwrap();
-        let written = catalog.set_alias(alias.clone(), Expected::Any).await;
+        let written = catalog
+            .set_alias(alias.clone(), AliasPrecondition::Any)
+            .await;
         written.unwrap();
         catalog.set_secret(&space, &name, &value).await.unwrap();
     };

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::guards::NUMBERS_PREFIX;
-use crate::{Expected, VersionError};
+use crate::{AliasPrecondition, VersionError};
 
 fn version(number: u32) -> Version {
     Version::new(number).unwrap()
@@ -115,21 +115,24 @@ async fn unchanged_function_publishes_once_and_version_numbers_are_unique() {
 async fn alias_needs_existing_versions_and_blocks_their_deletion() {
     let (node, other, _) = two_nodes().await;
     with_versions(&node, 2).await;
-    let unknown = node
-        .catalog
-        .set_alias(alias("prod", &json!({"version": 3})), Expected::Any);
+    let unknown = node.catalog.set_alias(
+        alias("prod", &json!({"version": 3})),
+        AliasPrecondition::Any,
+    );
     assert_eq!(
         refused(unknown.await.unwrap_err()).to_string(),
         "version is 3, expected a version that function \"f\" has"
     );
-    let made = node
-        .catalog
-        .set_alias(alias("prod", &json!({"version": 1})), Expected::Absent);
+    let made = node.catalog.set_alias(
+        alias("prod", &json!({"version": 1})),
+        AliasPrecondition::Absent,
+    );
     let made = made.await.unwrap();
     assert!(made.is_new);
-    let twice = node
-        .catalog
-        .set_alias(alias("prod", &json!({"version": 2})), Expected::Absent);
+    let twice = node.catalog.set_alias(
+        alias("prod", &json!({"version": 2})),
+        AliasPrecondition::Absent,
+    );
     assert!(matches!(
         refused(twice.await.unwrap_err()),
         VersionError::AliasExists { .. }
@@ -143,13 +146,13 @@ async fn alias_needs_existing_versions_and_blocks_their_deletion() {
     let canary = alias("prod", &json!({"version": 1, "weights": {"2": 0.5}}));
     let set = node
         .catalog
-        .set_alias(canary, Expected::At(made.stored.revision))
+        .set_alias(canary, AliasPrecondition::At(made.stored.revision))
         .await
         .unwrap();
     assert_eq!(set.stored.record.previous, Some(Target::all_to(version(1))));
     let stale = node.catalog.set_alias(
         alias("prod", &json!({"version": 1})),
-        Expected::At(made.stored.revision),
+        AliasPrecondition::At(made.stored.revision),
     );
     assert!(matches!(
         refused(stale.await.unwrap_err()),
@@ -167,7 +170,10 @@ async fn alias_needs_existing_versions_and_blocks_their_deletion() {
     );
 
     node.catalog
-        .set_alias(alias("prod", &json!({"version": 2})), Expected::Any)
+        .set_alias(
+            alias("prod", &json!({"version": 2})),
+            AliasPrecondition::Any,
+        )
         .await
         .unwrap();
     let back = other
@@ -238,19 +244,19 @@ async fn limits_of_versions_and_aliases_hold() {
             .contains("has 2 versions, the maximum (versions.per_function_max)")
     );
     node.catalog
-        .set_alias(alias("a", &json!({"version": 1})), Expected::Any)
+        .set_alias(alias("a", &json!({"version": 1})), AliasPrecondition::Any)
         .await
         .unwrap();
     let second = node
         .catalog
-        .set_alias(alias("b", &json!({"version": 1})), Expected::Any);
+        .set_alias(alias("b", &json!({"version": 1})), AliasPrecondition::Any);
     let second = second.await.unwrap_err();
     assert!(
         second.to_string().contains("has 1 aliases, the maximum"),
         "{second}"
     );
     node.catalog
-        .set_alias(alias("a", &json!({"version": 2})), Expected::Any)
+        .set_alias(alias("a", &json!({"version": 2})), AliasPrecondition::Any)
         .await
         .unwrap();
     node.catalog
@@ -268,7 +274,10 @@ async fn deleting_function_deletes_its_versions() {
     let (node, _, _) = two_nodes().await;
     with_versions(&node, 120).await;
     node.catalog
-        .set_alias(alias("prod", &json!({"version": 7})), Expected::Any)
+        .set_alias(
+            alias("prod", &json!({"version": 7})),
+            AliasPrecondition::Any,
+        )
         .await
         .unwrap();
     node.catalog
@@ -352,7 +361,7 @@ async fn backup_restores_versions_aliases_and_next_number() {
     let target = json!({"version": 1, "weights": {"2": 0.5}});
     let set = node
         .catalog
-        .set_alias(alias("prod", &target), Expected::Any);
+        .set_alias(alias("prod", &target), AliasPrecondition::Any);
     let set = set.await.unwrap();
     node.catalog
         .delete_version("default", "f", version(3))

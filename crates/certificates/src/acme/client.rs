@@ -8,7 +8,7 @@ use bytes::Bytes;
 use http::header::RETRY_AFTER;
 use http::{HeaderMap, StatusCode};
 use http_body_util::{BodyExt, Limited};
-use http_client::{ChosenBy, proxy_for};
+use http_client::{UrlSource, proxy_for};
 use instant_acme::{BodyWrapper, BytesResponse, Error, HttpClient};
 use parking_lot::Mutex;
 use protocol::certificate::AcmeSettings;
@@ -31,7 +31,7 @@ pub(super) struct Client {
 
 impl Client {
     pub(super) fn new(settings: &AcmeSettings) -> Result<Self, Error> {
-        let built = http_client::build(&ChosenBy::Operator, |mut builder| {
+        let built = http_client::build(&UrlSource::Operator, |mut builder| {
             if let Some(pem) = &settings.directory_ca {
                 let roots = reqwest::Certificate::from_pem_bundle(pem.as_bytes())?;
                 builder = builder.tls_certs_only(roots);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use http_client::ChosenBy;
+use http_client::UrlSource;
 use protocol::Space;
 use reqwest::Method;
 use reqwest::header::HeaderValue;
@@ -176,7 +176,9 @@ async fn request_from_github(
     credential: &str,
     audience: &str,
 ) -> reqwest::Result<String> {
-    let client = http_client::build(&ChosenBy::Operator, |it| it.timeout(GITHUB_TIMEOUT).build())?;
+    let client = http_client::build(&UrlSource::Operator, |it| {
+        it.timeout(GITHUB_TIMEOUT).build()
+    })?;
     let request = client
         .get(url)
         .query(&[("audience", audience)])

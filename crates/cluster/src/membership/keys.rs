@@ -26,7 +26,7 @@ use protocol::api::NodeAddresses;
 use serde::{Deserialize, Serialize};
 
 use super::{Load, LocalState, Processors};
-use crate::hint::Hint;
+use crate::hint::CapacityHint;
 use crate::peer::Fingerprint;
 
 const ABOUT: &str = "about";
@@ -289,9 +289,9 @@ pub(super) fn short_line(text: &str) -> String {
     text[..text.floor_char_boundary(PROBLEM_BYTES_MAX)].replace(char::is_control, " ")
 }
 
-fn read_hint(instance_key: &str, value: &str) -> Option<Hint> {
+fn read_hint(instance_key: &str, value: &str) -> Option<CapacityHint> {
     let instance_key: InstanceKey = instance_key.parse().ok()?;
-    Hint::unpack(instance_key, value)
+    CapacityHint::unpack(instance_key, value)
 }
 
 fn read_count(instance_key: &str, value: &str) -> Option<(InstanceKey, u32)> {

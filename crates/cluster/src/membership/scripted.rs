@@ -7,7 +7,7 @@ use std::sync::Arc;
 use protocol::{Generation, InstanceKey};
 
 use super::{Load, LocalState, Member, Members, Processors};
-use crate::hint::Hint;
+use crate::hint::CapacityHint;
 use crate::peer::{Fingerprint, Peer};
 
 /// The state of a node that runs processes and has ample free capacity.
@@ -50,7 +50,7 @@ pub fn local_state(name: &str) -> LocalState {
 /// # Panics
 /// When the name is not a valid id.
 pub fn member(name: &str, hints: &[(InstanceKey, u32, u32)]) -> Member {
-    let hint = |(key, free_slots, instances): &(InstanceKey, u32, u32)| Hint {
+    let hint = |(key, free_slots, instances): &(InstanceKey, u32, u32)| CapacityHint {
         key: *key,
         free_slots: *free_slots,
         instances: *instances,

@@ -189,8 +189,8 @@ async fn changes_and_deletions_are_seen() {
     let one = Start::new("n1", &[]).run().await;
     let two = Start::new("n2", &[&one]).run().await;
     one.sees_alive(&two).await;
-    let hints: Vec<Hint> = (0_u8..3)
-        .map(|n| Hint::new(InstanceKey::hash([[n].as_slice()]), 5, 1))
+    let hints: Vec<CapacityHint> = (0_u8..3)
+        .map(|n| CapacityHint::new(InstanceKey::hash([[n].as_slice()]), 5, 1))
         .collect();
     let mut state_of_two = LocalState {
         hints: hints.clone(),
@@ -238,7 +238,7 @@ async fn hundreds_of_hints_and_images_arrive() {
     let one = Start::new("n1", &[]).run().await;
     let two = Start::new("n2", &[&one]).run().await;
     let hints = (0_u32..1000)
-        .map(|n| Hint::new(InstanceKey::hash([n.to_be_bytes().as_slice()]), n, n))
+        .map(|n| CapacityHint::new(InstanceKey::hash([n.to_be_bytes().as_slice()]), n, n))
         .collect();
     let images = (0_u32..1000)
         .map(|n| format!("sha256:{}", hex::encode([n.to_be_bytes(); 8].concat())))

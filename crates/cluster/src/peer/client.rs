@@ -185,11 +185,11 @@ impl PeerClient for HttpPeerClient {
         &self,
         peer: &Peer,
         request: &relay::Request,
-    ) -> Result<relay::Upstream, relay::Refusal> {
+    ) -> Result<relay::Upstream, relay::RelayRejection> {
         let known = self
             .pool
             .connections_to(peer)
-            .map_err(relay::Refusal::unreachable)?;
+            .map_err(relay::RelayRejection::unreachable)?;
         let gone = known.gone.clone();
         relay::open(
             peer.address,

@@ -19,7 +19,7 @@ use http::header::{CONNECTION, TRAILER};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
 use http_body::{Body, Frame, SizeHint};
 use http_body_util::BodyExt;
-use http1::{Output, Rest, write_content_length, write_field};
+use http1::{Output, RemainingBody, write_content_length, write_field};
 use protocol::api::NodeScaling;
 use protocol::peer::{HEAD_BYTES_MAX, InvokeHead, PROTOCOL_VERSION, ReplyHead};
 use protocol::{Failure, FunctionId, Space};
@@ -280,7 +280,7 @@ pub(super) fn end_trailer(ended: Result<(), Failure>) -> HeaderMap {
 }
 
 /// Reads how a run ended; `None` if the trailer is missing or invalid.
-pub(super) fn read_end(body: &Rest) -> Option<Result<(), Failure>> {
+pub(super) fn read_end(body: &RemainingBody) -> Option<Result<(), Failure>> {
     let value = body.trailer(END.as_str())?;
     if value == FINISHED {
         return Some(Ok(()));

@@ -43,7 +43,7 @@ pub struct Request {
 
 /// Why a node made no connection.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Refusal {
+pub enum RelayRejection {
     /// It has no instance that accepts connections.
     NotReady,
     /// The space has this number of connections there, which is its limit.
@@ -70,7 +70,7 @@ pub enum Upstream {
     Peer(Box<client::TlsStream<TcpStream>>, CancellationToken),
 }
 
-impl Refusal {
+impl RelayRejection {
     pub(super) fn unreachable(why: impl ToString) -> Self {
         Self::Unreachable(why.to_string())
     }
@@ -106,7 +106,7 @@ pub(super) async fn open(
     connect_timeout: Duration,
     request: &Request,
     gone: CancellationToken,
-) -> Result<Upstream, Refusal> {
+) -> Result<Upstream, RelayRejection> {
     let mut config = config.clone();
     config.alpn_protocols = vec![tls::RELAY_PROTOCOL.into()];
     let connect = Box::pin(async {
@@ -126,10 +126,10 @@ pub(super) async fn open(
             ));
         }
         send(&mut stream, request).await?;
-        let answer: Result<(), Refusal> = receive(&mut stream).await?;
+        let answer: Result<(), RelayRejection> = receive(&mut stream).await?;
         Ok(answer.map(|()| Upstream::Peer(stream, gone)))
     };
-    exchange.await.map_err(Refusal::unreachable)?
+    exchange.await.map_err(RelayRejection::unreachable)?
 }
 
 /// Serves the connection of a member.

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 use std::{fs, io};
 
-use http_client::ChosenBy;
+use http_client::UrlSource;
 use oci_spec::distribution::Reference;
 use reqwest::Certificate;
 use reqwest::redirect::Policy;
@@ -39,7 +39,7 @@ pub(super) fn build(reference: &Reference, options: &RegistryOptions) -> Result<
     let scheme = if has_tls { "https" } else { "http" };
     let origin = format!("{scheme}://{}", reference.resolve_registry());
     // A user names the image, but registries are reached as a container engine reaches them: through the operator's proxy.
-    let http = http_client::build(&ChosenBy::Operator, |mut builder| {
+    let http = http_client::build(&UrlSource::Operator, |mut builder| {
         for pem in &authorities {
             builder = builder.tls_certs_merge(Certificate::from_pem_bundle(pem)?);
         }

@@ -3,17 +3,17 @@
 use protocol::destination::{EventName, InvocationEnded};
 use protocol::execution::{Status, Trouble};
 use protocol::{Component, Destination, Effect, ErrorCode, Event, Failure, Reply, Version};
-use queue::{Attempt, Delivery, DeliveryGuarantee, Leased, Origin};
+use queue::{Attempt, Delivery, DeliveryGuarantee, LeasedDelivery, Origin};
 use support::clock::now_ms;
 
-use super::{Invocations, read, trace_of};
+use super::{DeliveryInvoker, read, trace_of};
 use crate::callee::alias_of;
 use crate::content;
 use crate::destinations::{self, CompletionEvent, CompletionNotice, Invoked, Payloads};
 use crate::executions::deliver as executions;
 use crate::groups::EventMember;
 
-impl Invocations {
+impl DeliveryInvoker {
     /// Calls the function, and notifies the `onSuccess` of its record. If that fails, the attempt counts as interrupted, and a
     /// further one repeats the call.
     pub(super) async fn call_and_notify(
@@ -58,7 +58,7 @@ impl Invocations {
     /// Notifies the `onFailure` of the function's record that a delivery failed permanently.
     pub(super) async fn notify_failure(
         &self,
-        leased: &Leased,
+        leased: &LeasedDelivery,
         failure: &Failure,
     ) -> Result<(), Failure> {
         let delivery = &leased.delivery;
@@ -115,7 +115,7 @@ impl Invocations {
             )
     }
 
-    fn ended(&self, leased: &Leased, event: &Event, status: Status) -> InvocationEnded {
+    fn ended(&self, leased: &LeasedDelivery, event: &Event, status: Status) -> InvocationEnded {
         let delivery = &leased.delivery;
         let payload = event.plain().data.bare_bytes(&event.data_type);
         InvocationEnded {

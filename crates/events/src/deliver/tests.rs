@@ -1,4 +1,4 @@
-use catalog::Expected;
+use catalog::AliasPrecondition;
 use catalog::testing::TestCatalog;
 use config::Settings;
 use config::store::MemoryStore;
@@ -14,7 +14,7 @@ use crate::testing::Queues;
 async fn subscription_retry_settings_override_those_of_function() {
     let node = Arc::new(TestNode::default());
     let queues = Queues::start(&Settings::default(), Arc::clone(&node) as _, None);
-    let deliver = Invocations::new(Arc::clone(&queues.emitter), DeliveryGuarantee::AtLeastOnce);
+    let deliver = DeliveryInvoker::new(Arc::clone(&queues.emitter), DeliveryGuarantee::AtLeastOnce);
     let check = |subscribed: Value, functions: Value, expected: (Option<u32>, Option<u64>)| {
         let provider = json!({ "url": "http://a.example/" });
         let function = json!({ "space": "default", "functionId": "f", "type": "http", "provider": provider, "delivery": functions });
@@ -71,7 +71,7 @@ async fn delivery_waits_until_the_node_has_loaded_its_functions() {
     let load = |registry| *node.registry.lock() = registry;
     load(Arc::clone(&loaded));
     let queues = Queues::start(&Settings::default(), Arc::clone(&node) as _, None);
-    let deliver = Invocations::new(Arc::clone(&queues.emitter), DeliveryGuarantee::AtLeastOnce);
+    let deliver = DeliveryInvoker::new(Arc::clone(&queues.emitter), DeliveryGuarantee::AtLeastOnce);
 
     load(Arc::default());
     let refused = deliver.ready().await.unwrap_err();
@@ -97,12 +97,15 @@ async fn delivery_to_an_alias_has_the_retry_settings_of_its_version() {
     catalog.update(function(7), None).await.unwrap();
     let (id, name) = ("f".parse().unwrap(), "live".parse().unwrap());
     let live = Alias::parse(Space::default_space(), id, name, br#"{"version":1}"#).unwrap();
-    catalog.set_alias(live, Expected::Any).await.unwrap();
+    catalog
+        .set_alias(live, AliasPrecondition::Any)
+        .await
+        .unwrap();
 
     let node = Arc::new(TestNode::default());
     *node.registry.lock() = records.registry.get();
     let queues = Queues::start(&Settings::default(), Arc::clone(&node) as _, None);
-    let deliver = Invocations::new(Arc::clone(&queues.emitter), DeliveryGuarantee::AtLeastOnce);
+    let deliver = DeliveryInvoker::new(Arc::clone(&queues.emitter), DeliveryGuarantee::AtLeastOnce);
     for (alias, expected) in [(Some("live"), 2), (None, 7), (Some("gone"), 7)] {
         let delivery = Delivery {
             id: queue::DeliveryId::random(),

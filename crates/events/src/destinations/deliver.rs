@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use protocol::destination::Message;
-use protocol::event::{Encoded, Event};
+use protocol::event::{EncodedEvent, Event};
 use protocol::{Component, Destination, Effect, ErrorCode, Failure};
 use queue::{Delivery, DeliveryId, Origin};
 use serde::{Deserialize, Serialize};
@@ -83,7 +83,7 @@ impl CompletionNotice {
 /// # Errors
 /// Why it was not accepted.
 pub(crate) async fn post(emitter: &Emitter, url: &str, event: &Event) -> Result<(), Failure> {
-    let Encoded {
+    let EncodedEvent {
         payload,
         content_type,
         call,

@@ -7,7 +7,7 @@ use protocol::destination::{InvocationEnded, QueuedNotification, derive_id};
 use protocol::execution::Status;
 use protocol::{Failure, api};
 use queue::DeliveryId;
-use workflows::{Ended, Head};
+use workflows::{EndedWorkflow, Head};
 
 use super::{CompletionEvent, Invoked, Payloads, function_has_destination, notify};
 use crate::content;
@@ -29,7 +29,7 @@ pub(crate) fn is_wanted(emitter: &Emitter, head: &Head) -> bool {
 /// When they are not queued.
 pub(crate) async fn notify_end(
     emitter: &Emitter,
-    ended: Ended,
+    ended: EndedWorkflow,
 ) -> Result<Vec<QueuedNotification>, Failure> {
     let (head, outcome) = (&ended.head, &ended.outcome);
     let (start, mut execution) = (head.notify(), head.to_execution());

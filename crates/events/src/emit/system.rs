@@ -29,7 +29,7 @@ fn typed_name(stage: Stage) -> &'static str {
 
 /// The content of a system event, besides the event that it is about.
 #[derive(Debug)]
-pub enum About<'a> {
+pub enum SystemEventDetails<'a> {
     /// An event was received.
     Received {
         /// The path.
@@ -63,7 +63,7 @@ pub enum Outcome<'a> {
 impl Emitter {
     /// Reports that an event was received, before it is routed. `headers` are those of the request, flattened.
     pub fn received(&self, path: &str, event: &Event, headers: impl Fn() -> Vec<(String, String)>) {
-        let headers = || About::Received {
+        let headers = || SystemEventDetails::Received {
             path,
             headers: headers(),
         };
@@ -126,7 +126,7 @@ impl Emitter {
         if event.is_system() {
             return;
         }
-        let about = || About::Call {
+        let about = || SystemEventDetails::Call {
             space,
             function_id,
             outcome,
@@ -141,7 +141,7 @@ impl Emitter {
         stage: Stage,
         space: Option<&Space>,
         event: &Event,
-        about: impl Fn() -> About<'a>,
+        about: impl Fn() -> SystemEventDetails<'a>,
     ) {
         if self.plugins.any(stage, Mode::Async) {
             self.plugins
@@ -202,7 +202,7 @@ impl Emitter {
     }
 }
 
-impl<'a> About<'a> {
+impl<'a> SystemEventDetails<'a> {
     /// The content of the event before a function is called.
     pub fn invoking(space: &'a Space, function_id: &'a FunctionId) -> Self {
         Self::Call {

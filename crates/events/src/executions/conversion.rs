@@ -6,7 +6,7 @@ use actors::invoker::Request;
 use config::store::{Error as StoreError, Precondition, Transaction, Write};
 use protocol::{Component, Effect, ErrorCode, ExecutionId, Failure};
 use queue::Completion;
-use workflows::{Notify, Start};
+use workflows::{CompletionOptions, StartOptions};
 
 use super::deliver::changed_meanwhile;
 use super::index::{CHECKS, IndexEntry, LOST_AFTER_MS};
@@ -52,14 +52,14 @@ pub(super) async fn convert(
         preconditions: vec![(key, Precondition::At(revision))],
         writes,
     };
-    let notify = Notify {
+    let notify = CompletionOptions {
         callback: record.execution.callback,
         qualifier: record.execution.qualifier,
         depth: 0,
         group: record.execution.group,
         member: record.member.map(|member| member.key()),
     };
-    let start = Start {
+    let start = StartOptions {
         name: record.workflow_name,
         not_before: None,
         notify,

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use actors::calls::Trigger;
-use actors::invoker::{Completed, Failed, Request, StartGate};
+use actors::invoker::{CompletedInvocation, FailedInvocation, Request, StartGate};
 use boxed_async::boxed_async;
 use protocol::execution::Status;
 use protocol::{
     Component, Effect, ErrorCode, ExecutionId, Failure, Function, Qualifier, Reply, api,
 };
-use queue::delivery::{attempts_exhausted, is_capacity_refusal};
+use queue::delivery::{attempts_exhausted, is_capacity_rejection};
 use queue::{Attempt, Completion, Delivery, Outcome};
 
 use super::submit::Submitted;
@@ -165,13 +165,13 @@ async fn succeed(
     emitter: &Emitter,
     gate: &RunGate<'_>,
     submitted: &Submitted,
-    completed: Completed,
+    completed: CompletedInvocation,
 ) -> Result<Completion, Failure> {
     let (executions, run, delivery) = (gate.executions, gate.run, &gate.attempt.leased.delivery);
     let bytes_max = executions.settings().result_max.as_u64();
     let bytes_max = usize::try_from(bytes_max).unwrap_or(usize::MAX);
     let result = stored_result(&completed, bytes_max);
-    let Completed {
+    let CompletedInvocation {
         reply,
         node: node_name,
         start,
@@ -182,7 +182,7 @@ async fn succeed(
     let result = match result {
         Ok(result) => result,
         Err(failure) => {
-            let failed = Failed {
+            let failed = FailedInvocation {
                 failure,
                 is_forwarded,
                 phases,
@@ -226,14 +226,14 @@ async fn notify(
 }
 
 /// Records a failed attempt, which is no error if the execution has ended meanwhile.
-async fn fail(gate: &RunGate<'_>, failed: Failed) -> Result<Completion, Failure> {
-    let Failed {
+async fn fail(gate: &RunGate<'_>, failed: FailedInvocation) -> Result<Completion, Failure> {
+    let FailedInvocation {
         mut failure,
         phases,
         ..
     } = failed;
     if gate.run.attempts_used().is_none() {
-        if is_capacity_refusal(&failure) {
+        if is_capacity_rejection(&failure) {
             return Err(failure);
         }
         // An instance that does not start is an attempt as well.
@@ -348,7 +348,7 @@ fn record_failure(error: &super::Error, effect: Effect) -> Failure {
 
 /// Converts a function's response to the stored result.
 pub(crate) fn stored_result(
-    completed: &Completed,
+    completed: &CompletedInvocation,
     bytes_max: usize,
 ) -> Result<api::ExecutionResult, Failure> {
     let body = completed.reply.body.expect_whole();
@@ -378,7 +378,7 @@ mod tests {
     use super::*;
 
     fn check(content_type: Option<&str>, body: &'static [u8], max: usize, expected: &str) {
-        let completed = Completed {
+        let completed = CompletedInvocation {
             reply: Reply {
                 status: 200,
                 content_type: content_type.map(str::to_owned),

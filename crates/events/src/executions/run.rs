@@ -228,7 +228,7 @@ impl Executions {
     ) -> Result<EndOutcome, Error> {
         let retry_for = self.settings.record_timeout;
         let closed = self.close(run, retry_for, |record| {
-            record.attempts_used -= u32::from(queue::delivery::is_capacity_refusal(failure));
+            record.attempts_used -= u32::from(queue::delivery::is_capacity_rejection(failure));
             let execution = &mut record.execution;
             execution.status = Status::Queued;
             if let Some(attempt) = execution.attempts.last_mut() {

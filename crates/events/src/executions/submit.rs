@@ -23,7 +23,7 @@ use crate::node::loaded;
 #[derive(Debug, Default, PartialEq)]
 pub struct Options {
     /// When it may begin.
-    pub start: Start,
+    pub start: StartTime,
     /// Its idempotency key.
     pub key: Option<String>,
     /// The URL to notify when it has ended.
@@ -36,7 +36,7 @@ pub struct Options {
 
 /// When an execution may begin.
 #[derive(Debug, Default, Clone, Copy, PartialEq)]
-pub enum Start {
+pub enum StartTime {
     /// As soon as it is accepted.
     #[default]
     Now,
@@ -71,7 +71,7 @@ impl Submitted {
     }
 }
 
-impl Start {
+impl StartTime {
     /// The earliest time at which it may begin; `None` if at once.
     fn not_before(self, now: SystemTime, delay_max: Duration) -> Result<Option<SystemTime>, Error> {
         let delay = match self {
@@ -102,7 +102,7 @@ impl Start {
 ///
 /// # Errors
 /// When [`submit`] would refuse it for one of these.
-pub fn check(emitter: &Emitter, request: &invoker::Request, start: Start) -> Result<(), Error> {
+pub fn check(emitter: &Emitter, request: &invoker::Request, start: StartTime) -> Result<(), Error> {
     function(emitter, request)?;
     let delay_max = emitter.executions().settings().delay_max;
     start.not_before(support::clock::now(), delay_max)?;
@@ -240,14 +240,14 @@ async fn start_workflow(
         )?),
     };
     let key = new.key.as_ref().map(|key| key.text);
-    let start = workflows::Start {
+    let start = workflows::StartOptions {
         name: key.map(protocol::workflow::name_of_key),
         not_before: new.not_before,
-        notify: workflows::Notify {
+        notify: workflows::CompletionOptions {
             callback: new.callback.map(str::to_owned),
             qualifier: new.qualifier.cloned(),
             group: new.group.map(str::to_owned),
-            ..workflows::Notify::default()
+            ..workflows::CompletionOptions::default()
         },
     };
     match emitter.workflows()?.start(&request, start).await {
@@ -335,16 +335,16 @@ mod tests {
     fn start_is_bounded() {
         let now = SystemTime::now();
         let in_seconds = |seconds| now + Duration::from_secs(seconds);
-        let not_before = |start: Start| start.not_before(now, Duration::from_secs(60));
-        let after = |seconds| Start::After(Duration::from_secs(seconds));
-        assert_eq!(not_before(Start::Now).unwrap(), None);
+        let not_before = |start: StartTime| start.not_before(now, Duration::from_secs(60));
+        let after = |seconds| StartTime::After(Duration::from_secs(seconds));
+        assert_eq!(not_before(StartTime::Now).unwrap(), None);
         assert_eq!(not_before(after(0)).unwrap(), None);
         assert_eq!(not_before(after(60)).unwrap(), Some(in_seconds(60)));
         let past = now - Duration::from_secs(5);
-        assert_eq!(not_before(Start::At(past)).unwrap(), None);
+        assert_eq!(not_before(StartTime::At(past)).unwrap(), None);
         for (start, field) in [
             (after(61), "delay_seconds"),
-            (Start::At(in_seconds(61)), "not_before_ms"),
+            (StartTime::At(in_seconds(61)), "not_before_ms"),
         ] {
             let refused = not_before(start).unwrap_err().to_string();
             let expected = format!("{field} is 61 s from now, expected at most 60 s");

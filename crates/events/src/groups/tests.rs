@@ -7,16 +7,16 @@ use config::store::FaultyStore;
 use protocol::event::cloudevents::PARTITION_KEY;
 use protocol::invocation::TraceContext;
 use protocol::{Event, Function, InvocationId, Subscription};
-use queue::{Attempt, Completion, Deliver, Leased, Outcome, Permits};
+use queue::{Attempt, Completion, Deliver, LeasedDelivery, Outcome, Permits};
 use serde_json::json;
 use tokio::sync::watch;
 
 use super::check::CHECK_AFTER_MS;
 use super::timers::LEASE_MS;
 use super::*;
-use crate::Invocations;
+use crate::DeliveryInvoker;
 use crate::emit::{Emission, Emitter};
-use crate::executions::{Options, Start, submit};
+use crate::executions::{Options, StartTime, submit};
 use crate::fixtures::{TestNode, emitter, until};
 
 const DAY: Duration = Duration::from_secs(86_400);
@@ -92,7 +92,7 @@ async fn send_with(
     node: &Emitter,
     group: &str,
     payload: String,
-    start: Start,
+    start: StartTime,
 ) -> Result<ExecutionId, Error> {
     let request = Request {
         id: InvocationId::random(),
@@ -115,7 +115,7 @@ async fn send_with(
 }
 
 async fn send(node: &Emitter, group: &str, mark: char) -> ExecutionId {
-    let sent = send_with(node, group, format!("mark-{mark}"), Start::Now);
+    let sent = send_with(node, group, format!("mark-{mark}"), StartTime::Now);
     sent.await.unwrap()
 }
 
@@ -133,7 +133,7 @@ async fn emit(node: &Emitter, group: &str, mark: char) {
 }
 
 /// Advances the groups that a node has changed, and leases all of its queue.
-async fn release(node: &Emitter) -> Vec<Leased> {
+async fn release(node: &Emitter) -> Vec<LeasedDelivery> {
     while let Some((group, timers)) = node.groups().wakeups.take() {
         Box::pin(node.advance(&group, timers)).await.unwrap();
         node.groups().wakeups.finish(group);
@@ -149,8 +149,8 @@ async fn fire(node: &Emitter, after_ms: u64) {
 }
 
 /// Makes an attempt, and keeps the lease.
-async fn deliver(node: &Arc<Emitter>, leased: &Leased) -> Result<Completion, Failure> {
-    let invocations = Invocations::new(Arc::clone(node), node.queue().guarantee());
+async fn deliver(node: &Arc<Emitter>, leased: &LeasedDelivery) -> Result<Completion, Failure> {
+    let invocations = DeliveryInvoker::new(Arc::clone(node), node.queue().guarantee());
     let attempt = Attempt::new(node.queue(), leased, 9, watch::channel(false).1);
     invocations.deliver(&attempt).await
 }
@@ -228,7 +228,7 @@ async fn lost_attempt_of_an_event_counts() {
     start_event(dead).await;
     fire(alive, 2 * 3_600_000).await;
     let again = release(alive).await.remove(0);
-    let invocations = Invocations::new(Arc::clone(alive), alive.queue().guarantee());
+    let invocations = DeliveryInvoker::new(Arc::clone(alive), alive.queue().guarantee());
     let mut attempt = Attempt::new(alive.queue(), &again, 1, watch::channel(false).1);
     attempt.attempts_max = Some(1);
     assert!(invocations.deliver(&attempt).await.unwrap_err().is_last);
@@ -264,7 +264,7 @@ async fn dead_letter_lets_the_next_event_run_and_survives_a_crash() {
         reason: reason.clone(),
         answer: Bytes::new(),
     };
-    let invocations = Invocations::new(Arc::clone(node), node.queue().guarantee());
+    let invocations = DeliveryInvoker::new(Arc::clone(node), node.queue().guarantee());
     let settled = invocations.failed(&leased, &reason, outcome.clone()).await;
     assert_eq!(settled, outcome);
     cluster.work().await;
@@ -317,7 +317,7 @@ async fn backlog_drains_when_the_limit_is_removed() {
 async fn delayed_job_joins_its_group_when_it_is_due() {
     let cluster = Cluster::new(1);
     let node = &cluster.nodes[0];
-    let delayed = send_with(node, "a", "mark-2".to_owned(), Start::After(DAY));
+    let delayed = send_with(node, "a", "mark-2".to_owned(), StartTime::After(DAY));
     delayed.await.unwrap();
     send(node, "a", '1').await;
     let due = Box::pin(node.release_due(now_ms() + 86_400_000));
@@ -333,8 +333,10 @@ async fn job_is_refused_without_room_and_event_is_accepted_without_the_store() {
     let cluster = Cluster::new(1);
     let node = &cluster.nodes[0];
     let large = || format!("mark-1{}", "x".repeat(1_000_000));
-    send_with(node, "a", large(), Start::Now).await.unwrap();
-    let refused = send_with(node, "a", large(), Start::Now).await.unwrap_err();
+    send_with(node, "a", large(), StartTime::Now).await.unwrap();
+    let refused = send_with(node, "a", large(), StartTime::Now)
+        .await
+        .unwrap_err();
     assert!(refused.to_string().contains("executions.grouped_bytes_max"));
     let capacity = node.executions().capacity().await.unwrap();
     assert_eq!(

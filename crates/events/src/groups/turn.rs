@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use protocol::time::{duration_ms, unix_ms};
 use protocol::{Component, Effect, ErrorCode, ExecutionId, Failure};
 use queue::delivery::attempts_exhausted;
-use queue::{Attempt, Delivery, DeliveryId, Leased};
+use queue::{Attempt, Delivery, DeliveryId, LeasedDelivery};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use support::clock::now_ms;
@@ -72,7 +72,7 @@ impl Groups {
     ///
     /// # Errors
     /// A refusal that returns it to its queue.
-    pub(crate) async fn turn(&self, leased: &Leased) -> Result<Turn<'_>, Failure> {
+    pub(crate) async fn turn(&self, leased: &LeasedDelivery) -> Result<Turn<'_>, Failure> {
         match ticket(&leased.delivery) {
             Some((key, claim)) => Box::pin(self.read_turn(leased, &key, claim))
                 .await
@@ -108,7 +108,7 @@ impl Groups {
 
     async fn read_turn(
         &self,
-        leased: &Leased,
+        leased: &LeasedDelivery,
         key: &str,
         claim: u32,
     ) -> Result<Turn<'_>, StoreError> {

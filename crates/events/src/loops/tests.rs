@@ -10,8 +10,8 @@ use queue::{Attempt, Deliver, DeliveryGuarantee, MemoryQueue, Permits, Queue};
 use serde_json::{Value, json};
 
 use super::*;
-use crate::deliver::Invocations;
-use crate::executions::{self, Options, Start};
+use crate::deliver::DeliveryInvoker;
+use crate::executions::{self, Options, StartTime};
 use crate::fixtures::{TestNode, until};
 use crate::testing::Queues;
 
@@ -86,7 +86,7 @@ async fn event_beyond_the_limit_reaches_only_destinations() {
 #[tokio::test(start_paused = true)]
 async fn stopped_event_shows_its_loop_and_can_be_redriven() {
     let (node, queues) = start(&json!({"hopsMax": 3}));
-    let deliver = Invocations::new(Arc::clone(&queues.emitter), DeliveryGuarantee::AtLeastOnce);
+    let deliver = DeliveryInvoker::new(Arc::clone(&queues.emitter), DeliveryGuarantee::AtLeastOnce);
     let mut delivery = deliveries(&queues, 3).remove(0);
     delivery.accepted_at = SystemTime::now() - Duration::from_secs(600);
     let queue = MemoryQueue::new(conformance::limits(), memory::Meters::none());
@@ -98,7 +98,7 @@ async fn stopped_event_shows_its_loop_and_can_be_redriven() {
         .remove(0);
     let deliver_after = async |seconds| {
         let age = Duration::from_secs(seconds);
-        let leased = Leased {
+        let leased = LeasedDelivery {
             age,
             ..leased.clone()
         };
@@ -117,11 +117,11 @@ async fn stopped_event_shows_its_loop_and_can_be_redriven() {
 #[tokio::test(start_paused = true)]
 async fn execution_beyond_the_limit_fails_unless_it_is_delayed() {
     for (hops, start_at, status, expected) in [
-        (2, Start::Now, Status::Succeeded, vec!["f 3"]),
-        (3, Start::Now, Status::Failed, vec![]),
+        (2, StartTime::Now, Status::Succeeded, vec!["f 3"]),
+        (3, StartTime::Now, Status::Failed, vec![]),
         (
             3,
-            Start::After(Duration::from_millis(5)),
+            StartTime::After(Duration::from_millis(5)),
             Status::Succeeded,
             vec!["f 1"],
         ),

@@ -7,7 +7,7 @@ use protocol::Event;
 use protocol::event::{Payload, is_json};
 use serde_json::value::RawValue;
 
-use crate::emit::About;
+use crate::emit::SystemEventDetails;
 
 /// An event, and the stage it is at.
 #[derive(Debug)]
@@ -15,7 +15,7 @@ pub struct EventSubject<'a> {
     /// The event.
     pub event: &'a mut Event,
     /// The content of the plugin's input besides the event.
-    pub about: About<'a>,
+    pub about: SystemEventDetails<'a>,
 }
 
 impl Subject for EventSubject<'_> {
@@ -59,7 +59,7 @@ mod tests {
     fn check(original: &'static [u8], data_type: &str, data: &str, expected: Result<Payload, ()>) {
         let original = Payload::parse(Some(data_type), Bytes::from_static(original)).unwrap();
         let mut event = Event::new("a.b", "/", original.clone(), data_type, 0);
-        let about = About::Received {
+        let about = SystemEventDetails::Received {
             path: "/",
             headers: Vec::new(),
         };

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use catalog::progress::{Claim, Fired, PROGRESS_PREFIX, Progress};
+use catalog::progress::{FiredSlot, PROGRESS_PREFIX, Progress, SlotClaim};
 use config::Store;
 use config::store::{Error as StoreError, Precondition, Transaction, Write};
 use metrics::{Counter, Histogram};
@@ -113,7 +113,7 @@ impl AttemptRunner {
         let begun = Instant::now();
         let claimed = Progress {
             until_ms: slot_ms,
-            claim: Some(Claim {
+            claim: Some(SlotClaim {
                 node: self.node.clone(),
                 generation: self.generation,
                 at_ms: attempt.now_ms,
@@ -175,7 +175,7 @@ impl AttemptRunner {
         let settled = Progress {
             until_ms: slot_ms,
             claim: None,
-            fired: Some(Fired {
+            fired: Some(FiredSlot {
                 slot_ms,
                 at_ms,
                 node: self.node_name.to_string(),

@@ -7,7 +7,7 @@ use std::time::Duration;
 use actors::router::site::rank;
 use bytes::Bytes;
 use catalog::Registry;
-use catalog::progress::{Claim, Progress, SET_BACK_MIN_MS};
+use catalog::progress::{Progress, SET_BACK_MIN_MS, SlotClaim};
 use catalog::registry::{RegisteredSchedule, Table};
 use cluster::Members;
 use config::Revision;
@@ -416,12 +416,12 @@ impl State {
         before.count() as u64
     }
 
-    fn is_own(&self, claim: &Claim) -> bool {
+    fn is_own(&self, claim: &SlotClaim) -> bool {
         claim.node == self.node && claim.generation == self.generation
     }
 
     /// How long a claim is left to its node. One that gossip does not know yet counts as alive.
-    fn lifetime_of(&self, claim: &Claim) -> Duration {
+    fn lifetime_of(&self, claim: &SlotClaim) -> Duration {
         match self.members.get(&claim.node) {
             // This node's attempt has ended, or the claim is from an earlier incarnation.
             _ if claim.node == self.node => Duration::ZERO,

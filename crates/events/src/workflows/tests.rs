@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use actors::invoker::Failed;
+use actors::invoker::FailedInvocation;
 use catalog::testing::TestCatalog;
 use catalog::{Quotas, Reader, Registry};
 use config::store::MemoryStore;
@@ -22,7 +22,7 @@ use crate::executions::{Options, submit};
 use crate::fixtures::until;
 use crate::scheduler::{Fire, Slot, SlotOutcome};
 use crate::testing::Posts;
-use crate::{Destinations, Executions, Invocations};
+use crate::{DeliveryInvoker, Destinations, Executions};
 
 /// A node whose functions end their workflows with this status.
 #[derive(Debug)]
@@ -37,11 +37,11 @@ impl Node for Scripted {
         self.registry.get()
     }
 
-    async fn invoke(&self, _: Request) -> Result<Completed, Box<Failed>> {
+    async fn invoke(&self, _: Request) -> Result<CompletedInvocation, Box<FailedInvocation>> {
         let status = *self.status.lock();
         let answer =
             json!({"Status": status, "Result": "7", "Error": {"ErrorMessage": "no stock"}});
-        Ok(Completed {
+        Ok(CompletedInvocation {
             reply: Reply {
                 status: 200,
                 body: Body::Whole(answer.to_string().into()),
@@ -167,7 +167,7 @@ impl Shop {
         let Some(leased) = leased.pop() else {
             return false;
         };
-        let deliver = Invocations::new(Arc::clone(&self.emitter), self.queue.guarantee());
+        let deliver = DeliveryInvoker::new(Arc::clone(&self.emitter), self.queue.guarantee());
         let attempt = Attempt::new(&*self.queue, &leased, 1, watch::channel(false).1);
         deliver.deliver(&attempt).await.unwrap();
         if !matches!(leased.delivery.origin, queue::Origin::End(_)) {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use accounts::{Caller, Role, Scope, UserId};
 use axum::Extension;
 use axum::extract::State;
-use gateway_core::{Error, Segments, Shared, routes};
+use gateway_core::{Error, GatewayState, PathParams, routes};
 use protocol::Space;
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -54,7 +54,7 @@ struct SpaceMember {
     role: Role,
 }
 
-pub(super) fn routes() -> OpenApiRouter<Arc<Shared>> {
+pub(super) fn routes() -> OpenApiRouter<Arc<GatewayState>> {
     OpenApiRouter::new()
         .routes(routes!(show_access))
         .routes(routes!(list_members))
@@ -69,7 +69,7 @@ pub(super) fn routes() -> OpenApiRouter<Arc<Shared>> {
     responses((status = 200, description = "What the caller may see", body = CallerAccess)),
 )]
 async fn show_access(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
     Extension(caller): Extension<Caller>,
 ) -> JsonLine<CallerAccess> {
     let known = shared
@@ -98,8 +98,8 @@ async fn show_access(
     responses((status = 200, description = "The members", body = SpaceMembers)),
 )]
 async fn list_members(
-    State(shared): State<Arc<Shared>>,
-    Segments(space): Segments<Space>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams(space): PathParams<Space>,
 ) -> Result<JsonLine<SpaceMembers>, Error> {
     let accounts = shared.accounts()?;
     let (mut members, mut viewers, mut after) = (Vec::new(), Vec::new(), None);

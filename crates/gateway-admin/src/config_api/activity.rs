@@ -9,8 +9,8 @@ use axum::body::{Body, Bytes};
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use futures_util::{StreamExt, stream};
-use gateway_core::shares::Holder;
-use gateway_core::{Error, Query, Segments, Shared, headers, routes};
+use gateway_core::shares::ShareOwner;
+use gateway_core::{Error, GatewayState, PathParams, Query, headers, routes};
 use http::header;
 use monitor::Scope;
 use monitor::api::{Activity, CallHistory, HistoryRange};
@@ -47,7 +47,7 @@ struct FunctionRangeQuery {
     range: Option<HistoryRange>,
 }
 
-pub(super) fn routes() -> OpenApiRouter<Arc<Shared>> {
+pub(super) fn routes() -> OpenApiRouter<Arc<GatewayState>> {
     OpenApiRouter::new()
         .routes(routes!(show_cluster_activity))
         .routes(routes!(show_space_activity))
@@ -65,7 +65,7 @@ pub(super) fn routes() -> OpenApiRouter<Arc<Shared>> {
     tag = "config",
     responses((status = 200, description = "The activity", body = Activity)),
 )]
-async fn show_cluster_activity(State(shared): State<Arc<Shared>>) -> Result<Response, Error> {
+async fn show_cluster_activity(State(shared): State<Arc<GatewayState>>) -> Result<Response, Error> {
     Ok(json(shared.monitor()?.activity(&Scope::Cluster).await))
 }
 
@@ -79,8 +79,8 @@ async fn show_cluster_activity(State(shared): State<Arc<Shared>>) -> Result<Resp
     responses((status = 200, description = "The activity", body = Activity)),
 )]
 async fn show_space_activity(
-    State(shared): State<Arc<Shared>>,
-    Segments(space): Segments<Space>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams(space): PathParams<Space>,
     Query(query): Query<FunctionQuery>,
 ) -> Result<Response, Error> {
     let scope = scope(space, query.function);
@@ -97,7 +97,7 @@ async fn show_space_activity(
     responses((status = 200, description = "The history", body = CallHistory)),
 )]
 async fn show_cluster_history(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
     Query(query): Query<RangeQuery>,
 ) -> Result<Response, Error> {
     let range = query.range.unwrap_or_default();
@@ -116,8 +116,8 @@ async fn show_cluster_history(
     responses((status = 200, description = "The history", body = CallHistory)),
 )]
 async fn show_space_history(
-    State(shared): State<Arc<Shared>>,
-    Segments(space): Segments<Space>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams(space): PathParams<Space>,
     Query(query): Query<FunctionRangeQuery>,
 ) -> Result<Response, Error> {
     let scope = scope(space, query.function);
@@ -137,7 +137,7 @@ async fn show_space_history(
     responses((status = 200, description = "Server-sent events", body = String, content_type = "text/event-stream")),
 )]
 async fn follow_cluster(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
     Extension(caller): Extension<Caller>,
     Query(query): Query<RangeQuery>,
 ) -> Result<Response, Error> {
@@ -156,21 +156,21 @@ async fn follow_cluster(
     responses((status = 200, description = "Server-sent events", body = String, content_type = "text/event-stream")),
 )]
 async fn follow_space(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
     Extension(caller): Extension<Caller>,
-    Segments(space): Segments<Space>,
+    PathParams(space): PathParams<Space>,
     Query(query): Query<FunctionRangeQuery>,
 ) -> Result<Response, Error> {
     follow(&shared, &caller, scope(space, query.function), query.range)
 }
 
 fn follow(
-    shared: &Shared,
+    shared: &GatewayState,
     caller: &Caller,
     scope: Scope,
     range: Option<HistoryRange>,
 ) -> Result<Response, Error> {
-    let share = shared.shares.live.enter(Holder::of(caller))?;
+    let share = shared.shares.live.enter(ShareOwner::of(caller))?;
     let reports = Arc::clone(shared.monitor()?).follow(scope, range);
     let reports = reports.ok_or_else(|| Error::too_many_streams(monitor::STREAMS_MAX))?;
     // All streams share the bytes of a report.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use axum::extract::State;
-use gateway_core::Shared;
+use gateway_core::GatewayState;
 use http::HeaderMap;
 use protocol::api::{ClusterAddresses, NodeAddresses};
 
@@ -19,7 +19,7 @@ use super::JsonLine;
     responses((status = 200, description = "The addresses", body = NodeAddresses)),
 )]
 pub(super) async fn own(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
     fields: HeaderMap,
 ) -> JsonLine<NodeAddresses> {
     JsonLine(shared.origins(&fields).into())
@@ -33,7 +33,7 @@ pub(super) async fn own(
     tag = "config",
     responses((status = 200, description = "The addresses", body = ClusterAddresses)),
 )]
-pub(super) async fn all(State(shared): State<Arc<Shared>>) -> JsonLine<ClusterAddresses> {
+pub(super) async fn all(State(shared): State<Arc<GatewayState>>) -> JsonLine<ClusterAddresses> {
     let mut nodes = shared.node.cluster().nodes;
     nodes.sort_by_key(|node| node.state != "alive");
     let nodes = nodes.into_iter().filter_map(|node| node.addresses);

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
-use catalog::{Expected, VersionError};
+use catalog::{AliasPrecondition, VersionError};
 use config::Revision;
-use gateway_core::{Error, Segments, Shared};
+use gateway_core::{Error, GatewayState, PathParams};
 use http::{HeaderMap, StatusCode};
 use protocol::api::{self, Errors};
 use protocol::{Alias, AliasName, FunctionId, Space};
@@ -27,8 +27,8 @@ use super::{JsonLine, gone, read_body, tags};
     ),
 )]
 pub(super) async fn list(
-    State(shared): State<Arc<Shared>>,
-    Segments((space, id)): Segments<(String, String)>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams((space, id)): PathParams<(String, String)>,
 ) -> Result<JsonLine<api::Aliases>, Error> {
     let stored = shared.catalog().aliases(&space, &id).await?;
     let aliases = stored
@@ -52,8 +52,8 @@ pub(super) async fn list(
     ),
 )]
 pub(super) async fn read(
-    State(shared): State<Arc<Shared>>,
-    Segments((space, id, name)): Segments<(String, String, String)>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams((space, id, name)): PathParams<(String, String, String)>,
 ) -> Result<Response, Error> {
     let catalog = shared.catalog();
     Ok(tags::record(&catalog.alias(&space, &id, &name).await?))
@@ -76,15 +76,15 @@ pub(super) async fn read(
     ),
 )]
 pub(super) async fn set(
-    State(shared): State<Arc<Shared>>,
-    Segments((space, id, name)): Segments<(String, String, String)>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams((space, id, name)): PathParams<(String, String, String)>,
     request: Request,
 ) -> Result<Response, Error> {
     let (fields, body) = read_body(&shared, request).await?;
     let alias = parse(&space, &id, &name, &body)?;
     let expected = match expected_revision(&shared, (&space, &id, &name), &fields).await? {
-        Some(revision) => Expected::At(revision),
-        None => Expected::Any,
+        Some(revision) => AliasPrecondition::At(revision),
+        None => AliasPrecondition::Any,
     };
     let written = shared.catalog().set_alias(alias, expected).await?;
     let status = match written.is_new {
@@ -109,8 +109,8 @@ pub(super) async fn set(
     ),
 )]
 pub(super) async fn delete(
-    State(shared): State<Arc<Shared>>,
-    Segments((space, id, name)): Segments<(String, String, String)>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams((space, id, name)): PathParams<(String, String, String)>,
     fields: HeaderMap,
 ) -> Result<Response, Error> {
     let expected = expected_revision(&shared, (&space, &id, &name), &fields).await?;
@@ -134,8 +134,8 @@ pub(super) async fn delete(
     ),
 )]
 pub(super) async fn roll_back(
-    State(shared): State<Arc<Shared>>,
-    Segments((space, id, name)): Segments<(String, String, String)>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams((space, id, name)): PathParams<(String, String, String)>,
     fields: HeaderMap,
 ) -> Result<Response, Error> {
     let expected = expected_revision(&shared, (&space, &id, &name), &fields).await?;
@@ -153,7 +153,7 @@ fn parse(space: &str, id: &str, name: &str, body: &[u8]) -> Result<Alias, Error>
 }
 
 async fn expected_revision(
-    shared: &Shared,
+    shared: &GatewayState,
     (space, id, name): (&str, &str, &str),
     fields: &HeaderMap,
 ) -> Result<Option<Revision>, Error> {

@@ -8,7 +8,7 @@ use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use catalog::applications::{ReleaseMode, ReleaseRequest, ReleaseSource};
 use futures_util::FutureExt;
-use gateway_core::{Error, Query, Segments, Shared, routes, warnings};
+use gateway_core::{Error, GatewayState, PathParams, Query, routes, warnings};
 use http::StatusCode;
 use protocol::api::Errors;
 use protocol::application::{
@@ -58,7 +58,7 @@ struct ReleaseQuery {
     unbuilt: bool,
 }
 
-pub(super) fn routes() -> OpenApiRouter<Arc<Shared>> {
+pub(super) fn routes() -> OpenApiRouter<Arc<GatewayState>> {
     OpenApiRouter::new()
         .routes(routes!(list))
         .routes(routes!(read, delete))
@@ -77,8 +77,8 @@ pub(super) fn routes() -> OpenApiRouter<Arc<Shared>> {
     responses((status = 200, description = "The applications", body = Applications)),
 )]
 async fn list(
-    State(shared): State<Arc<Shared>>,
-    Segments(space): Segments<String>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams(space): PathParams<String>,
 ) -> Result<JsonLine<Applications>, Error> {
     let stored = shared.catalog().list::<Application>(&space).await?;
     let applications = stored.iter().map(|stored| stored.record.view()).collect();
@@ -98,8 +98,8 @@ async fn list(
     ),
 )]
 async fn read(
-    State(shared): State<Arc<Shared>>,
-    Segments((space, name)): Segments<(String, String)>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams((space, name)): PathParams<(String, String)>,
 ) -> Result<JsonLine<ApplicationView>, Error> {
     let stored = shared.catalog().get::<Application>(&space, &name).await?;
     Ok(JsonLine(stored.record.view()))
@@ -119,8 +119,8 @@ async fn read(
     ),
 )]
 async fn delete(
-    State(shared): State<Arc<Shared>>,
-    Segments((space, name)): Segments<(Space, ApplicationName)>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams((space, name)): PathParams<(Space, ApplicationName)>,
 ) -> Result<Response, Error> {
     let deleted = shared.catalog().delete_application(&space, &name);
     deleted.boxed().await?;
@@ -140,8 +140,8 @@ async fn delete(
     ),
 )]
 async fn list_releases(
-    State(shared): State<Arc<Shared>>,
-    Segments((space, name)): Segments<(String, String)>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams((space, name)): PathParams<(String, String)>,
 ) -> Result<JsonLine<Releases>, Error> {
     let releases = shared.catalog().releases(&space, &name).await?;
     Ok(JsonLine(Releases { releases }))
@@ -160,8 +160,8 @@ async fn list_releases(
     ),
 )]
 async fn read_release(
-    State(shared): State<Arc<Shared>>,
-    Segments((space, name, number)): Segments<(String, String, u64)>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams((space, name, number)): PathParams<(String, String, u64)>,
 ) -> Result<JsonLine<ReleaseView>, Error> {
     let release = shared.catalog().release(&space, &name, number).await?;
     Ok(JsonLine(release))
@@ -183,8 +183,8 @@ async fn read_release(
     ),
 )]
 async fn deploy(
-    State(shared): State<Arc<Shared>>,
-    Segments(place): Segments<(Space, ApplicationName)>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams(place): PathParams<(Space, ApplicationName)>,
     Query(query): Query<ReleaseQuery>,
     Extension(caller): Extension<Caller>,
     request: Request,
@@ -221,8 +221,8 @@ async fn deploy(
     ),
 )]
 async fn roll_back(
-    State(shared): State<Arc<Shared>>,
-    Segments(place): Segments<(Space, ApplicationName)>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams(place): PathParams<(Space, ApplicationName)>,
     Query(query): Query<ReleaseQuery>,
     Extension(caller): Extension<Caller>,
     request: Request,
@@ -241,7 +241,7 @@ async fn roll_back(
 }
 
 async fn release(
-    shared: &Arc<Shared>,
+    shared: &Arc<GatewayState>,
     caller: &Caller,
     (space, name): (Space, ApplicationName),
     query: &ReleaseQuery,

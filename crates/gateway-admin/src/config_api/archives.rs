@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::extract::{Request, State};
 use axum::response::Response;
-use gateway_core::{Error, Segments, Shared, body};
+use gateway_core::{Error, GatewayState, PathParams, body};
 use protocol::Space;
 use protocol::api::Errors;
 use protocol::package::{Archive, Digest};
@@ -24,8 +24,8 @@ use super::JsonLine;
     ),
 )]
 pub(super) async fn download(
-    State(shared): State<Arc<Shared>>,
-    Segments((space, sha256)): Segments<(String, String)>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams((space, sha256)): PathParams<(String, String)>,
 ) -> Result<Response, Error> {
     let (space, digest) = parse(&space, &sha256)?;
     let archive = shared.packages()?.find(&space, digest).await?;
@@ -47,8 +47,8 @@ pub(super) async fn download(
     responses((status = 200, description = "The archive is stored", body = Archive)),
 )]
 pub(super) async fn upload(
-    State(shared): State<Arc<Shared>>,
-    Segments((space, sha256)): Segments<(String, String)>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams((space, sha256)): PathParams<(String, String)>,
     request: Request,
 ) -> Result<JsonLine<Archive>, Error> {
     let (space, digest) = parse(&space, &sha256)?;

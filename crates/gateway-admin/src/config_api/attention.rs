@@ -5,7 +5,7 @@ use std::sync::Arc;
 use accounts::Accounts;
 use axum::extract::State;
 use catalog::access::Finding;
-use gateway_core::{Error, Shared};
+use gateway_core::{Error, GatewayState};
 use protocol::{Function, FunctionId, Space, Version};
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -91,7 +91,9 @@ impl From<Finding> for AttentionRecord {
     tag = "config",
     responses((status = 200, description = "What needs attention", body = Attention)),
 )]
-pub(super) async fn list(State(shared): State<Arc<Shared>>) -> Result<JsonLine<Attention>, Error> {
+pub(super) async fn list(
+    State(shared): State<Arc<GatewayState>>,
+) -> Result<JsonLine<Attention>, Error> {
     let accounts = shared.accounts();
     let member_spaces = accounts.map(Accounts::member_spaces).unwrap_or_default();
     let (audit, open_sign_up) = tokio::join!(

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use accounts::audit::{AuditFilter, AuditPage};
 use axum::extract::State;
-use gateway_core::{Error, Query, Segments, Shared, routes};
+use gateway_core::{Error, GatewayState, PathParams, Query, routes};
 use protocol::Space;
 use serde::Deserialize;
 use utoipa::IntoParams;
@@ -30,7 +30,7 @@ struct AuditQuery {
     limit: Option<usize>,
 }
 
-pub(super) fn routes() -> OpenApiRouter<Arc<Shared>> {
+pub(super) fn routes() -> OpenApiRouter<Arc<GatewayState>> {
     OpenApiRouter::new()
         .routes(routes!(list_of_cluster))
         .routes(routes!(list_of_space))
@@ -46,7 +46,7 @@ pub(super) fn routes() -> OpenApiRouter<Arc<Shared>> {
     responses((status = 200, description = "A page of the audit log", body = AuditPage)),
 )]
 async fn list_of_cluster(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
     Query(query): Query<AuditQuery>,
 ) -> Result<JsonLine<AuditPage>, Error> {
     list(&shared, None, query).await
@@ -62,15 +62,15 @@ async fn list_of_cluster(
     responses((status = 200, description = "A page of the audit log", body = AuditPage)),
 )]
 async fn list_of_space(
-    State(shared): State<Arc<Shared>>,
-    Segments(space): Segments<Space>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams(space): PathParams<Space>,
     Query(query): Query<AuditQuery>,
 ) -> Result<JsonLine<AuditPage>, Error> {
     list(&shared, Some(space), query).await
 }
 
 async fn list(
-    shared: &Shared,
+    shared: &GatewayState,
     space: Option<Space>,
     query: AuditQuery,
 ) -> Result<JsonLine<AuditPage>, Error> {

@@ -7,7 +7,7 @@ use accounts::{Caller, UserId};
 use axum::Extension;
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
-use gateway_core::{Error, Shared, warnings};
+use gateway_core::{Error, GatewayState, warnings};
 use protocol::api::Errors;
 use protocol::image::{StoredImage, format_digest};
 use protocol::{Failure, Space};
@@ -69,7 +69,7 @@ pub(super) struct Imported {
     tag = "config",
     responses((status = 200, description = "The configuration", body = Export, headers(("x-hearth-warning" = Option<String>, description = "Says that workflows are running, which the export lacks")))),
 )]
-pub(super) async fn export(State(shared): State<Arc<Shared>>) -> Result<Response, Error> {
+pub(super) async fn export(State(shared): State<Arc<GatewayState>>) -> Result<Response, Error> {
     let records = shared.node.backup().export().await.map_err(Failure::from)?;
     let mut archives = BTreeSet::new();
     for (space, used) in records
@@ -112,7 +112,7 @@ pub(super) async fn export(State(shared): State<Arc<Shared>>) -> Result<Response
     ),
 )]
 pub(super) async fn import(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
     Extension(caller): Extension<Caller>,
     request: Request,
 ) -> Result<JsonLine<Imported>, Error> {
@@ -144,7 +144,7 @@ pub(super) async fn import(
 }
 
 /// Warns of each image of which no live node has all blobs. That is no error: their nodes may come back.
-async fn missing_images(shared: &Shared, records: &BTreeMap<String, Value>) -> Vec<String> {
+async fn missing_images(shared: &GatewayState, records: &BTreeMap<String, Value>) -> Vec<String> {
     let mut warnings = Vec::new();
     let Some(packages) = shared.catalog().packages() else {
         return warnings;

@@ -6,7 +6,7 @@ use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use futures_util::future::{FutureExt, TryFutureExt};
-use gateway_core::{Error, Segments, Shared, routes};
+use gateway_core::{Error, GatewayState, PathParams, routes};
 use http::header;
 use protocol::api::Errors;
 use protocol::image::Blob;
@@ -28,7 +28,7 @@ struct BlobDigests {
     blobs: Vec<Digest>,
 }
 
-pub(super) fn routes() -> OpenApiRouter<Arc<Shared>> {
+pub(super) fn routes() -> OpenApiRouter<Arc<GatewayState>> {
     OpenApiRouter::new()
         .routes(routes!(find_missing))
         .routes(routes!(upload, download))
@@ -51,8 +51,8 @@ pub(super) fn routes() -> OpenApiRouter<Arc<Shared>> {
     ),
 )]
 async fn find_missing(
-    State(shared): State<Arc<Shared>>,
-    Segments(space): Segments<String>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams(space): PathParams<String>,
     request: Request,
 ) -> Result<JsonLine<BlobDigests>, Error> {
     let space = parse_space(&space)?;
@@ -80,8 +80,8 @@ async fn find_missing(
     ),
 )]
 async fn upload(
-    State(shared): State<Arc<Shared>>,
-    Segments((space, sha256)): Segments<(String, String)>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams((space, sha256)): PathParams<(String, String)>,
     request: Request,
 ) -> Result<JsonLine<Blob>, Error> {
     receive(&shared, Some(parse_space(&space)?), &sha256, request).await
@@ -100,8 +100,8 @@ async fn upload(
     ),
 )]
 async fn download(
-    State(shared): State<Arc<Shared>>,
-    Segments((space, sha256)): Segments<(String, String)>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams((space, sha256)): PathParams<(String, String)>,
 ) -> Result<Response, Error> {
     send(&shared, Some(parse_space(&space)?), &sha256).await
 }
@@ -121,8 +121,8 @@ async fn download(
     ),
 )]
 async fn upload_imported(
-    State(shared): State<Arc<Shared>>,
-    Segments(sha256): Segments<String>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams(sha256): PathParams<String>,
     request: Request,
 ) -> Result<JsonLine<Blob>, Error> {
     receive(&shared, None, &sha256, request).await
@@ -141,13 +141,17 @@ async fn upload_imported(
     ),
 )]
 async fn download_imported(
-    State(shared): State<Arc<Shared>>,
-    Segments(sha256): Segments<String>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams(sha256): PathParams<String>,
 ) -> Result<Response, Error> {
     send(&shared, None, &sha256).await
 }
 
-async fn send(shared: &Shared, space: Option<Space>, sha256: &str) -> Result<Response, Error> {
+async fn send(
+    shared: &GatewayState,
+    space: Option<Space>,
+    sha256: &str,
+) -> Result<Response, Error> {
     let (packages, sha256) = (shared.packages()?, parse_sha256(sha256)?);
     let sizes = packages.blob_sizes(space.as_ref()).await?;
     let not_found = || Error::not_found(format!("Blob \"{sha256}\" not found."));
@@ -161,7 +165,7 @@ async fn send(shared: &Shared, space: Option<Space>, sha256: &str) -> Result<Res
 }
 
 async fn receive(
-    shared: &Shared,
+    shared: &GatewayState,
     space: Option<Space>,
     sha256: &str,
     request: Request,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use axum::extract::State;
-use gateway_core::Shared;
+use gateway_core::GatewayState;
 use protocol::Feature;
 use protocol::api::Capabilities;
 
@@ -17,7 +17,7 @@ use super::JsonLine;
     tag = "config",
     responses((status = 200, description = "The capabilities", body = Capabilities)),
 )]
-pub(super) async fn read(State(shared): State<Arc<Shared>>) -> JsonLine<Capabilities> {
+pub(super) async fn read(State(shared): State<Arc<GatewayState>>) -> JsonLine<Capabilities> {
     let architecture = match std::env::consts::ARCH {
         "x86_64" => "amd64",
         "aarch64" => "arm64",

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::extract::{Request, State};
 use axum::response::Response;
 use certificates::Service;
-use gateway_core::{Error, Segments, Shared, routes};
+use gateway_core::{Error, GatewayState, PathParams, routes};
 use http::StatusCode;
 use protocol::api::Errors;
 use protocol::certificate::{AcmeReport, AcmeSettings, CertificateList, CertificateStatus};
@@ -18,7 +18,7 @@ use vault::Plaintext;
 use super::stored_images::parse_space;
 use super::{JsonLine, gone, read_json, removed};
 
-pub(super) fn routes() -> OpenApiRouter<Arc<Shared>> {
+pub(super) fn routes() -> OpenApiRouter<Arc<GatewayState>> {
     OpenApiRouter::new()
         .routes(routes!(list))
         .routes(routes!(upload, remove))
@@ -45,8 +45,8 @@ struct CertificateUpload {
     responses((status = 200, description = "The certificates, without their keys", body = CertificateList)),
 )]
 async fn list(
-    State(shared): State<Arc<Shared>>,
-    Segments(space): Segments<String>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams(space): PathParams<String>,
 ) -> Result<JsonLine<CertificateList>, Error> {
     let certificates = service(&shared)?.statuses(Some(&parse_space(&space)?));
     Ok(JsonLine(CertificateList { certificates }))
@@ -70,8 +70,8 @@ async fn list(
     ),
 )]
 async fn upload(
-    State(shared): State<Arc<Shared>>,
-    Segments((space, host)): Segments<(String, String)>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams((space, host)): PathParams<(String, String)>,
     request: Request,
 ) -> Result<JsonLine<CertificateStatus>, Error> {
     let expected = r#"{"chain": "PEM", "key": "PEM"}"#;
@@ -96,8 +96,8 @@ async fn upload(
     ),
 )]
 async fn remove(
-    State(shared): State<Arc<Shared>>,
-    Segments((space, host)): Segments<(String, String)>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams((space, host)): PathParams<(String, String)>,
 ) -> Result<Response, Error> {
     let space = parse_space(&space)?;
     service(&shared)?.remove(&space, &host).await?;
@@ -120,8 +120,8 @@ async fn remove(
     ),
 )]
 async fn retry(
-    State(shared): State<Arc<Shared>>,
-    Segments((space, host)): Segments<(String, String)>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams((space, host)): PathParams<(String, String)>,
 ) -> Result<(StatusCode, JsonLine<CertificateStatus>), Error> {
     let space = parse_space(&space)?;
     let status = service(&shared)?.retry(&space, &host).await?;
@@ -136,7 +136,7 @@ async fn retry(
     tag = "config",
     responses((status = 200, description = "The settings", body = AcmeReport)),
 )]
-async fn show_acme(State(shared): State<Arc<Shared>>) -> Result<JsonLine<AcmeReport>, Error> {
+async fn show_acme(State(shared): State<Arc<GatewayState>>) -> Result<JsonLine<AcmeReport>, Error> {
     let acme = service(&shared)?.acme().await?;
     Ok(JsonLine(AcmeReport { acme }))
 }
@@ -157,7 +157,7 @@ async fn show_acme(State(shared): State<Arc<Shared>>) -> Result<JsonLine<AcmeRep
     ),
 )]
 async fn enable_acme(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
     request: Request,
 ) -> Result<JsonLine<AcmeReport>, Error> {
     let expected = r#"{"email": "ADDRESS", "directory": "URL", "directoryCa": "PEM"}"#;
@@ -178,14 +178,14 @@ async fn enable_acme(
     tag = "config",
     responses((status = 204, description = "No certificates are ordered", headers(("x-hearth-unchanged" = Option<String>, description = "`true` if that was so before")))),
 )]
-async fn disable_acme(State(shared): State<Arc<Shared>>) -> Result<Response, Error> {
+async fn disable_acme(State(shared): State<Arc<GatewayState>>) -> Result<Response, Error> {
     let was_enabled = service(&shared)?.acme().await?.is_some();
     service(&shared)?.disable_acme().await?;
     tracing::info!("ACME disabled");
     Ok(removed(was_enabled))
 }
 
-fn service(shared: &Shared) -> Result<&Service, Error> {
+fn service(shared: &GatewayState) -> Result<&Service, Error> {
     let service = shared.certificates.service();
     service.ok_or_else(Error::plain_not_found)
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use axum::extract::{Request, State};
-use gateway_core::{AuditNote, Error, Query, Segments, Shared, routes};
+use gateway_core::{AuditNote, Error, GatewayState, PathParams, Query, routes};
 use monitor::api::{DeadLetterFilter, DeadLetterSearch, DeadLettersChanged};
 use monitor::dead_letters::{Change, Selection};
 use protocol::{FunctionId, Space};
@@ -31,7 +31,7 @@ struct Search {
     limit: Option<usize>,
 }
 
-pub(super) fn routes() -> OpenApiRouter<Arc<Shared>> {
+pub(super) fn routes() -> OpenApiRouter<Arc<GatewayState>> {
     OpenApiRouter::new()
         .routes(routes!(search_cluster_dead_letters))
         .routes(routes!(redrive_cluster_dead_letters))
@@ -51,7 +51,7 @@ pub(super) fn routes() -> OpenApiRouter<Arc<Shared>> {
     responses((status = 200, description = "The dead letters", body = DeadLetterSearch)),
 )]
 async fn search_cluster_dead_letters(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
     Query(query): Query<Search>,
 ) -> Result<JsonLine<DeadLetterSearch>, Error> {
     search(&shared, None, query).await
@@ -67,7 +67,7 @@ async fn search_cluster_dead_letters(
     responses((status = 200, description = "What was changed", body = DeadLettersChanged)),
 )]
 async fn redrive_cluster_dead_letters(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
     note: AuditNote,
     request: Request,
 ) -> Result<JsonLine<DeadLettersChanged>, Error> {
@@ -84,7 +84,7 @@ async fn redrive_cluster_dead_letters(
     responses((status = 200, description = "What was changed", body = DeadLettersChanged)),
 )]
 async fn delete_cluster_dead_letters(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
     note: AuditNote,
     request: Request,
 ) -> Result<JsonLine<DeadLettersChanged>, Error> {
@@ -101,8 +101,8 @@ async fn delete_cluster_dead_letters(
     responses((status = 200, description = "The dead letters", body = DeadLetterSearch)),
 )]
 async fn search_space_dead_letters(
-    State(shared): State<Arc<Shared>>,
-    Segments(space): Segments<Space>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams(space): PathParams<Space>,
     Query(query): Query<Search>,
 ) -> Result<JsonLine<DeadLetterSearch>, Error> {
     search(&shared, Some(space), query).await
@@ -119,9 +119,9 @@ async fn search_space_dead_letters(
     responses((status = 200, description = "What was changed", body = DeadLettersChanged)),
 )]
 async fn redrive_space_dead_letters(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
     note: AuditNote,
-    Segments(space): Segments<Space>,
+    PathParams(space): PathParams<Space>,
     request: Request,
 ) -> Result<JsonLine<DeadLettersChanged>, Error> {
     change(&shared, &note, Some(space), request, Change::Redrive).await
@@ -138,16 +138,16 @@ async fn redrive_space_dead_letters(
     responses((status = 200, description = "What was changed", body = DeadLettersChanged)),
 )]
 async fn delete_space_dead_letters(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
     note: AuditNote,
-    Segments(space): Segments<Space>,
+    PathParams(space): PathParams<Space>,
     request: Request,
 ) -> Result<JsonLine<DeadLettersChanged>, Error> {
     change(&shared, &note, Some(space), request, Change::Delete).await
 }
 
 async fn search(
-    shared: &Shared,
+    shared: &GatewayState,
     space: Option<Space>,
     query: Search,
 ) -> Result<JsonLine<DeadLetterSearch>, Error> {
@@ -172,7 +172,7 @@ async fn search(
 }
 
 async fn change(
-    shared: &Shared,
+    shared: &GatewayState,
     note: &AuditNote,
     space: Option<Space>,
     request: Request,

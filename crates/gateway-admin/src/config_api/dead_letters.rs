@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use axum::extract::State;
-use gateway_core::{Error, Query, Segments, Shared};
+use gateway_core::{Error, GatewayState, PathParams, Query};
 use http::StatusCode;
 use monitor::dead_letters::{detail, summary};
 use protocol::Failure;
@@ -39,7 +39,7 @@ pub(super) struct Page {
     responses((status = 200, description = "A page of dead letters", body = DeadLetters)),
 )]
 pub(super) async fn list(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
     Query(page): Query<Page>,
 ) -> Result<JsonLine<api::DeadLetters>, Error> {
     let limit = page.limit.unwrap_or(PAGE_LEN);
@@ -71,8 +71,8 @@ pub(super) async fn list(
     ),
 )]
 pub(super) async fn read(
-    State(shared): State<Arc<Shared>>,
-    Segments(id): Segments<String>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams(id): PathParams<String>,
 ) -> Result<JsonLine<api::DeadLetter>, Error> {
     let stored = shared.emitter.queue().find_in_dlq(parse(&id)?).await;
     let stored = stored.map_err(|error| Failure::from(&error))?;
@@ -93,8 +93,8 @@ pub(super) async fn read(
     ),
 )]
 pub(super) async fn redrive(
-    State(shared): State<Arc<Shared>>,
-    Segments(id): Segments<String>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams(id): PathParams<String>,
 ) -> Result<StatusCode, Error> {
     let is_redriven = shared.emitter.queue().redrive(parse(&id)?).await;
     no_content(&shared, &id, is_redriven)
@@ -113,8 +113,8 @@ pub(super) async fn redrive(
     ),
 )]
 pub(super) async fn purge(
-    State(shared): State<Arc<Shared>>,
-    Segments(id): Segments<String>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams(id): PathParams<String>,
 ) -> Result<StatusCode, Error> {
     let is_purged = shared.emitter.queue().purge(parse(&id)?).await;
     no_content(&shared, &id, is_purged)
@@ -122,7 +122,7 @@ pub(super) async fn purge(
 
 /// The response to a change: 204, unless this node has no such dead letter.
 fn no_content(
-    shared: &Shared,
+    shared: &GatewayState,
     id: &str,
     changed: Result<bool, queue::Error>,
 ) -> Result<StatusCode, Error> {
@@ -137,7 +137,7 @@ pub(super) fn parse(id: &str) -> Result<DeliveryId, Error> {
         .map_err(|error: queue::backend::InvalidDeliveryId| Error::invalid(error.to_string()))
 }
 
-fn not_found(shared: &Shared, id: &str) -> Error {
+fn not_found(shared: &GatewayState, id: &str) -> Error {
     let node = shared.node.name();
     Error::not_found(format!("node {node} has no dead letter {id}"))
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use catalog::{Catalog, Versioned};
-use gateway_core::{Error, Shared};
+use gateway_core::{Error, GatewayState};
 use protocol::Domain;
 use protocol::domain::{DomainName, DomainView, Domains};
 use serde_json::Value;
@@ -55,7 +55,7 @@ impl ApiRecord for Domain {
         Ok(shown.collect())
     }
 
-    fn add_urls(shown: &mut DomainView, shared: &Shared) {
+    fn add_urls(shown: &mut DomainView, shared: &GatewayState) {
         shown.urls = shared.domain_urls(&shown.domain.name);
     }
 }

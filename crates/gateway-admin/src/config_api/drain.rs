@@ -9,7 +9,7 @@ use axum::extract::State;
 use axum::response::Response;
 use config::etcd::MemberHealth;
 use config::retry_on_conflict;
-use gateway_core::{Error, Query, Segments, Shared};
+use gateway_core::{Error, GatewayState, PathParams, Query};
 use http::Uri;
 use protocol::api::{ClusterNode, DrainRequested, Errors};
 use protocol::{Component, Effect, ErrorCode, Failure, Feature, NodeId};
@@ -55,8 +55,8 @@ struct Voter {
     ),
 )]
 pub(super) async fn drain(
-    State(shared): State<Arc<Shared>>,
-    Segments(name): Segments<String>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams(name): PathParams<String>,
     Query(query): Query<DrainQuery>,
 ) -> Result<JsonLine<DrainRequested>, Error> {
     let nodes = shared.node.cluster().nodes;
@@ -103,8 +103,8 @@ pub(super) async fn drain(
     ),
 )]
 pub(super) async fn undrain(
-    State(shared): State<Arc<Shared>>,
-    Segments(name): Segments<String>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams(name): PathParams<String>,
 ) -> Result<Response, Error> {
     // Gossip forgets a node that has been off for long.
     let marks = shared.catalog().drains().marks().await?;
@@ -116,13 +116,16 @@ pub(super) async fn undrain(
 }
 
 /// Deletes the mark of a node, if it has one. A mark applies to any later node with the same name.
-pub(crate) async fn delete_drain_mark(shared: &Shared, node_name: &str) -> Result<(), Error> {
+pub(crate) async fn delete_drain_mark(shared: &GatewayState, node_name: &str) -> Result<(), Error> {
     Ok(shared.catalog().drains().unmark(node_name).await?)
 }
 
 /// Describes the functions, versions and layers with an archive or a stored image that no other live node and no bucket has. The
 /// node may be dead or unknown.
-pub(crate) async fn code_only_on(shared: &Shared, node_name: &str) -> Result<Vec<String>, Error> {
+pub(crate) async fn code_only_on(
+    shared: &GatewayState,
+    node_name: &str,
+) -> Result<Vec<String>, Error> {
     let Some(packages) = shared.catalog().packages() else {
         return Ok(Vec::new());
     };
@@ -139,7 +142,10 @@ pub(crate) async fn code_only_on(shared: &Shared, node_name: &str) -> Result<Vec
 }
 
 /// The volumes of a node, as `SPACE/NAME`.
-pub(super) async fn volumes_on(shared: &Shared, node_name: &str) -> Result<Vec<String>, Error> {
+pub(super) async fn volumes_on(
+    shared: &GatewayState,
+    node_name: &str,
+) -> Result<Vec<String>, Error> {
     match shared.volumes.get() {
         Some(volumes) => Ok(volumes.names_on(node_name).await?),
         None => Ok(Vec::new()),
@@ -167,7 +173,7 @@ pub(super) fn conflict(message: String) -> Error {
     .into()
 }
 
-async fn read_voters(shared: &Shared) -> Result<Vec<Voter>, catalog::Error> {
+async fn read_voters(shared: &GatewayState) -> Result<Vec<Voter>, catalog::Error> {
     let members = shared
         .catalog()
         .drains()

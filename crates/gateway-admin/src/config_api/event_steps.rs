@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use axum::extract::{Request, State};
-use gateway_core::{Error, Query, Segments, Shared, routes};
+use gateway_core::{Error, GatewayState, PathParams, Query, routes};
 use monitor::api::{EventMatches, EventProbe, EventSteps};
 use protocol::Space;
 use serde::Deserialize;
@@ -20,7 +20,7 @@ struct EventQuery {
     id: Option<String>,
 }
 
-pub(super) fn routes() -> OpenApiRouter<Arc<Shared>> {
+pub(super) fn routes() -> OpenApiRouter<Arc<GatewayState>> {
     OpenApiRouter::new()
         .routes(routes!(list_event_steps))
         .routes(routes!(match_event))
@@ -36,8 +36,8 @@ pub(super) fn routes() -> OpenApiRouter<Arc<Shared>> {
     responses((status = 200, description = "The steps", body = EventSteps)),
 )]
 async fn list_event_steps(
-    State(shared): State<Arc<Shared>>,
-    Segments(space): Segments<Space>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams(space): PathParams<Space>,
     Query(query): Query<EventQuery>,
 ) -> Result<JsonLine<EventSteps>, Error> {
     let steps = shared.monitor()?.event_steps(&space, query.id.as_deref());
@@ -55,8 +55,8 @@ async fn list_event_steps(
     responses((status = 200, description = "The subscriptions; nothing was emitted", body = EventMatches)),
 )]
 async fn match_event(
-    State(shared): State<Arc<Shared>>,
-    Segments(space): Segments<Space>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams(space): PathParams<Space>,
     request: Request,
 ) -> Result<JsonLine<EventMatches>, Error> {
     let expected = r#"{"eventType", "path"?, "attributes"?}"#;

@@ -7,7 +7,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use events::destinations;
 use events::executions::{self, Filter};
-use gateway_core::{Error, Query, Segments, Shared};
+use gateway_core::{Error, GatewayState, PathParams, Query};
 use protocol::api::{self, Accepted, Errors, ExecutionDetail, Executions, InvokeError};
 use protocol::execution::{Status, check_group};
 use protocol::{Execution, ExecutionId, FunctionId, Space};
@@ -63,8 +63,8 @@ pub(crate) struct Page {
     responses((status = 200, description = "A page of executions", body = Executions)),
 )]
 pub(super) async fn list(
-    State(shared): State<Arc<Shared>>,
-    Segments(space): Segments<String>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams(space): PathParams<String>,
     Query(page): Query<Page>,
 ) -> Result<JsonLine<api::Executions>, Error> {
     let space = parse_space(&space)?;
@@ -86,7 +86,7 @@ impl Page {
     /// When a parameter is invalid, or the store fails.
     pub(crate) async fn read(
         self,
-        shared: &Shared,
+        shared: &GatewayState,
         space: &Space,
     ) -> Result<api::Executions, Error> {
         let limit = page_len(self.limit)?;
@@ -130,8 +130,8 @@ impl Page {
     ),
 )]
 pub(super) async fn read(
-    State(shared): State<Arc<Shared>>,
-    Segments((space, id)): Segments<(String, String)>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams((space, id)): PathParams<(String, String)>,
 ) -> Result<JsonLine<api::ExecutionDetail>, Error> {
     let (space, id) = parse_path(&space, &id)?;
     let executions = shared.emitter.executions();
@@ -173,8 +173,8 @@ pub(super) async fn read(
     ),
 )]
 pub(super) async fn cancel(
-    State(shared): State<Arc<Shared>>,
-    Segments((space, id)): Segments<(String, String)>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams((space, id)): PathParams<(String, String)>,
 ) -> Result<JsonLine<Execution>, Error> {
     let (space, id) = parse_path(&space, &id)?;
     let cancelled = shared.emitter.executions().cancel(&space, id).await;
@@ -222,8 +222,8 @@ pub(super) async fn cancel(
     ),
 )]
 pub(super) async fn retry(
-    State(shared): State<Arc<Shared>>,
-    Segments((space, id)): Segments<(String, String)>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams((space, id)): PathParams<(String, String)>,
 ) -> Result<(StatusCode, JsonLine<Accepted>), Error> {
     let (space, id) = parse_path(&space, &id)?;
     if shared.closing.is_cancelled() {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use axum::extract::State;
-use gateway_core::{Error, Shared};
+use gateway_core::{Error, GatewayState};
 use protocol::api::Findings;
 
 use super::{JsonLine, issuers};
@@ -16,7 +16,9 @@ use super::{JsonLine, issuers};
     tag = "config",
     responses((status = 200, description = "The checks that ran, and what they found", body = Findings)),
 )]
-pub(super) async fn list(State(shared): State<Arc<Shared>>) -> Result<JsonLine<Findings>, Error> {
+pub(super) async fn list(
+    State(shared): State<Arc<GatewayState>>,
+) -> Result<JsonLine<Findings>, Error> {
     let mut report = shared.monitor()?.findings().await;
     issuers::add_findings(&shared, &mut report).await;
     if let Some(volumes) = shared.volumes.get() {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use actors::invoker;
 use axum::body::Bytes;
 use axum::extract::{Request, State};
-use gateway_core::{Error, Segments, Shared};
+use gateway_core::{Error, GatewayState, PathParams};
 use protocol::api::{CheckFunction, Errors, FunctionChecked};
 use protocol::id::InvalidId;
 use protocol::invocation::{AnswerRule, Call, TraceContext};
@@ -29,8 +29,8 @@ use super::{JsonLine, read_json};
     ),
 )]
 pub(super) async fn check(
-    State(shared): State<Arc<Shared>>,
-    Segments((space, id)): Segments<(String, String)>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams((space, id)): PathParams<(String, String)>,
     request: Request,
 ) -> Result<JsonLine<FunctionChecked>, Error> {
     let Ok(_permit) = shared.in_flight.try_acquire() else {

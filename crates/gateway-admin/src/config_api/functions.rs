@@ -7,7 +7,7 @@ use accounts::Caller;
 use axum::Extension;
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
-use gateway_core::{Error, Segments, Shared, warnings};
+use gateway_core::{Error, GatewayState, PathParams, warnings};
 use http::{HeaderMap, StatusCode};
 use protocol::api::{self, Errors, Functions};
 use protocol::{Function, FunctionId, Space};
@@ -30,8 +30,8 @@ use super::{JsonLine, gone, read_body, record_warnings, refused, tags};
     ),
 )]
 pub(super) async fn create(
-    State(shared): State<Arc<Shared>>,
-    Segments(space): Segments<String>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams(space): PathParams<String>,
     Extension(caller): Extension<Caller>,
     request: Request,
 ) -> Result<Response, Error> {
@@ -54,8 +54,8 @@ pub(super) async fn create(
     responses((status = 200, description = "The functions", body = Functions)),
 )]
 pub(super) async fn list(
-    State(shared): State<Arc<Shared>>,
-    Segments(space): Segments<String>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams(space): PathParams<String>,
     filter: MetadataFilter,
 ) -> Result<JsonLine<api::Functions>, Error> {
     let stored = shared.catalog().list::<Function>(&space).await?;
@@ -81,8 +81,8 @@ pub(super) async fn list(
     ),
 )]
 pub(super) async fn read(
-    State(shared): State<Arc<Shared>>,
-    Segments((space, id)): Segments<(String, String)>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams((space, id)): PathParams<(String, String)>,
 ) -> Result<Response, Error> {
     Ok(tags::record(
         &shared.catalog().get::<Function>(&space, &id).await?,
@@ -105,8 +105,8 @@ pub(super) async fn read(
     ),
 )]
 pub(super) async fn replace(
-    State(shared): State<Arc<Shared>>,
-    Segments((space, id)): Segments<(String, String)>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams((space, id)): PathParams<(String, String)>,
     Extension(caller): Extension<Caller>,
     request: Request,
 ) -> Result<Response, Error> {
@@ -142,8 +142,8 @@ pub(super) async fn replace(
     ),
 )]
 pub(super) async fn delete(
-    State(shared): State<Arc<Shared>>,
-    Segments((space, id)): Segments<(String, String)>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams((space, id)): PathParams<(String, String)>,
     fields: HeaderMap,
 ) -> Result<Response, Error> {
     let expected = tags::expected_revision::<Function>(&shared, &space, &id, &fields).await?;
@@ -170,8 +170,8 @@ pub(super) async fn delete(
     ),
 )]
 pub(super) async fn pause(
-    State(shared): State<Arc<Shared>>,
-    Segments((space, id)): Segments<(String, String)>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams((space, id)): PathParams<(String, String)>,
 ) -> Result<Response, Error> {
     let stored = shared.catalog().set_paused(&space, &id, true).await?;
     Ok(tags::record(&stored))
@@ -192,8 +192,8 @@ pub(super) async fn pause(
     ),
 )]
 pub(super) async fn resume(
-    State(shared): State<Arc<Shared>>,
-    Segments((space, id)): Segments<(String, String)>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams((space, id)): PathParams<(String, String)>,
 ) -> Result<Response, Error> {
     let stored = shared.catalog().set_paused(&space, &id, false).await?;
     Ok(tags::record(&stored))

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use actors::view::Readiness;
 use axum::extract::State;
-use gateway_core::{Error, Query, Shared};
+use gateway_core::{Error, GatewayState, Query};
 use protocol::ErrorCode;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -59,7 +59,7 @@ pub(super) async fn status() {}
     ),
 )]
 pub(super) async fn ready(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
     Query(query): Query<ReadyQuery>,
 ) -> Result<JsonLine<Value>, Error> {
     match shared.node.readiness() {

@@ -8,7 +8,7 @@ use axum::body::{Body, Bytes};
 use axum::extract::{Request, State};
 use futures_util::future::{BoxFuture, FutureExt, TryFutureExt};
 use futures_util::stream::{self, BoxStream, StreamExt};
-use gateway_core::{Error, Query, Shared, body};
+use gateway_core::{Error, GatewayState, Query, body};
 use http_body_util::BodyExt;
 use protocol::api::Errors;
 use serde::{Deserialize, Serialize};
@@ -68,7 +68,7 @@ struct ImportedImage {
     ),
 )]
 pub(super) async fn import(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
     Query(query): Query<ImportQuery>,
     request: Request,
 ) -> Result<JsonLine<ImportedImages>, Error> {
@@ -96,7 +96,7 @@ pub(super) fn body_channel() -> (Chunks, BoxStream<'static, io::Result<Bytes>>) 
 
 /// Runs a consumer of a [`body_channel`], and sends it the body of a request.
 pub(super) async fn feed<T>(
-    shared: &Shared,
+    shared: &GatewayState,
     request: Request,
     sender: Chunks,
     consumer: BoxFuture<'_, Result<T, Error>>,

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use axum::response::Response;
 use futures_util::future::join_all;
-use gateway_core::{Shared, warnings};
+use gateway_core::{GatewayState, warnings};
 use protocol::api::{Finding, Findings, Severity};
 
 const CHECK: &str = "identity_providers";
@@ -12,7 +12,7 @@ const PROBES_MAX: usize = 64;
 
 /// Adds a warning for each of these issuers that fails.
 pub(super) async fn with_warnings(
-    shared: &Shared,
+    shared: &GatewayState,
     issuers: impl IntoIterator<Item = String>,
     response: Response,
 ) -> Response {
@@ -21,7 +21,7 @@ pub(super) async fn with_warnings(
 }
 
 /// Checks the issuers of domains, routes and sign-ins, as this node reaches them.
-pub(super) async fn add_findings(shared: &Shared, report: &mut Findings) {
+pub(super) async fn add_findings(shared: &GatewayState, report: &mut Findings) {
     let issuers = shared.node.registry().jwt_issuers();
     if issuers.is_empty() && shared.sign_in.is_none() {
         return;
@@ -42,7 +42,7 @@ pub(super) async fn add_findings(shared: &Shared, report: &mut Findings) {
     }));
 }
 
-async fn probe(shared: &Shared, issuers: &BTreeSet<String>) -> Vec<String> {
+async fn probe(shared: &GatewayState, issuers: &BTreeSet<String>) -> Vec<String> {
     let mut probes = Vec::new();
     for issuer in issuers.iter().take(PROBES_MAX) {
         probes.push(async move {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use axum::extract::State;
-use gateway_core::{Error, Shared};
+use gateway_core::{Error, GatewayState};
 use protocol::api::{Errors, KeyRotation};
 
 use super::JsonLine;
@@ -17,7 +17,7 @@ use super::JsonLine;
     responses((status = 200, description = "What a rotation would affect", body = KeyRotation)),
 )]
 pub(super) async fn preview(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
 ) -> Result<JsonLine<KeyRotation>, Error> {
     affected(&shared).await.map(JsonLine)
 }
@@ -36,7 +36,7 @@ pub(super) async fn preview(
     ),
 )]
 pub(super) async fn rotate(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
 ) -> Result<JsonLine<KeyRotation>, Error> {
     let affected = affected(&shared).await?;
     // First, since it seals the other new keys.
@@ -52,7 +52,7 @@ pub(super) async fn rotate(
     Ok(JsonLine(affected))
 }
 
-async fn affected(shared: &Shared) -> Result<KeyRotation, Error> {
+async fn affected(shared: &GatewayState) -> Result<KeyRotation, Error> {
     let mut affected = KeyRotation {
         secrets: shared.catalog().secret_names().await?,
         ..KeyRotation::default()

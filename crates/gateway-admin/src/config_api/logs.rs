@@ -7,7 +7,7 @@ use axum::body::{Body, Bytes};
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use futures_util::StreamExt;
-use gateway_core::{Error, Query, Segments, Shared, routes};
+use gateway_core::{Error, GatewayState, PathParams, Query, routes};
 use http::{HeaderValue, header};
 use monitor::api::CallList;
 use monitor::{Filter, StatusFilter};
@@ -89,7 +89,7 @@ struct LineOf<'a> {
     text: Cow<'a, str>,
 }
 
-pub(super) fn routes() -> OpenApiRouter<Arc<Shared>> {
+pub(super) fn routes() -> OpenApiRouter<Arc<GatewayState>> {
     OpenApiRouter::new()
         .routes(routes!(search_space_logs))
         .routes(routes!(list_calls))
@@ -114,8 +114,8 @@ pub(super) fn routes() -> OpenApiRouter<Arc<Shared>> {
     ),
 )]
 pub(super) async fn read_function_logs(
-    State(shared): State<Arc<Shared>>,
-    Segments((space, id)): Segments<(String, String)>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams((space, id)): PathParams<(String, String)>,
     Query(query): Query<LogsQuery>,
 ) -> Result<Response, Error> {
     let function = match shared.catalog().get::<Function>(&space, &id).await {
@@ -168,8 +168,8 @@ pub(super) async fn read_function_logs(
     ),
 )]
 async fn search_space_logs(
-    State(shared): State<Arc<Shared>>,
-    Segments(space): Segments<Space>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams(space): PathParams<Space>,
     Query(query): Query<SpaceLogsQuery>,
 ) -> Result<Response, Error> {
     let query = LogsQuery {
@@ -197,8 +197,8 @@ async fn search_space_logs(
     ),
 )]
 async fn list_calls(
-    State(shared): State<Arc<Shared>>,
-    Segments(space): Segments<Space>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams(space): PathParams<Space>,
     Query(query): Query<CallsQuery>,
 ) -> Result<JsonLine<CallList>, Error> {
     let common = LogsQuery {
@@ -271,7 +271,7 @@ fn status_filter(text: &str) -> Result<StatusFilter, Error> {
 
 /// Searches the lines of a function that a release has removed; `None` if the nodes have none.
 async fn search_removed(
-    shared: &Shared,
+    shared: &GatewayState,
     space: &str,
     id: &str,
     query: LogsQuery,
@@ -287,7 +287,7 @@ async fn search_removed(
 }
 
 /// Checks that a function exists, or that a release has removed it and the nodes have records of it.
-async fn require_known(shared: &Shared, space: &Space, id: &FunctionId) -> Result<(), Error> {
+async fn require_known(shared: &GatewayState, space: &Space, id: &FunctionId) -> Result<(), Error> {
     let catalog = shared.catalog();
     let Err(error) = catalog.get::<Function>(space.as_str(), id.as_str()).await else {
         return Ok(());
@@ -300,7 +300,11 @@ async fn require_known(shared: &Shared, space: &Space, id: &FunctionId) -> Resul
 }
 
 /// Whether the nodes have lines or calls of a function that does not exist.
-async fn has_kept_records(shared: &Shared, space: &Space, id: &FunctionId) -> Result<bool, Error> {
+async fn has_kept_records(
+    shared: &GatewayState,
+    space: &Space,
+    id: &FunctionId,
+) -> Result<bool, Error> {
     let applications = shared.catalog().list::<Application>(space.as_str()).await?;
     if applications.is_empty() {
         return Ok(false);
@@ -314,7 +318,7 @@ async fn has_kept_records(shared: &Shared, space: &Space, id: &FunctionId) -> Re
     Ok(has_lines || !monitor.list_calls(any()).await.calls.is_empty())
 }
 
-async fn search(shared: &Shared, filter: Filter) -> Result<Response, Error> {
+async fn search(shared: &GatewayState, filter: Filter) -> Result<Response, Error> {
     let found = shared.monitor()?.search_lines(filter).await;
     let mut body = Vec::new();
     for line in &found.records {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use accounts::Caller;
 use axum::Extension;
 use axum::extract::State;
-use gateway_core::{Error, Query, Segments, Shared, routes};
+use gateway_core::{Error, GatewayState, PathParams, Query, routes};
 use http::StatusCode;
 use protocol::api::{AdminToken, ClusterAuthority, Errors, JoinToken, JoinTokens, Machines};
 use serde::Deserialize;
@@ -36,7 +36,7 @@ struct TokenQuery {
     expires_in_seconds: Option<u64>,
 }
 
-pub(super) fn routes() -> OpenApiRouter<Arc<Shared>> {
+pub(super) fn routes() -> OpenApiRouter<Arc<GatewayState>> {
     OpenApiRouter::new()
         .routes(routes!(list))
         .routes(routes!(remove))
@@ -47,7 +47,7 @@ pub(super) fn routes() -> OpenApiRouter<Arc<Shared>> {
         .routes(routes!(replace_admin_token))
 }
 
-fn machines(shared: &Shared) -> Result<&Arc<dyn gateway_core::Machines>, Error> {
+fn machines(shared: &GatewayState) -> Result<&Arc<dyn gateway_core::Machines>, Error> {
     let message = "this node is in no cluster that `hearth cluster init` made, so it manages no machines and no authority";
     shared
         .machines
@@ -66,7 +66,7 @@ fn machines(shared: &Shared) -> Result<&Arc<dyn gateway_core::Machines>, Error> 
         (status = 404, description = "The cluster was set up by hand", body = Errors),
     ),
 )]
-async fn list(State(shared): State<Arc<Shared>>) -> Result<JsonLine<Machines>, Error> {
+async fn list(State(shared): State<Arc<GatewayState>>) -> Result<JsonLine<Machines>, Error> {
     Ok(JsonLine(machines(&shared)?.list().await))
 }
 
@@ -86,8 +86,8 @@ async fn list(State(shared): State<Arc<Shared>>) -> Result<JsonLine<Machines>, E
     ),
 )]
 async fn remove(
-    State(shared): State<Arc<Shared>>,
-    Segments(name): Segments<String>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams(name): PathParams<String>,
     Query(query): Query<RemoveQuery>,
 ) -> Result<StatusCode, Error> {
     let machines = machines(&shared)?;
@@ -148,7 +148,7 @@ async fn remove(
         (status = 404, description = "The cluster was set up by hand", body = Errors),
     ),
 )]
-async fn rotate(State(shared): State<Arc<Shared>>) -> Result<StatusCode, Error> {
+async fn rotate(State(shared): State<Arc<GatewayState>>) -> Result<StatusCode, Error> {
     machines(&shared)?.rotate().await?;
     Ok(StatusCode::ACCEPTED)
 }
@@ -170,7 +170,7 @@ async fn rotate(State(shared): State<Arc<Shared>>) -> Result<StatusCode, Error> 
     ),
 )]
 async fn create_token(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
     Query(query): Query<TokenQuery>,
     Extension(caller): Extension<Caller>,
 ) -> Result<JsonLine<JoinToken>, Error> {
@@ -201,7 +201,9 @@ async fn create_token(
         (status = 404, description = "The cluster was set up by hand", body = Errors),
     ),
 )]
-async fn list_tokens(State(shared): State<Arc<Shared>>) -> Result<JsonLine<JoinTokens>, Error> {
+async fn list_tokens(
+    State(shared): State<Arc<GatewayState>>,
+) -> Result<JsonLine<JoinTokens>, Error> {
     Ok(JsonLine(machines(&shared)?.tokens().await?))
 }
 
@@ -218,8 +220,8 @@ async fn list_tokens(State(shared): State<Arc<Shared>>) -> Result<JsonLine<JoinT
     ),
 )]
 async fn revoke_token(
-    State(shared): State<Arc<Shared>>,
-    Segments(id): Segments<String>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams(id): PathParams<String>,
 ) -> Result<StatusCode, Error> {
     machines(&shared)?.revoke_token(&id).await?;
     Ok(StatusCode::NO_CONTENT)
@@ -237,7 +239,9 @@ async fn revoke_token(
         (status = 404, description = "The cluster was set up by hand", body = Errors),
     ),
 )]
-async fn authority(State(shared): State<Arc<Shared>>) -> Result<JsonLine<ClusterAuthority>, Error> {
+async fn authority(
+    State(shared): State<Arc<GatewayState>>,
+) -> Result<JsonLine<ClusterAuthority>, Error> {
     Ok(JsonLine(machines(&shared)?.authority()))
 }
 
@@ -253,7 +257,7 @@ async fn authority(State(shared): State<Arc<Shared>>) -> Result<JsonLine<Cluster
     ),
 )]
 async fn replace_admin_token(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
 ) -> Result<JsonLine<AdminToken>, Error> {
     Ok(JsonLine(machines(&shared)?.replace_admin_token().await?))
 }

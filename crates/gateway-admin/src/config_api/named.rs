@@ -3,7 +3,7 @@
 use std::marker::PhantomData;
 
 use axum::extract::FromRequestParts;
-use gateway_core::{Error, Segments};
+use gateway_core::{Error, PathParams};
 use http::request::Parts;
 
 use super::records::ApiRecord;
@@ -21,10 +21,10 @@ impl<R: ApiRecord, S: Send + Sync> FromRequestParts<S> for Named<R> {
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Error> {
         let raw_id = parts.uri.path().rsplit('/').next().unwrap_or_default();
         let raw_id = raw_id.to_owned();
-        let segments = Segments::<(String, String)>::from_request_parts(parts, state).await;
+        let segments = PathParams::<(String, String)>::from_request_parts(parts, state).await;
         let (space, id) = match segments {
-            Ok(Segments((space, _))) if R::NAMES.is_id_raw => (space, raw_id),
-            Ok(Segments(segments)) => segments,
+            Ok(PathParams((space, _))) if R::NAMES.is_id_raw => (space, raw_id),
+            Ok(PathParams(segments)) => segments,
             // An id that cannot be decoded names no record.
             Err(_) if R::NAMES.is_id_raw => {
                 return Err(catalog::Error::not_found::<R>(raw_id).into());

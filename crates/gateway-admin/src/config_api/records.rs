@@ -10,7 +10,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get};
 use catalog::{Catalog, Rules, Versioned};
 use gateway_core::handlers::BoxedHandler;
-use gateway_core::{Error, Segments, Shared, warnings};
+use gateway_core::{Error, GatewayState, PathParams, warnings};
 use http::{HeaderMap, StatusCode};
 use protocol::Space;
 use protocol::api::Errors;
@@ -63,7 +63,7 @@ pub(super) trait ApiRecord: Rules<Id: ToSchema> + ToSchema {
     ) -> impl Future<Output = Result<Vec<Self::Shown>, Error>> + Send;
 
     /// Adds the addresses at which this node serves a record.
-    fn add_urls(_shown: &mut Self::Shown, _shared: &Shared) {}
+    fn add_urls(_shown: &mut Self::Shown, _shared: &GatewayState) {}
 }
 
 /// How paths and descriptions name a kind of record.
@@ -85,7 +85,7 @@ pub(super) struct Names {
 }
 
 /// The routes of a kind of record.
-pub(super) fn routes<R: ApiRecord>() -> OpenApiRouter<Arc<Shared>> {
+pub(super) fn routes<R: ApiRecord>() -> OpenApiRouter<Arc<GatewayState>> {
     let all = format!("/v1/spaces/{{space}}/{}", R::NAMES.path);
     let one = format!("{all}/{{{}}}", R::NAMES.id);
     OpenApiRouter::new()
@@ -111,8 +111,8 @@ pub(super) fn routes<R: ApiRecord>() -> OpenApiRouter<Arc<Shared>> {
 }
 
 async fn list<R: ApiRecord>(
-    State(shared): State<Arc<Shared>>,
-    Segments(space): Segments<String>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams(space): PathParams<String>,
     filter: MetadataFilter,
 ) -> Result<JsonLine<R::List>, Error> {
     let mut stored = shared.catalog().list::<R>(&space).await?;
@@ -122,8 +122,8 @@ async fn list<R: ApiRecord>(
 }
 
 async fn create<R: ApiRecord>(
-    State(shared): State<Arc<Shared>>,
-    Segments(space): Segments<String>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams(space): PathParams<String>,
     Extension(caller): Extension<Caller>,
     request: Request,
 ) -> Result<Response, Error> {
@@ -139,7 +139,7 @@ async fn create<R: ApiRecord>(
 }
 
 async fn read<R: ApiRecord>(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
     Named { space, id, .. }: Named<R>,
 ) -> Result<Response, Error> {
     let stored = shared.catalog().get_applied::<R>(&space, &id).await?;
@@ -147,7 +147,7 @@ async fn read<R: ApiRecord>(
 }
 
 async fn replace<R: ApiRecord>(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
     Named { space, id, .. }: Named<R>,
     Extension(caller): Extension<Caller>,
     request: Request,
@@ -164,7 +164,7 @@ async fn replace<R: ApiRecord>(
 }
 
 async fn delete<R: ApiRecord>(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
     Named { space, id, .. }: Named<R>,
     fields: HeaderMap,
 ) -> Result<Response, Error> {
@@ -180,14 +180,17 @@ fn body_warnings(record: &impl ApiRecord, space: &str, body: &[u8]) -> Vec<Strin
     found
 }
 
-async fn answer<R: ApiRecord>(shared: &Shared, stored: Versioned<R>) -> Result<Response, Error> {
+async fn answer<R: ApiRecord>(
+    shared: &GatewayState,
+    stored: Versioned<R>,
+) -> Result<Response, Error> {
     let revision = stored.revision;
     let shown = show(shared, vec![stored]).await?;
     Ok(tags::tagged(shown.first(), revision))
 }
 
 async fn show<R: ApiRecord>(
-    shared: &Shared,
+    shared: &GatewayState,
     stored: Vec<Versioned<R>>,
 ) -> Result<Vec<R::Shown>, Error> {
     let mut shown = R::show(shared.catalog(), stored).await?;
@@ -201,8 +204,8 @@ async fn show<R: ApiRecord>(
 fn described<R: ApiRecord>(
     path: &str,
     operations: impl IntoIterator<Item = (HttpMethod, OperationBuilder)>,
-    router: MethodRouter<Arc<Shared>>,
-) -> UtoipaMethodRouter<Arc<Shared>> {
+    router: MethodRouter<Arc<GatewayState>>,
+) -> UtoipaMethodRouter<Arc<GatewayState>> {
     let mut schemas = Vec::new();
     add_schema::<R>(&mut schemas);
     add_schema::<R::Shown>(&mut schemas);

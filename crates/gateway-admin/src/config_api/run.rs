@@ -14,7 +14,7 @@ use axum::response::{IntoResponse, Response};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use gateway_core::access::may;
 use gateway_core::revocation::Interactive;
-use gateway_core::{AuditNote, Error, Segments, Shared};
+use gateway_core::{AuditNote, Error, GatewayState, PathParams};
 use http::header;
 use http1::server::FullDuplex;
 use protocol::api::Errors;
@@ -48,9 +48,9 @@ const COMMAND_BYTES_MAX: usize = 32 * 1024;
     ),
 )]
 pub(super) async fn run(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
     note: AuditNote,
-    Segments((space, id)): Segments<(String, String)>,
+    PathParams((space, id)): PathParams<(String, String)>,
     Extension(caller): Extension<Caller>,
     request: Request,
 ) -> Result<Response, Error> {
@@ -108,7 +108,7 @@ fn error_line(failure: &Failure) -> Bytes {
     [&b"\n"[..], &line].concat().into()
 }
 
-fn authorize(shared: &Shared, caller: &Caller, function: &Function) -> Result<(), Error> {
+fn authorize(shared: &GatewayState, caller: &Caller, function: &Function) -> Result<(), Error> {
     may(caller, &function.space, Scope::Write)?;
     let catalog = shared.catalog().on_behalf_of(caller);
     Ok(catalog.authorize_command(function)?)

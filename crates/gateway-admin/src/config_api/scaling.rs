@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use axum::extract::State;
-use gateway_core::{Error, Segments, Shared};
+use gateway_core::{Error, GatewayState, PathParams};
 use protocol::api::{ClusterNode, Errors, FunctionScaling};
 use protocol::{Function, FunctionId, Space};
 
@@ -22,8 +22,8 @@ use super::JsonLine;
     ),
 )]
 pub(super) async fn read(
-    State(shared): State<Arc<Shared>>,
-    Segments((space, id)): Segments<(String, String)>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams((space, id)): PathParams<(String, String)>,
 ) -> Result<JsonLine<FunctionScaling>, Error> {
     let function = shared.catalog().get::<Function>(&space, &id).await?.record;
     let (space, function_id) = (function.space.clone(), function.function_id.clone());

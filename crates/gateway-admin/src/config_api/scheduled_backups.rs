@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::extract::{Request, State};
 use axum::response::Response;
-use gateway_core::{Error, Shared, routes};
+use gateway_core::{Error, GatewayState, routes};
 use http::StatusCode;
 use protocol::Feature;
 use protocol::api::{BackupReport, BackupSchedule, Errors};
@@ -12,7 +12,7 @@ use utoipa_axum::router::OpenApiRouter;
 
 use super::{JsonLine, read_json, removed};
 
-pub(super) fn routes() -> OpenApiRouter<Arc<Shared>> {
+pub(super) fn routes() -> OpenApiRouter<Arc<GatewayState>> {
     OpenApiRouter::new()
         .routes(routes!(show, request_backup))
         .routes(routes!(schedule, unschedule))
@@ -26,7 +26,7 @@ pub(super) fn routes() -> OpenApiRouter<Arc<Shared>> {
     tag = "config",
     responses((status = 200, description = "The status", body = BackupReport)),
 )]
-async fn show(State(shared): State<Arc<Shared>>) -> Result<JsonLine<BackupReport>, Error> {
+async fn show(State(shared): State<Arc<GatewayState>>) -> Result<JsonLine<BackupReport>, Error> {
     let status = match shared.backups.get() {
         Some(backups) => backups.status().await?,
         None => None,
@@ -49,7 +49,7 @@ async fn show(State(shared): State<Arc<Shared>>) -> Result<JsonLine<BackupReport
     ),
 )]
 async fn request_backup(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
 ) -> Result<(StatusCode, JsonLine<BackupReport>), Error> {
     let status = Some(shared.backups()?.request().await?);
     Ok((StatusCode::ACCEPTED, JsonLine(BackupReport { status })))
@@ -71,7 +71,7 @@ async fn request_backup(
     ),
 )]
 async fn schedule(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
     request: Request,
 ) -> Result<JsonLine<BackupReport>, Error> {
     let expected =
@@ -96,7 +96,7 @@ async fn schedule(
     tag = "config",
     responses((status = 204, description = "No backups are scheduled")),
 )]
-async fn unschedule(State(shared): State<Arc<Shared>>) -> Result<Response, Error> {
+async fn unschedule(State(shared): State<Arc<GatewayState>>) -> Result<Response, Error> {
     let mut was_scheduled = false;
     if let Some(backups) = shared.backups.get() {
         was_scheduled = backups.unschedule().await?;

@@ -9,8 +9,8 @@ use axum::extract::{Query, Request, State};
 use axum::response::{IntoResponse, Response};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use catalog::{Versioned, Written};
-use gateway_core::{AuditNote, Error, Segments, Shared};
+use catalog::{Versioned, WrittenRecord};
+use gateway_core::{AuditNote, Error, GatewayState, PathParams};
 use http::StatusCode;
 use protocol::api::{self, Errors};
 use protocol::event::rfc3339;
@@ -69,8 +69,8 @@ pub(super) struct Sent {
     ),
 )]
 pub(super) async fn set(
-    State(shared): State<Arc<Shared>>,
-    Segments((space, name)): Segments<(String, String)>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams((space, name)): PathParams<(String, String)>,
     Extension(caller): Extension<Caller>,
     request: Request,
 ) -> Result<Response, Error> {
@@ -104,9 +104,9 @@ pub(super) async fn set(
     ),
 )]
 pub(super) async fn set_several(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
     note: AuditNote,
-    Segments(space): Segments<String>,
+    PathParams(space): PathParams<String>,
     Extension(caller): Extension<Caller>,
     request: Request,
 ) -> Result<JsonLine<api::Secrets>, Error> {
@@ -139,12 +139,12 @@ pub(super) async fn set_several(
 }
 
 async fn store(
-    shared: &Shared,
+    shared: &GatewayState,
     caller: &Caller,
     space: &Space,
     values: Vec<(SecretName, Plaintext)>,
     is_forced: bool,
-) -> Result<Vec<Written<SecretRecord>>, Error> {
+) -> Result<Vec<WrittenRecord<SecretRecord>>, Error> {
     let catalog = shared.catalog().on_behalf_of(caller);
     let mut secrets = Vec::new();
     for (name, value) in values {
@@ -161,7 +161,7 @@ async fn store(
 
 /// Starts an instance with new values, which takes no calls.
 async fn check(
-    shared: &Shared,
+    shared: &GatewayState,
     function: &Function,
     secrets: &[SecretRecord],
 ) -> Result<(), Failure> {
@@ -209,8 +209,8 @@ fn is_forced(request: &Request) -> Result<bool, Error> {
     responses((status = 200, description = "The secrets", body = api::Secrets)),
 )]
 pub(super) async fn list(
-    State(shared): State<Arc<Shared>>,
-    Segments(space): Segments<String>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams(space): PathParams<String>,
 ) -> Result<JsonLine<api::Secrets>, Error> {
     let stored = shared.catalog().list::<SecretRecord>(&space).await?;
     let secrets = stored.iter().map(|stored| shown(&shared, stored)).collect();
@@ -231,8 +231,8 @@ pub(super) async fn list(
     ),
 )]
 pub(super) async fn delete(
-    State(shared): State<Arc<Shared>>,
-    Segments((space, name)): Segments<(String, String)>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams((space, name)): PathParams<(String, String)>,
 ) -> Result<Response, Error> {
     shared
         .catalog()
@@ -279,7 +279,7 @@ fn value_of(mut fields: Map<String, Value>) -> Result<Plaintext, String> {
 }
 
 /// A secret without its value, with the functions that use it as far as this node knows.
-fn shown(shared: &Shared, stored: &Versioned<SecretRecord>) -> api::Secret {
+fn shown(shared: &GatewayState, stored: &Versioned<SecretRecord>) -> api::Secret {
     let secret = &stored.record;
     api::Secret {
         name: secret.name.clone(),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::extract::State;
 use axum::response::Response;
-use gateway_core::{Error, Query, Shared, routes};
+use gateway_core::{Error, GatewayState, Query, routes};
 use protocol::api::Errors;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
@@ -44,7 +44,7 @@ impl SharedImage {
     }
 }
 
-pub(super) fn routes() -> OpenApiRouter<Arc<Shared>> {
+pub(super) fn routes() -> OpenApiRouter<Arc<GatewayState>> {
     OpenApiRouter::new().routes(routes!(list, share, unshare))
 }
 
@@ -56,7 +56,7 @@ pub(super) fn routes() -> OpenApiRouter<Arc<Shared>> {
     tag = "config",
     responses((status = 200, description = "The images", body = SharedImages)),
 )]
-async fn list(State(shared): State<Arc<Shared>>) -> Result<JsonLine<SharedImages>, Error> {
+async fn list(State(shared): State<Arc<GatewayState>>) -> Result<JsonLine<SharedImages>, Error> {
     let names = shared.catalog().shared_images().await?.into_iter();
     let images = names.map(|name| SharedImage { name }).collect();
     Ok(JsonLine(SharedImages { images }))
@@ -77,7 +77,7 @@ async fn list(State(shared): State<Arc<Shared>>) -> Result<JsonLine<SharedImages
     ),
 )]
 async fn share(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
     Query(image): Query<SharedImage>,
 ) -> Result<JsonLine<SharedImage>, Error> {
     let name = shared.catalog().share_image(image.checked_name()?).await?;
@@ -101,7 +101,7 @@ async fn share(
     ),
 )]
 async fn unshare(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
     Query(image): Query<SharedImage>,
 ) -> Result<Response, Error> {
     let name = image.checked_name()?;

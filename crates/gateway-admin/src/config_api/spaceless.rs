@@ -9,7 +9,7 @@ use accounts::Caller;
 use axum::Extension;
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
-use gateway_core::{Error, Segments, Shared, routes, warnings};
+use gateway_core::{Error, GatewayState, PathParams, routes, warnings};
 use http::{HeaderMap, Uri};
 use protocol::subscription::{self, escape_segment};
 use protocol::{Function, Subscription};
@@ -52,7 +52,7 @@ impl IntoResponse for Spaceless {
 }
 
 /// The routes.
-pub(super) fn routes() -> OpenApiRouter<Arc<Shared>> {
+pub(super) fn routes() -> OpenApiRouter<Arc<GatewayState>> {
     OpenApiRouter::new()
         .routes(routes!(list_functions, create_function))
         .routes(routes!(read_function, replace_function, delete_function))
@@ -70,7 +70,7 @@ pub(super) fn routes() -> OpenApiRouter<Arc<Shared>> {
     responses((status = 200, description = "The record", body = serde_json::Value, headers(("x-hearth-warning" = Option<String>, description = "Unknown fields that were ignored, if the type of the function allows them")))),
 )]
 async fn create_function(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
     Extension(caller): Extension<Caller>,
     request: Request,
 ) -> Result<Response, Spaceless> {
@@ -93,7 +93,7 @@ async fn create_function(
     responses((status = 200, description = "The functions", body = serde_json::Value)),
 )]
 async fn list_functions(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
     filter: MetadataFilter,
 ) -> Result<Response, Spaceless> {
     let stored = shared.catalog().list::<Function>(SPACE).await?;
@@ -118,8 +118,8 @@ async fn list_functions(
     ),
 )]
 async fn read_function(
-    State(shared): State<Arc<Shared>>,
-    Segments(id): Segments<String>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams(id): PathParams<String>,
 ) -> Result<Response, Spaceless> {
     let stored = shared.catalog().get::<Function>(SPACE, &id).await?;
     Ok(tags::tagged(
@@ -144,8 +144,8 @@ async fn read_function(
     ),
 )]
 async fn replace_function(
-    State(shared): State<Arc<Shared>>,
-    Segments(id): Segments<String>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams(id): PathParams<String>,
     Extension(caller): Extension<Caller>,
     request: Request,
 ) -> Result<Response, Spaceless> {
@@ -177,8 +177,8 @@ async fn replace_function(
     ),
 )]
 async fn delete_function(
-    State(shared): State<Arc<Shared>>,
-    Segments(id): Segments<String>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams(id): PathParams<String>,
     fields: HeaderMap,
 ) -> Result<Response, Spaceless> {
     let expected = tags::expected_revision::<Function>(&shared, SPACE, &id, &fields).await?;
@@ -197,7 +197,7 @@ async fn delete_function(
     responses((status = 200, description = "The record", body = serde_json::Value)),
 )]
 async fn create_subscription(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
     Extension(caller): Extension<Caller>,
     request: Request,
 ) -> Result<Response, Spaceless> {
@@ -240,7 +240,7 @@ async fn create_subscription(
     responses((status = 200, description = "The subscriptions", body = serde_json::Value)),
 )]
 async fn list_subscriptions(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
     filter: MetadataFilter,
 ) -> Result<Response, Spaceless> {
     let stored = shared.catalog().list::<Subscription>(SPACE).await?;
@@ -266,7 +266,7 @@ async fn list_subscriptions(
     ),
 )]
 async fn delete_subscription(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
     uri: Uri,
     fields: HeaderMap,
 ) -> Result<Response, Spaceless> {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use accounts::{Events, SpaceSettings};
 use axum::extract::{Request, State};
-use gateway_core::{AuditNote, Error, Segments, Shared};
+use gateway_core::{AuditNote, Error, GatewayState, PathParams};
 use protocol::domain::pattern;
 use protocol::{Space, SpaceLimits};
 use serde::{Deserialize, Serialize};
@@ -51,8 +51,8 @@ pub(super) struct Shown {
     responses((status = 200, description = "The settings, or the defaults", body = Shown)),
 )]
 pub(super) async fn read(
-    State(shared): State<Arc<Shared>>,
-    Segments(space): Segments<Space>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams(space): PathParams<Space>,
 ) -> Result<JsonLine<Shown>, Error> {
     let settings = shared.accounts()?.space(&space).await?;
     Ok(JsonLine(Shown { space, settings }))
@@ -69,9 +69,9 @@ pub(super) async fn read(
     responses((status = 200, description = "The new settings", body = Shown)),
 )]
 pub(super) async fn change(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
     note: AuditNote,
-    Segments(space): Segments<Space>,
+    PathParams(space): PathParams<Space>,
     request: Request,
 ) -> Result<JsonLine<Shown>, Error> {
     let expected = r#"{"events"?: "open" or "authenticated", "limits"?: {"rate"?: {"perSecond", "burst"?}, "concurrent"?, "functions"?, "queued"?, "volumesMb"?}, "domains"?: [HOST], "memberGroups"?: [GROUP], "viewerGroups"?: [GROUP]}"#;

@@ -7,7 +7,7 @@ use axum::Extension;
 use axum::extract::{Request, State};
 use axum::response::Response;
 use catalog::ListedImage;
-use gateway_core::{Error, Query, Segments, Shared, routes};
+use gateway_core::{Error, GatewayState, PathParams, Query, routes};
 use protocol::api::Errors;
 use protocol::image::{format_digest, parse_digest};
 use protocol::{Feature, Space};
@@ -66,7 +66,7 @@ struct StoredImage {
     used_by: Vec<String>,
 }
 
-pub(super) fn routes() -> OpenApiRouter<Arc<Shared>> {
+pub(super) fn routes() -> OpenApiRouter<Arc<GatewayState>> {
     OpenApiRouter::new().routes(routes!(put, list, delete))
 }
 
@@ -86,8 +86,8 @@ pub(super) fn routes() -> OpenApiRouter<Arc<Shared>> {
     ),
 )]
 async fn put(
-    State(shared): State<Arc<Shared>>,
-    Segments(space): Segments<String>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams(space): PathParams<String>,
     Query(query): Query<NameQuery>,
     Extension(caller): Extension<Caller>,
     request: Request,
@@ -119,8 +119,8 @@ async fn put(
     responses((status = 200, description = "The images", body = StoredImages)),
 )]
 async fn list(
-    State(shared): State<Arc<Shared>>,
-    Segments(space): Segments<String>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams(space): PathParams<String>,
 ) -> Result<JsonLine<StoredImages>, Error> {
     let space = parse_space(&space)?;
     Ok(shown(shared.catalog().list_images(Some(&space)).await?))
@@ -140,8 +140,8 @@ async fn list(
     ),
 )]
 async fn delete(
-    State(shared): State<Arc<Shared>>,
-    Segments(space): Segments<String>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams(space): PathParams<String>,
     Query(query): Query<NameQuery>,
 ) -> Result<Response, Error> {
     let (space, catalog) = (parse_space(&space)?, shared.catalog());
@@ -159,7 +159,7 @@ async fn delete(
     responses((status = 200, description = "The images", body = StoredImages)),
 )]
 pub(super) async fn list_imported(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
 ) -> Result<JsonLine<StoredImages>, Error> {
     Ok(shown(shared.catalog().list_images(None).await?))
 }
@@ -178,7 +178,7 @@ pub(super) async fn list_imported(
     ),
 )]
 pub(super) async fn delete_imported(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
     Query(query): Query<NameQuery>,
 ) -> Result<Response, Error> {
     shared.catalog().delete_image(None, &query.name).await?;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use axum::response::{IntoResponse, Response};
 use catalog::{Rules, Versioned};
 use config::Revision;
-use gateway_core::{Error, Shared, headers};
+use gateway_core::{Error, GatewayState, headers};
 use http::{HeaderMap, header};
 use protocol::Record;
 use serde::Serialize;
@@ -32,7 +32,7 @@ pub(super) fn without_revisions<R: Record>(stored: Vec<Versioned<R>>) -> Vec<R> 
 
 /// The revision of a record that `If-Match` expects.
 pub(super) async fn expected_revision<R: Rules>(
-    shared: &Shared,
+    shared: &GatewayState,
     space: &str,
     id: &str,
     fields: &HeaderMap,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::extract::{Request, State};
 use axum::response::Response;
-use gateway_core::{AuditNote, Error, Segments, Shared};
+use gateway_core::{AuditNote, Error, GatewayState, PathParams};
 use http::StatusCode;
 use protocol::api::Errors;
 use protocol::{Feature, Space, TrustRule};
@@ -31,8 +31,8 @@ pub(super) struct TrustRules {
     responses((status = 200, description = "The rules", body = TrustRules)),
 )]
 pub(super) async fn list(
-    State(shared): State<Arc<Shared>>,
-    Segments(space): Segments<Space>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams(space): PathParams<Space>,
 ) -> Result<JsonLine<TrustRules>, Error> {
     let trust_rules = shared.accounts()?.space(&space).await?.trust_rules;
     Ok(JsonLine(TrustRules { trust_rules }))
@@ -52,8 +52,8 @@ pub(super) async fn list(
     ),
 )]
 pub(super) async fn create(
-    State(shared): State<Arc<Shared>>,
-    Segments(space): Segments<Space>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams(space): PathParams<Space>,
     note: AuditNote,
     request: Request,
 ) -> Result<(StatusCode, JsonLine<TrustRule>), Error> {
@@ -80,8 +80,8 @@ pub(super) async fn create(
     ),
 )]
 pub(super) async fn delete(
-    State(shared): State<Arc<Shared>>,
-    Segments((space, name)): Segments<(Space, String)>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams((space, name)): PathParams<(Space, String)>,
 ) -> Result<Response, Error> {
     shared.accounts()?.remove_trust_rule(&space, &name).await?;
     Ok(gone())

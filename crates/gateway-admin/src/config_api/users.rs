@@ -7,7 +7,7 @@ use axum::Extension;
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use config::settings::Secret;
-use gateway_core::{AuditNote, Error, Query, Segments, Shared};
+use gateway_core::{AuditNote, Error, GatewayState, PathParams, Query};
 use http::StatusCode;
 use protocol::api::Errors;
 use protocol::{Feature, Space, UserLimits};
@@ -82,7 +82,7 @@ pub(super) struct Users {
     responses((status = 200, description = "A page of users", body = Users)),
 )]
 pub(super) async fn list(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
     Query(page): Query<Page>,
 ) -> Result<JsonLine<Users>, Error> {
     let limit = page.limit.unwrap_or(PAGE_LEN);
@@ -112,7 +112,7 @@ pub(super) async fn list(
     ),
 )]
 pub(super) async fn create(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
     note: AuditNote,
     Extension(caller): Extension<Caller>,
     request: Request,
@@ -143,8 +143,8 @@ pub(super) async fn create(
     ),
 )]
 pub(super) async fn read(
-    State(shared): State<Arc<Shared>>,
-    Segments(id): Segments<UserId>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams(id): PathParams<UserId>,
 ) -> Result<JsonLine<User>, Error> {
     Ok(JsonLine(shared.accounts()?.user(&id).await?))
 }
@@ -166,9 +166,9 @@ pub(super) async fn read(
     ),
 )]
 pub(super) async fn change(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
     note: AuditNote,
-    Segments(id): Segments<UserId>,
+    PathParams(id): PathParams<UserId>,
     request: Request,
 ) -> Result<JsonLine<User>, Error> {
     let expected =
@@ -209,9 +209,9 @@ pub(super) async fn change(
     ),
 )]
 pub(super) async fn delete(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
     note: AuditNote,
-    Segments(id): Segments<UserId>,
+    PathParams(id): PathParams<UserId>,
 ) -> Result<Response, Error> {
     note_user(&shared, &note, &id).await?;
     begin_delete(&shared, &id).await?;
@@ -232,9 +232,9 @@ pub(super) async fn delete(
     ),
 )]
 pub(super) async fn join(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
     note: AuditNote,
-    Segments((space, id)): Segments<(Space, UserId)>,
+    PathParams((space, id)): PathParams<(Space, UserId)>,
 ) -> Result<JsonLine<User>, Error> {
     note_user(&shared, &note, &id).await?;
     Ok(JsonLine(shared.accounts()?.join_space(&id, &space).await?))
@@ -257,9 +257,9 @@ pub(super) async fn join(
     ),
 )]
 pub(super) async fn join_as_viewer(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
     note: AuditNote,
-    Segments((space, id)): Segments<(Space, UserId)>,
+    PathParams((space, id)): PathParams<(Space, UserId)>,
 ) -> Result<JsonLine<User>, Error> {
     note_user(&shared, &note, &id).await?;
     shared.catalog().require_features([Feature::Viewers])?;
@@ -281,9 +281,9 @@ pub(super) async fn join_as_viewer(
     ),
 )]
 pub(super) async fn leave(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
     note: AuditNote,
-    Segments((space, id)): Segments<(Space, UserId)>,
+    PathParams((space, id)): PathParams<(Space, UserId)>,
 ) -> Result<Response, Error> {
     let before = note_user(&shared, &note, &id).await?;
     shared.accounts()?.leave_space(&id, &space).await?;
@@ -293,7 +293,7 @@ pub(super) async fn leave(
 }
 
 /// Reads a user before a change, and names it in the audit entry, which outlasts its id.
-async fn note_user(shared: &Shared, note: &AuditNote, id: &UserId) -> Result<User, Error> {
+async fn note_user(shared: &GatewayState, note: &AuditNote, id: &UserId) -> Result<User, Error> {
     let user = shared.accounts()?.user(id).await?;
     note.target(&user.email);
     Ok(user)

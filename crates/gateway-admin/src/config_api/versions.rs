@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use catalog::VersionError;
-use gateway_core::{Error, Segments, Shared};
+use gateway_core::{Error, GatewayState, PathParams};
 use http::StatusCode;
 use protocol::api::{self, Errors};
 use protocol::{Function, FunctionId, PublishedVersion, Space, Version, version};
@@ -29,8 +29,8 @@ use super::{JsonLine, gone, read_body, refused, tags};
     ),
 )]
 pub(super) async fn publish(
-    State(shared): State<Arc<Shared>>,
-    Segments((space, id)): Segments<(String, String)>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams((space, id)): PathParams<(String, String)>,
     request: Request,
 ) -> Result<Response, Error> {
     let (fields, body) = read_body(&shared, request).await?;
@@ -58,8 +58,8 @@ pub(super) async fn publish(
     ),
 )]
 pub(super) async fn list(
-    State(shared): State<Arc<Shared>>,
-    Segments((space, id)): Segments<(String, String)>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams((space, id)): PathParams<(String, String)>,
 ) -> Result<JsonLine<api::Versions>, Error> {
     let stored = shared.catalog().versions(&space, &id).await?;
     let versions = stored
@@ -83,8 +83,8 @@ pub(super) async fn list(
     ),
 )]
 pub(super) async fn read(
-    State(shared): State<Arc<Shared>>,
-    Segments((space, id, version)): Segments<(String, String, String)>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams((space, id, version)): PathParams<(String, String, String)>,
 ) -> Result<Response, Error> {
     let version = number(&version)?;
     let catalog = shared.catalog();
@@ -105,8 +105,8 @@ pub(super) async fn read(
     ),
 )]
 pub(super) async fn delete(
-    State(shared): State<Arc<Shared>>,
-    Segments((space, id, version)): Segments<(String, String, String)>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams((space, id, version)): PathParams<(String, String, String)>,
 ) -> Result<Response, Error> {
     let version = number(&version)?;
     let catalog = shared.catalog();

@@ -6,7 +6,7 @@ use accounts::{Caller, Scope};
 use axum::Extension;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
-use gateway_core::{Error, Query, Segments, Shared};
+use gateway_core::{Error, GatewayState, PathParams, Query};
 use http::{HeaderValue, StatusCode, header};
 use protocol::api::{self, Actors, Cluster, Errors, Route, Spaces};
 use protocol::{FunctionId, Space};
@@ -23,7 +23,7 @@ use super::JsonLine;
     tag = "config",
     responses((status = 200, description = "The cluster", body = Cluster)),
 )]
-pub(super) async fn cluster(State(shared): State<Arc<Shared>>) -> JsonLine<api::Cluster> {
+pub(super) async fn cluster(State(shared): State<Arc<GatewayState>>) -> JsonLine<api::Cluster> {
     JsonLine(shared.node.cluster())
 }
 
@@ -36,7 +36,7 @@ pub(super) async fn cluster(State(shared): State<Arc<Shared>>) -> JsonLine<api::
     responses((status = 200, description = "The spaces", body = Spaces)),
 )]
 pub(super) async fn spaces(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
     Extension(caller): Extension<Caller>,
 ) -> JsonLine<api::Spaces> {
     let spaces = shared.catalog().spaces().into_iter();
@@ -54,7 +54,7 @@ pub(super) async fn spaces(
     tag = "config",
     responses((status = 200, description = "The metrics", body = String, content_type = "text/plain")),
 )]
-pub(super) async fn metrics(State(shared): State<Arc<Shared>>) -> Response {
+pub(super) async fn metrics(State(shared): State<Arc<GatewayState>>) -> Response {
     let content_type = HeaderValue::from_static("text/plain; version=0.0.4");
     let mut text = (shared.render_metrics)();
     if let Some(monitor) = shared.monitor.get() {
@@ -71,7 +71,7 @@ pub(super) async fn metrics(State(shared): State<Arc<Shared>>) -> Response {
     tag = "config",
     responses((status = 200, description = "The actors", body = Actors)),
 )]
-pub(super) async fn actors(State(shared): State<Arc<Shared>>) -> JsonLine<api::Actors> {
+pub(super) async fn actors(State(shared): State<Arc<GatewayState>>) -> JsonLine<api::Actors> {
     JsonLine(shared.node.actors().await)
 }
 
@@ -97,7 +97,7 @@ pub(super) struct RouteQuery {
     ),
 )]
 pub(super) async fn route(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
     Query(query): Query<RouteQuery>,
 ) -> Result<JsonLine<api::Route>, Error> {
     let space = query
@@ -128,8 +128,8 @@ pub(super) async fn route(
     ),
 )]
 pub(super) async fn kill_actor(
-    State(shared): State<Arc<Shared>>,
-    Segments(name): Segments<String>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams(name): PathParams<String>,
 ) -> Result<StatusCode, Error> {
     match shared.node.kill_actor(&name) {
         true => Ok(StatusCode::NO_CONTENT),

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use axum::extract::{Request, State};
-use gateway_core::{AuditNote, Error, Query, Shared};
+use gateway_core::{AuditNote, Error, GatewayState, Query};
 use http::StatusCode;
 use protocol::api::{Errors, VolumePassword};
 use serde::Deserialize;
@@ -32,7 +32,7 @@ pub(super) struct SetQuery {
     ),
 )]
 pub(super) async fn show(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
 ) -> Result<JsonLine<VolumePassword>, Error> {
     let password = shared.volumes()?.show_password().await?.expose().to_owned();
     Ok(JsonLine(VolumePassword { password }))
@@ -53,7 +53,7 @@ pub(super) async fn show(
     ),
 )]
 pub(super) async fn set(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
     Query(query): Query<SetQuery>,
     note: AuditNote,
     request: Request,

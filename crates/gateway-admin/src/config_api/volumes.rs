@@ -7,7 +7,7 @@ use accounts::audit::AuditOutcome;
 use axum::Extension;
 use axum::extract::{Request, State};
 use axum::response::Response;
-use gateway_core::{AuditNote, Error, Query, Segments, Shared, routes};
+use gateway_core::{AuditNote, Error, GatewayState, PathParams, Query, routes};
 use http::StatusCode;
 use protocol::api::{
     Errors, VolumeBackups, VolumeList, VolumeMove, VolumeOperation, VolumeRestore,
@@ -30,7 +30,7 @@ struct DeleteQuery {
     force: Option<bool>,
 }
 
-pub(super) fn routes() -> OpenApiRouter<Arc<Shared>> {
+pub(super) fn routes() -> OpenApiRouter<Arc<GatewayState>> {
     OpenApiRouter::new()
         .routes(routes!(list_all))
         .routes(routes!(list))
@@ -51,7 +51,7 @@ pub(super) fn routes() -> OpenApiRouter<Arc<Shared>> {
         (status = 200, description = "The volumes", body = VolumeList),
     ),
 )]
-async fn list_all(State(shared): State<Arc<Shared>>) -> Result<JsonLine<VolumeList>, Error> {
+async fn list_all(State(shared): State<Arc<GatewayState>>) -> Result<JsonLine<VolumeList>, Error> {
     let volumes = shared.volumes()?.list(None).await?;
     Ok(JsonLine(VolumeList { volumes }))
 }
@@ -68,8 +68,8 @@ async fn list_all(State(shared): State<Arc<Shared>>) -> Result<JsonLine<VolumeLi
     ),
 )]
 async fn list(
-    State(shared): State<Arc<Shared>>,
-    Segments(space): Segments<Space>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams(space): PathParams<Space>,
 ) -> Result<JsonLine<VolumeList>, Error> {
     let volumes = shared.volumes()?.list(Some(&space)).await?;
     Ok(JsonLine(VolumeList { volumes }))
@@ -91,8 +91,8 @@ async fn list(
     ),
 )]
 async fn delete(
-    State(shared): State<Arc<Shared>>,
-    Segments((space, name)): Segments<(Space, VolumeName)>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams((space, name)): PathParams<(Space, VolumeName)>,
     Extension(caller): Extension<Caller>,
     note: AuditNote,
     Query(query): Query<DeleteQuery>,
@@ -122,8 +122,8 @@ async fn delete(
     ),
 )]
 async fn list_backups(
-    State(shared): State<Arc<Shared>>,
-    Segments((space, name)): Segments<(Space, VolumeName)>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams((space, name)): PathParams<(Space, VolumeName)>,
 ) -> Result<JsonLine<VolumeBackups>, Error> {
     let backups = shared.volumes()?.list_backups(space, name).await?;
     Ok(JsonLine(VolumeBackups { backups }))
@@ -143,8 +143,8 @@ async fn list_backups(
     ),
 )]
 async fn back_up(
-    State(shared): State<Arc<Shared>>,
-    Segments((space, name)): Segments<(Space, VolumeName)>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams((space, name)): PathParams<(Space, VolumeName)>,
     note: AuditNote,
 ) -> Result<Accepted, Error> {
     Ok(accepted(
@@ -173,8 +173,8 @@ async fn back_up(
     ),
 )]
 async fn restore(
-    State(shared): State<Arc<Shared>>,
-    Segments((space, name)): Segments<(Space, VolumeName)>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams((space, name)): PathParams<(Space, VolumeName)>,
     Extension(caller): Extension<Caller>,
     note: AuditNote,
     request: Request,
@@ -219,8 +219,8 @@ async fn restore(
     ),
 )]
 async fn relocate(
-    State(shared): State<Arc<Shared>>,
-    Segments((space, name)): Segments<(Space, VolumeName)>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams((space, name)): PathParams<(Space, VolumeName)>,
     Extension(caller): Extension<Caller>,
     note: AuditNote,
     request: Request,
@@ -250,14 +250,14 @@ async fn relocate(
     ),
 )]
 async fn read_operation(
-    State(shared): State<Arc<Shared>>,
-    Segments((space, id)): Segments<(Space, String)>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams((space, id)): PathParams<(Space, String)>,
 ) -> Result<JsonLine<VolumeOperation>, Error> {
     Ok(JsonLine(shared.volumes()?.operation(space, id).await?))
 }
 
 fn accepted(
-    shared: &Arc<Shared>,
+    shared: &Arc<GatewayState>,
     space: Space,
     note: &AuditNote,
     operation: VolumeOperation,
@@ -274,5 +274,5 @@ fn require_admin(caller: &Caller) -> Result<(), Error> {
     caller
         .is_admin()
         .then_some(())
-        .ok_or_else(Error::admin_needed)
+        .ok_or_else(Error::admin_required)
 }

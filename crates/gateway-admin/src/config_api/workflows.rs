@@ -7,12 +7,12 @@ use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
 use events::content;
 use events::executions::Filter;
-use gateway_core::{Error, Query, Segments, Shared, body};
+use gateway_core::{Error, GatewayState, PathParams, Query, body};
 use protocol::workflow::{Resume, Timeline, is_name};
 use protocol::{Component, Effect, ErrorCode, Execution, ExecutionId, Failure, Space, api};
 use serde::Deserialize;
 use utoipa::IntoParams;
-use workflows::{CallbackAction, Head, Refusal, Status, Workflows};
+use workflows::{CallbackAction, Head, Status, TransitionError, Workflows};
 
 use super::executions::{ErrorBody, page_len, parse_path, parse_space};
 use super::{JsonLine, decode};
@@ -40,8 +40,8 @@ pub(super) struct Page {
     ),
 )]
 pub(super) async fn operations(
-    State(shared): State<Arc<Shared>>,
-    Segments((space, id)): Segments<(String, String)>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams((space, id)): PathParams<(String, String)>,
     Query(page): Query<Page>,
 ) -> Result<JsonLine<Timeline>, Error> {
     let (space, id) = parse_path(&space, &id)?;
@@ -69,8 +69,8 @@ pub(super) async fn operations(
     ),
 )]
 pub(super) async fn resume(
-    State(shared): State<Arc<Shared>>,
-    Segments((space, id)): Segments<(String, String)>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams((space, id)): PathParams<(String, String)>,
     fields: HeaderMap,
     mut sent: Body,
 ) -> Result<(StatusCode, JsonLine<Execution>), Error> {
@@ -107,8 +107,8 @@ pub(super) async fn resume(
     ),
 )]
 pub(super) async fn succeed(
-    State(shared): State<Arc<Shared>>,
-    Segments(path): Segments<(String, String)>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams(path): PathParams<(String, String)>,
     fields: HeaderMap,
     mut sent: Body,
 ) -> Result<StatusCode, Error> {
@@ -131,8 +131,8 @@ pub(super) async fn succeed(
     ),
 )]
 pub(super) async fn fail(
-    State(shared): State<Arc<Shared>>,
-    Segments(path): Segments<(String, String)>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams(path): PathParams<(String, String)>,
     fields: HeaderMap,
     mut sent: Body,
 ) -> Result<StatusCode, Error> {
@@ -154,16 +154,16 @@ pub(super) async fn fail(
     ),
 )]
 pub(super) async fn heartbeat(
-    State(shared): State<Arc<Shared>>,
-    Segments(path): Segments<(String, String)>,
+    State(shared): State<Arc<GatewayState>>,
+    PathParams(path): PathParams<(String, String)>,
 ) -> Result<StatusCode, Error> {
     send(&shared, path, Ok(CallbackAction::Heartbeat)).await
 }
 
 async fn send(
-    shared: &Shared,
+    shared: &GatewayState,
     (space, id): (String, String),
-    action: Result<CallbackAction, Refusal>,
+    action: Result<CallbackAction, TransitionError>,
 ) -> Result<StatusCode, Error> {
     let (space, action) = (
         parse_space(&space)?,
@@ -179,7 +179,7 @@ async fn send(
 
 /// Finds a workflow by an id that may be that of another execution.
 pub(super) async fn find<'a>(
-    shared: &'a Shared,
+    shared: &'a GatewayState,
     space: &Space,
     id: ExecutionId,
 ) -> Result<Option<&'a Workflows>, Error> {
@@ -240,7 +240,7 @@ pub(super) fn check_name(name: &str, filter: &Filter) -> Result<(), Error> {
 
 /// Adds the workflows to a page of other executions.
 pub(super) async fn add_to_page(
-    shared: &Shared,
+    shared: &GatewayState,
     (space, filter, name): (&Space, &Filter, Option<String>),
     (after, len_max): (Option<ExecutionId>, usize),
     page: api::Executions,

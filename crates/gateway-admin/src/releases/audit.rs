@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use gateway_core::{Error, Shared};
+use gateway_core::{Error, GatewayState};
 use protocol::application::{Application, ReleaseId, ReleaseStatus};
 use protocol::{ApplicationName, Space};
 
@@ -16,7 +16,12 @@ pub(super) struct OpenReleases(Vec<ReleaseId>);
 
 impl OpenReleases {
     /// Adds the release that has claimed an application.
-    pub(super) async fn add(&mut self, shared: &Shared, space: &Space, name: &ApplicationName) {
+    pub(super) async fn add(
+        &mut self,
+        shared: &GatewayState,
+        space: &Space,
+        name: &ApplicationName,
+    ) {
         let stored = shared
             .catalog()
             .get::<Application>(space.as_str(), name.as_str());
@@ -31,7 +36,7 @@ impl OpenReleases {
     }
 
     /// Records and forgets those that have ended.
-    pub(super) async fn record_ended(&mut self, shared: &Shared) {
+    pub(super) async fn record_ended(&mut self, shared: &GatewayState) {
         for id in std::mem::take(&mut self.0) {
             if matches!(
                 try_record_end(shared, &id).await,
@@ -49,7 +54,7 @@ pub fn audit_name(application: &str, number: u64) -> String {
 }
 
 /// Records the end of a release that ran on this node.
-pub(super) async fn record_end(shared: &Shared, id: &ReleaseId) {
+pub(super) async fn record_end(shared: &GatewayState, id: &ReleaseId) {
     for _ in 0..ATTEMPTS_MAX {
         match try_record_end(shared, id).await {
             Ok(Progress::Done) => return,
@@ -68,7 +73,7 @@ enum Progress {
     Done,
 }
 
-async fn try_record_end(shared: &Shared, id: &ReleaseId) -> Result<Progress, Error> {
+async fn try_record_end(shared: &GatewayState, id: &ReleaseId) -> Result<Progress, Error> {
     let Some(accounts) = &shared.accounts else {
         return Ok(Progress::Done);
     };

@@ -7,7 +7,7 @@ use std::time::Duration;
 use actors::invoker::Request;
 use catalog::applications::{Candidate, Rejection, Verifier};
 use futures_util::StreamExt;
-use gateway_core::Shared;
+use gateway_core::GatewayState;
 use protocol::application::{ReleaseId, VersionCheck};
 use protocol::function::{Contract, EventFormat};
 use protocol::invocation::{AnswerRule, Body, Call, Chain, Outcome, TraceContext};
@@ -27,7 +27,7 @@ const OUTPUT_TIMEOUT: Duration = Duration::from_secs(5);
 const OUTPUT_BYTES_MAX: usize = 8 * 1024;
 
 /// Runs the code of a release on any node of the cluster.
-pub(super) struct NodeVerifier(pub(super) Arc<Shared>);
+pub(super) struct NodeVerifier(pub(super) Arc<GatewayState>);
 
 /// A line of a function's output.
 #[derive(Deserialize)]

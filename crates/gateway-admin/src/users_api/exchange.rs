@@ -6,7 +6,7 @@ use axum::Json;
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use config::settings::Secret;
-use gateway_core::{AuditNote, Error, Shared};
+use gateway_core::{AuditNote, Error, GatewayState};
 use http::{StatusCode, header};
 use protocol::Space;
 use serde::{Deserialize, Serialize};
@@ -48,7 +48,7 @@ struct ExchangedToken<'a> {
     responses((status = 201, description = "The token", body = ExchangedToken)),
 )]
 pub(super) async fn exchange(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
     note: AuditNote,
     request: Request,
 ) -> Result<Response, Error> {

@@ -7,7 +7,7 @@ use axum::Json;
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use config::settings::Secret;
-use gateway_core::{AuditNote, Error, Shared};
+use gateway_core::{AuditNote, Error, GatewayState};
 use http::StatusCode;
 use protocol::api::InvokeError;
 use serde::{Deserialize, Serialize};
@@ -55,7 +55,7 @@ struct Made {
     ),
 )]
 pub(super) async fn init(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
     note: AuditNote,
     request: Request,
 ) -> Result<Response, Error> {
@@ -108,7 +108,7 @@ pub(super) struct RecoveredAdmin {
     responses((status = 200, description = "The admin can log in", body = RecoveredAdmin)),
 )]
 pub(super) async fn recover(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
     note: AuditNote,
     request: Request,
 ) -> Result<Json<RecoveredAdmin>, Error> {

@@ -6,7 +6,7 @@ use accounts::{Caller, Key, NewKey};
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
-use gateway_core::{AuditNote, Error, Segments, Shared, routes};
+use gateway_core::{AuditNote, Error, GatewayState, PathParams, routes};
 use http::{HeaderValue, StatusCode, header};
 use protocol::api::InvokeError;
 use serde::Serialize;
@@ -17,7 +17,7 @@ use super::users::Message;
 use crate::config_api::read_json;
 
 /// The routes.
-pub(super) fn routes() -> OpenApiRouter<Arc<Shared>> {
+pub(super) fn routes() -> OpenApiRouter<Arc<GatewayState>> {
     OpenApiRouter::new()
         .routes(routes!(list, create))
         .routes(routes!(revoke))
@@ -57,7 +57,7 @@ struct Keys {
     ),
 )]
 async fn create(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
     note: AuditNote,
     Extension(caller): Extension<Caller>,
     request: Request,
@@ -87,7 +87,7 @@ async fn create(
     responses((status = 200, description = "The keys, without their secrets", body = Keys)),
 )]
 async fn list(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
     Extension(caller): Extension<Caller>,
 ) -> Result<Json<Keys>, Error> {
     let owner = caller.user_id().ok_or_else(Error::no_account)?;
@@ -108,10 +108,10 @@ async fn list(
     ),
 )]
 async fn revoke(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
     note: AuditNote,
     Extension(caller): Extension<Caller>,
-    Segments(id): Segments<String>,
+    PathParams(id): PathParams<String>,
 ) -> Result<Json<Message>, Error> {
     let owner = caller.user_id().ok_or_else(Error::no_account)?;
     let keys = shared.accounts()?.keys(owner).await?;

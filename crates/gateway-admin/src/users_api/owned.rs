@@ -7,7 +7,7 @@ use accounts::{Caller, Scope};
 use axum::Json;
 use axum::extract::{FromRequestParts, Request, State};
 use axum::response::{IntoResponse, Response};
-use gateway_core::{Error, Query, Segments, Shared, access, body, routes};
+use gateway_core::{Error, GatewayState, PathParams, Query, access, body, routes};
 use http::StatusCode;
 use http::request::Parts;
 use protocol::api::InvokeError;
@@ -19,7 +19,7 @@ use super::{run, sent};
 use crate::config_api::{self, read_body};
 
 /// The routes.
-pub(super) fn routes() -> OpenApiRouter<Arc<Shared>> {
+pub(super) fn routes() -> OpenApiRouter<Arc<GatewayState>> {
     OpenApiRouter::new()
         .routes(routes!(create))
         .routes(routes!(list))
@@ -45,10 +45,10 @@ impl Owner {
     }
 }
 
-impl FromRequestParts<Arc<Shared>> for Owner {
+impl FromRequestParts<Arc<GatewayState>> for Owner {
     type Rejection = Error;
 
-    async fn from_request_parts(parts: &mut Parts, _: &Arc<Shared>) -> Result<Self, Error> {
+    async fn from_request_parts(parts: &mut Parts, _: &Arc<GatewayState>) -> Result<Self, Error> {
         let caller = parts.extensions.get::<Caller>();
         let caller = caller.ok_or_else(Error::unauthorized)?.clone();
         let space = caller.own_space().ok_or_else(Error::no_account)?.clone();
@@ -72,7 +72,7 @@ impl FromRequestParts<Arc<Shared>> for Owner {
     ),
 )]
 async fn create(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
     owner: Owner,
     request: Request,
 ) -> Result<Response, Error> {
@@ -103,7 +103,7 @@ async fn create(
     responses((status = 200, description = "All functions", body = Vec<api::OwnedFunction>)),
 )]
 async fn list(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
     owner: Owner,
 ) -> Result<Json<Vec<api::OwnedFunction>>, Error> {
     let space = owner.may(Scope::Read)?;
@@ -128,9 +128,9 @@ async fn list(
     ),
 )]
 async fn read(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
     owner: Owner,
-    Segments(id): Segments<String>,
+    PathParams(id): PathParams<String>,
 ) -> Result<Response, Error> {
     let space = owner.may(Scope::Read)?;
     let function = shared
@@ -159,9 +159,9 @@ async fn read(
     ),
 )]
 async fn delete(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
     owner: Owner,
-    Segments(id): Segments<String>,
+    PathParams(id): PathParams<String>,
 ) -> Result<Response, Error> {
     let space = owner.may(Scope::Write)?;
     shared
@@ -187,9 +187,9 @@ async fn delete(
     ),
 )]
 async fn executions(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
     owner: Owner,
-    Segments(id): Segments<String>,
+    PathParams(id): PathParams<String>,
     Query(page): Query<config_api::executions::Page>,
 ) -> Result<Json<api::Executions>, Error> {
     let space = owner.may(Scope::Read)?;

@@ -1,6 +1,6 @@
 //! The result of a run, for the response and for the stored execution.
 
-use actors::invoker::{Completed, Failed};
+use actors::invoker::{CompletedInvocation, FailedInvocation};
 use bytes::Bytes;
 use events::content;
 use events::executions::SynchronousRunEnd;
@@ -27,7 +27,7 @@ pub(super) struct RunResult {
 }
 
 /// The end of an execution whose run did not take place, or was cancelled.
-pub(super) fn end_of(failed: &Failed) -> SynchronousRunEnd {
+pub(super) fn end_of(failed: &FailedInvocation) -> SynchronousRunEnd {
     let failure = &failed.failure;
     SynchronousRunEnd {
         status: match failure.code {
@@ -44,8 +44,8 @@ pub(super) fn end_of(failed: &Failed) -> SynchronousRunEnd {
 
 impl RunResult {
     /// The result of a completed call. A function that answers by HTTP reports no exit, and counts as successful.
-    pub(super) fn of_completed(completed: Completed) -> Self {
-        let Completed {
+    pub(super) fn of_completed(completed: CompletedInvocation) -> Self {
+        let CompletedInvocation {
             reply,
             node,
             start,
@@ -72,14 +72,14 @@ impl RunResult {
     }
 
     /// The result of a function that failed by itself or exceeded its time limit; other failures are returned as errors.
-    pub(super) fn of_failed(failed: Box<Failed>) -> Result<Self, Box<Failed>> {
+    pub(super) fn of_failed(failed: Box<FailedInvocation>) -> Result<Self, Box<FailedInvocation>> {
         let failure = &failed.failure;
         let outcome = match (failure.component, failure.code) {
             (Component::Function, ErrorCode::FunctionFailed) => Outcome::Failed,
             (Component::Function, ErrorCode::DeadlineExceeded) => Outcome::Timeout,
             _ => return Err(failed),
         };
-        let Failed {
+        let FailedInvocation {
             failure,
             is_forwarded,
             phases,

@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use accounts::Scope;
-use actors::invoker::{self, Completed, Failed, OpenGate};
+use actors::invoker::{self, CompletedInvocation, FailedInvocation, OpenGate};
 use axum::body::{Body, Bytes};
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use events::executions::Run;
 use gateway_core::spans::{note_failure, open_span};
-use gateway_core::{Error, Segments, Shared, body, headers};
+use gateway_core::{Error, GatewayState, PathParams, body, headers};
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 use protocol::api::InvokeError;
 use protocol::function::Contract;
@@ -41,9 +41,9 @@ use crate::config_api::read_body;
     ),
 )]
 pub(super) async fn execute(
-    state: State<Arc<Shared>>,
+    state: State<Arc<GatewayState>>,
     owner: Owner,
-    id: Segments<String>,
+    id: PathParams<String>,
     request: Request,
 ) -> Result<Response, Error> {
     run(state, owner, id, request).await
@@ -65,9 +65,9 @@ pub(super) async fn execute(
     ),
 )]
 pub(super) async fn run(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
     owner: Owner,
-    Segments(id): Segments<String>,
+    PathParams(id): PathParams<String>,
     request: Request,
 ) -> Result<Response, Error> {
     let space = owner.may(Scope::Invoke)?;
@@ -115,12 +115,12 @@ fn check_payload(payload: &[u8]) -> Result<(), Error> {
 }
 
 /// The id of a run, and its result.
-type Outcome = (InvocationId, Result<RunResult, Box<Failed>>);
+type Outcome = (InvocationId, Result<RunResult, Box<FailedInvocation>>);
 
 /// Runs a function, records the end of its execution, and sends the result to the waiting handler. The client's disconnect cancels
 /// the run, unless that would cost a warm instance.
 async fn run_recorded(
-    shared: Arc<Shared>,
+    shared: Arc<GatewayState>,
     function: Function,
     payload: Bytes,
     fields: HeaderMap,
@@ -174,7 +174,7 @@ async fn run_recorded(
 }
 
 /// Records the start of a run. While the store is unreachable the function still runs, without an execution.
-async fn begin(shared: &Shared, function: &Function) -> Option<Run> {
+async fn begin(shared: &GatewayState, function: &Function) -> Option<Run> {
     let (space, id) = (&function.space, &function.function_id);
     let limit = function.limits().timeout + function.start_timeout(shared.start_timeout);
     let begun = shared
@@ -201,8 +201,8 @@ async fn cancelled(run: Option<&Run>) {
     }
 }
 
-fn stopped(why: &str) -> Failed {
-    Failed {
+fn stopped(why: &str) -> FailedInvocation {
+    FailedInvocation {
         failure: Failure::new(
             ErrorCode::Cancelled,
             Component::Gateway,
@@ -216,12 +216,12 @@ fn stopped(why: &str) -> Failed {
 }
 
 async fn invoke(
-    shared: &Shared,
+    shared: &GatewayState,
     id: &InvocationId,
     function: &Function,
     payload: Bytes,
     fields: &HeaderMap,
-) -> Result<Completed, Box<Failed>> {
+) -> Result<CompletedInvocation, Box<FailedInvocation>> {
     let begun = Instant::now();
     // A function that answers by HTTP gets the attributes of an invocation, which a `Call` would replace.
     let call = (function.contract() == Some(Contract::Stdio)).then(|| {
@@ -265,7 +265,7 @@ async fn invoke(
 }
 
 /// The answer to a run, whatever its outcome.
-fn answer(shared: &Shared, ran: RunResult) -> Response {
+fn answer(shared: &GatewayState, ran: RunResult) -> Response {
     let mut fields = HeaderMap::with_capacity(10);
     fields.insert(
         headers::NODE,

@@ -7,7 +7,7 @@ use axum::Json;
 use axum::extract::{RawQuery, Request, State};
 use axum::response::{Redirect, Response};
 use config::settings::Secret;
-use gateway_core::{AuditNote, Error, Shared, routes};
+use gateway_core::{AuditNote, Error, GatewayState, routes};
 use http::StatusCode;
 use oidc::{Attempt, SignIn};
 use protocol::Feature;
@@ -23,7 +23,7 @@ use crate::config_api::read_json;
 /// A SHA-256 in base64url.
 const CHALLENGE_LEN: usize = 43;
 
-pub(super) fn routes() -> OpenApiRouter<Arc<Shared>> {
+pub(super) fn routes() -> OpenApiRouter<Arc<GatewayState>> {
     OpenApiRouter::new()
         .routes(routes!(methods))
         .routes(routes!(start))
@@ -90,7 +90,7 @@ struct Pending {
     security(()),
     responses((status = 200, description = "The methods", body = SignInMethods)),
 )]
-async fn methods(State(shared): State<Arc<Shared>>) -> Result<Json<SignInMethods>, Error> {
+async fn methods(State(shared): State<Arc<GatewayState>>) -> Result<Json<SignInMethods>, Error> {
     Ok(Json(SignInMethods {
         passwords: shared.accounts()?.settings().passwords,
         issuer: shared
@@ -111,7 +111,7 @@ async fn methods(State(shared): State<Arc<Shared>>) -> Result<Json<SignInMethods
     responses((status = 200, description = "The page to open", body = SignInStarted)),
 )]
 async fn start(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
     request: Request,
 ) -> Result<Json<SignInStarted>, Error> {
     let sent: SignInStart = read_json(&shared, request, r#"{"codeChallenge","returnTo"}"#).await?;
@@ -148,7 +148,7 @@ async fn start(
     responses((status = 303, description = "To `returnTo`, with the same parameters")),
 )]
 async fn callback(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
     RawQuery(query): RawQuery,
 ) -> Result<Redirect, Error> {
     let pairs = form_urlencoded::parse(query.as_deref().unwrap_or_default().as_bytes());
@@ -175,7 +175,7 @@ async fn callback(
     responses((status = 201, description = "The tokens of a new session", body = Given)),
 )]
 async fn finish(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
     note: AuditNote,
     request: Request,
 ) -> Result<Response, Error> {
@@ -209,7 +209,7 @@ async fn finish(
     ))
 }
 
-fn provider(shared: &Shared) -> Result<&SignIn, Error> {
+fn provider(shared: &GatewayState) -> Result<&SignIn, Error> {
     // An earlier version would extend the session at each refresh.
     shared.catalog().require_features([Feature::Oidc])?;
     shared
@@ -220,7 +220,7 @@ fn provider(shared: &Shared) -> Result<&SignIn, Error> {
 
 /// Whoever starts a sign-in can redeem its code, and may send the link to somebody else. So the code goes only to the cluster's
 /// console, or to the machine of the browser. The request's `Host` proves nothing, and ports that serve functions are excluded.
-fn check_return(shared: &Shared, provider: &SignIn, return_to: &str) -> Result<(), Error> {
+fn check_return(shared: &GatewayState, provider: &SignIn, return_to: &str) -> Result<(), Error> {
     let redirect = provider
         .settings()
         .redirect_url

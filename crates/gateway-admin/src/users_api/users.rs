@@ -10,7 +10,7 @@ use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use config::settings::Secret;
 use gateway_core::client::Client;
-use gateway_core::{AuditNote, Error, Shared, routes};
+use gateway_core::{AuditNote, Error, GatewayState, routes};
 use http::{HeaderValue, StatusCode, header};
 use protocol::api::InvokeError;
 use serde::{Deserialize, Serialize};
@@ -24,7 +24,7 @@ use crate::deletion::begin_delete;
 const CREDENTIALS: &str = r#"{"email","password"}"#;
 
 /// The routes.
-pub(super) fn routes() -> OpenApiRouter<Arc<Shared>> {
+pub(super) fn routes() -> OpenApiRouter<Arc<GatewayState>> {
     OpenApiRouter::new()
         .routes(routes!(sign_up))
         .routes(routes!(login))
@@ -122,7 +122,7 @@ struct Me {
     ),
 )]
 async fn sign_up(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
     note: AuditNote,
     caller: Option<Extension<Caller>>,
     request: Request,
@@ -147,7 +147,7 @@ async fn sign_up(
     responses((status = 201, description = "The tokens of a new session", body = Given)),
 )]
 async fn login(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
     note: AuditNote,
     client: Client,
     request: Request,
@@ -177,7 +177,10 @@ async fn login(
     request_body = Refresh,
     responses((status = 201, description = "The next tokens", body = Given)),
 )]
-async fn refresh(State(shared): State<Arc<Shared>>, request: Request) -> Result<Response, Error> {
+async fn refresh(
+    State(shared): State<Arc<GatewayState>>,
+    request: Request,
+) -> Result<Response, Error> {
     let body: Refresh = read_json(&shared, request, r#"{"refreshToken"}"#).await?;
     let tokens = shared.accounts()?.refresh(&body.refresh_token).await?;
     let message = "Token refreshed successfully.";
@@ -193,7 +196,7 @@ async fn refresh(State(shared): State<Arc<Shared>>, request: Request) -> Result<
     responses((status = 200, description = "The token is revoked: at once on this node, within a second on every node that reaches the config store", body = Message)),
 )]
 async fn logout(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
     Extension(caller): Extension<Caller>,
 ) -> Result<Json<Message>, Error> {
     shared.accounts()?.logout(&caller).await?;
@@ -229,7 +232,7 @@ async fn me(Extension(caller): Extension<Caller>) -> Result<Json<Me>, Error> {
     responses((status = 200, description = "The account is deleted", body = Message)),
 )]
 async fn delete(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
     Extension(caller): Extension<Caller>,
 ) -> Result<Json<Message>, Error> {
     let id = caller.user_id().ok_or_else(Error::no_account)?;
@@ -250,7 +253,7 @@ async fn delete(
     responses((status = 200, description = "The password is changed", body = Message)),
 )]
 async fn change_password(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<GatewayState>>,
     Extension(caller): Extension<Caller>,
     client: Client,
     request: Request,

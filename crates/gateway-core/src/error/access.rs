@@ -57,7 +57,7 @@ impl Error {
     }
 
     /// Only administrators may make this call.
-    pub fn admin_needed() -> Self {
+    pub fn admin_required() -> Self {
         let message = "this needs the role admin and, with a key, the scope admin";
         Self::refused(StatusCode::FORBIDDEN, ErrorCode::Forbidden, message)
     }
@@ -69,7 +69,7 @@ impl Error {
     }
 
     /// The key lacks a scope.
-    pub fn scope_needed(scope: Scope) -> Self {
+    pub fn scope_required(scope: Scope) -> Self {
         let message = format!(
             "this needs the scope {}, which the key does not have",
             scope.as_str()

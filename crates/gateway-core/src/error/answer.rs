@@ -3,7 +3,7 @@
 use http::{HeaderValue, Response, StatusCode, header};
 use protocol::{Effect, ErrorCode, InvocationId, api};
 
-use super::{BodyFormat, Error, Shape};
+use super::{BodyFormat, Error, ErrorFormat};
 use crate::answer_body::AnswerBody;
 use crate::headers;
 
@@ -11,7 +11,7 @@ impl Error {
     /// Builds the answer.
     pub fn answer(
         &self,
-        shape: Shape,
+        shape: ErrorFormat,
         invocation: &InvocationId,
         node_name: &str,
     ) -> Response<AnswerBody> {
@@ -43,7 +43,7 @@ impl Error {
         if let Some(seconds) = self.retry_after_seconds() {
             fields.insert(header::RETRY_AFTER, HeaderValue::from(seconds));
         }
-        if shape == Shape::Aws {
+        if shape == ErrorFormat::Aws {
             self.set_aws_error_headers(&mut response);
         }
         response
@@ -61,9 +61,9 @@ impl Error {
         }
     }
 
-    fn body(&self, shape: Shape, invocation: &InvocationId, node: &str) -> Vec<u8> {
+    fn body(&self, shape: ErrorFormat, invocation: &InvocationId, node: &str) -> Vec<u8> {
         let encoded = match (self.body_format, shape) {
-            (_, Shape::Aws) => serde_json::to_vec(&self.aws_body()),
+            (_, ErrorFormat::Aws) => serde_json::to_vec(&self.aws_body()),
             (BodyFormat::Plain(text), _) => return text.into(),
             (BodyFormat::NotReady, _) => serde_json::to_vec(
                 &serde_json::json!({ "ready": false, "why": self.failure.message }),
@@ -71,7 +71,7 @@ impl Error {
             (BodyFormat::Spaceless, _) => {
                 serde_json::to_vec(&serde_json::json!({ "error": self.failure.message }))
             }
-            (BodyFormat::Api | BodyFormat::Aws(_), Shape::Functions) => {
+            (BodyFormat::Api | BodyFormat::Aws(_), ErrorFormat::Functions) => {
                 serde_json::to_vec(&api::InvokeError {
                     error: self.functions_message(),
                     code: self.failure.code.to_string(),
@@ -80,12 +80,12 @@ impl Error {
                     invocation: invocation.to_string(),
                 })
             }
-            (BodyFormat::Api | BodyFormat::Aws(_), Shape::EventGateway) => {
+            (BodyFormat::Api | BodyFormat::Aws(_), ErrorFormat::EventGateway) => {
                 serde_json::to_vec(&api::Errors::one(&self.failure.message))
             }
         };
         let mut body = encoded.expect("strings and lists of strings can be written as JSON");
-        if shape == Shape::EventGateway {
+        if shape == ErrorFormat::EventGateway {
             body.push(b'\n');
         }
         body

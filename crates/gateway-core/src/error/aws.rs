@@ -4,7 +4,7 @@ use http::{HeaderName, HeaderValue, Response, StatusCode, header};
 use protocol::{Component, Effect, ErrorCode, Failure, InvocationId};
 use serde_json::json;
 
-use super::{BodyFormat, Error, Shape};
+use super::{BodyFormat, Error, ErrorFormat};
 use crate::answer_body::AnswerBody;
 
 /// The header that names the error's type.
@@ -151,7 +151,7 @@ impl Error {
 
     /// Builds the answer as CloudWatch Logs does, whose clients read the type from the body.
     pub fn answer_cloudwatch(&self, id: &InvocationId, node: &str) -> Response<AnswerBody> {
-        let mut response = self.answer(Shape::Aws, id, node);
+        let mut response = self.answer(ErrorFormat::Aws, id, node);
         let name = match self.aws_kind() {
             Kind::InvalidParameterValue | Kind::Validation => "InvalidParameterException",
             Kind::Service => "ServiceUnavailableException",
@@ -241,11 +241,11 @@ impl Error {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::error::Shape;
+    use crate::error::ErrorFormat;
 
     fn check(code: ErrorCode, effect: Effect, status: u16, name: &str) {
         let failure = Failure::new(code, Component::Provider, effect, "why");
-        let answer = Error::from(failure).answer(Shape::Aws, &"i".parse().unwrap(), "n1");
+        let answer = Error::from(failure).answer(ErrorFormat::Aws, &"i".parse().unwrap(), "n1");
         let error_type = answer.headers()[&ERROR_TYPE].to_str().unwrap();
         assert_eq!(
             (answer.status().as_u16(), error_type),
@@ -332,7 +332,7 @@ mod tests {
         };
         let function = limits::Subject::Function("default".parse().unwrap(), "f".parse().unwrap());
         let message = |subject: limits::Subject, what| {
-            limits::Exceeded {
+            limits::LimitExceeded {
                 subject,
                 what,
                 rate_limit_status: None,

@@ -3,7 +3,7 @@
 use catalog::VersionError;
 use events::executions;
 use http::{HeaderMap, HeaderValue, StatusCode, header};
-use protocol::event::Undecodable;
+use protocol::event::DecompressError;
 use protocol::{
     Component, Effect, ErrorCode, Failure, Function, Record, SecretRecord, Subscription,
     SubscriptionId,
@@ -19,18 +19,18 @@ impl Error {
     }
 
     /// A compressed body cannot be decompressed.
-    pub(crate) fn not_decompressed(error: &Undecodable) -> Self {
+    pub(crate) fn not_decompressed(error: &DecompressError) -> Self {
         let message = error.to_string();
         match error {
-            Undecodable::Unsupported(_) => {
+            DecompressError::Unsupported(_) => {
                 // RFC 9110, section 12.5.3, asks for this header, so that the client can send the body again.
                 let codings = HeaderValue::from_static("gzip, deflate");
                 let fields = HeaderMap::from_iter([(header::ACCEPT_ENCODING, codings)]);
                 let status = StatusCode::UNSUPPORTED_MEDIA_TYPE;
                 Self::refused(status, ErrorCode::InvalidRequest, message).with_fields(fields)
             }
-            Undecodable::Malformed(_) => Self::invalid(message),
-            Undecodable::TooLarge { .. } => Self::refused(
+            DecompressError::Malformed(_) => Self::invalid(message),
+            DecompressError::TooLarge { .. } => Self::refused(
                 StatusCode::PAYLOAD_TOO_LARGE,
                 ErrorCode::PayloadTooLarge,
                 format!("{message} (limits.body_max)"),

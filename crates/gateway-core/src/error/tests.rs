@@ -56,7 +56,7 @@ fn interrupted_message_says_once_that_function_may_have_run() {
 fn unknown_aws_credentials_are_reported_to_client() {
     let message = |said: &str, component| {
         let (code, effect) = (ErrorCode::Unreachable, Effect::Refused);
-        let answered = protocol::Answered {
+        let answered = protocol::FailureResponse {
             status: 403,
             said: said.to_owned(),
             retry_after_ms: None,
@@ -65,7 +65,7 @@ fn unknown_aws_credentials_are_reported_to_client() {
             answered: Some(Box::new(answered)),
             ..Failure::new(code, component, effect, "AWS Lambda, function f in eu: why")
         };
-        let failed = Failed {
+        let failed = FailedInvocation {
             failure,
             is_forwarded: false,
             phases: protocol::Phases::default(),

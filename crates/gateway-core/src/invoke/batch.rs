@@ -16,9 +16,9 @@ use tokio::time::Instant;
 
 use super::{CallerIdentity, check_encoding, query_warning, resolve_version};
 use crate::answer_body::AnswerBody;
-use crate::error::{Error, Shape};
-use crate::executions::{self, IDEMPOTENCY_KEY, Wanted};
-use crate::shared::Shared;
+use crate::error::{Error, ErrorFormat};
+use crate::executions::{self, AsyncOptions, IDEMPOTENCY_KEY};
+use crate::shared::GatewayState;
 use crate::{body, headers, warnings};
 
 mod rounds;
@@ -40,7 +40,7 @@ struct CheckedBatch {
     /// The items without their payloads.
     items: Vec<BatchItem>,
     /// The call of each item.
-    calls: Vec<(invoker::Request, Wanted)>,
+    calls: Vec<(invoker::Request, AsyncOptions)>,
 }
 
 /// The part of a batch that the rate limit of its user allows.
@@ -53,14 +53,14 @@ struct RateAdmission {
 
 /// Answers `POST /invoke/batch`.
 pub async fn answer(
-    shared: &Shared,
+    shared: &GatewayState,
     id: &InvocationId,
     parts: &Parts,
     body: &mut Incoming,
     caller: CallerIdentity,
 ) -> Response<AnswerBody> {
     let fields = &parts.headers;
-    let fail = |error: &Error| error.answer(Shape::Functions, id, shared.node.name());
+    let fail = |error: &Error| error.answer(ErrorFormat::Functions, id, shared.node.name());
     let Ok(_permit) = shared.in_flight.try_acquire() else {
         body::discard(fields, body).await;
         return fail(&Error::in_flight(shared.limits.in_flight_max));
@@ -81,7 +81,7 @@ pub async fn answer(
 
 /// Reads a batch, and checks all that does not depend on the state of store and queue.
 fn check(
-    shared: &Shared,
+    shared: &GatewayState,
     id: &InvocationId,
     fields: &HeaderMap,
     body: &[u8],
@@ -128,7 +128,7 @@ fn check(
         if let Some(qualifier) = &qualifier {
             resolve_version(shared, &mut request, qualifier, fields)?;
         }
-        let wanted = Wanted::of_item(item).map_err(|error| error.in_item(index))?;
+        let wanted = AsyncOptions::of_item(item).map_err(|error| error.in_item(index))?;
         executions::check(shared, &request, &wanted).map_err(|error| error.in_item(index))?;
         calls.push((request, wanted));
     }
@@ -164,7 +164,7 @@ fn parse(body: &[u8]) -> Result<BatchRequest, Error> {
 }
 
 async fn submit(
-    shared: &Shared,
+    shared: &GatewayState,
     batch: &CheckedBatch,
     fields: &HeaderMap,
     caller: &CallerIdentity,
@@ -189,7 +189,7 @@ async fn submit(
 
 /// Counts the items against the rate limit of their user, up to the first that it refuses. The request has counted for one.
 async fn count_items(
-    shared: &Shared,
+    shared: &GatewayState,
     caller: &CallerIdentity,
     len: usize,
     deadline: Instant,

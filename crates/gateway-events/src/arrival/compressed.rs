@@ -4,9 +4,9 @@
 use bytes::Bytes;
 use events::emit;
 use gateway_core::body::{self, EdgeLimits};
-use gateway_core::{Error, Shared};
+use gateway_core::{Error, GatewayState};
 use http::HeaderMap;
-use protocol::event::{Compression, ContentCoding, Encoded, Payload, is_json};
+use protocol::event::{Compression, ContentCoding, EncodedEvent, Payload, is_json};
 use protocol::{Event, Function};
 
 use super::Arrival;
@@ -131,11 +131,11 @@ impl Arrival {
     /// When the function needs the body decompressed, and that is not possible.
     pub(crate) fn encode(
         &self,
-        shared: &Shared,
+        shared: &GatewayState,
         event: &Event,
         function: &Function,
         is_typed: bool,
-    ) -> Result<Encoded, Error> {
+    ) -> Result<EncodedEvent, Error> {
         let encoded = event.encode_for(function, is_typed, shared.emitter.aws_account());
         encoded.map_err(|why| match self.unreadable() {
             Some(error) => error.clone(),

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use actors::invoker::Completed;
+use actors::invoker::CompletedInvocation;
 use events::Emitter;
-use gateway_core::{AnswerBody, InFlight, Shared, spans};
+use gateway_core::{AnswerBody, GatewayState, InFlight, spans};
 use metrics::Histogram;
 use protocol::invocation::{Body, BodyStream};
 use protocol::{
@@ -19,7 +19,7 @@ use super::FunctionCall;
 /// Lets a streamed response keep its permit for an invocation in flight until it ends.
 pub(crate) fn hold(
     body: AnswerBody,
-    shared: &Arc<Shared>,
+    shared: &Arc<GatewayState>,
     permit: SemaphorePermit<'_>,
 ) -> AnswerBody {
     let AnswerBody::Stream(stream) = body else {
@@ -31,7 +31,7 @@ pub(crate) fn hold(
 
 /// Reports the outcome of a streamed response when it ends. That of other responses is reported when they arrive.
 pub(super) fn report_stream_end(
-    completed: &mut Completed,
+    completed: &mut CompletedInvocation,
     call: &FunctionCall<'_>,
     begun: Instant,
     span: &Span,
@@ -68,7 +68,7 @@ struct Ending {
 impl Ending {
     fn new(
         stream: &BodyStream,
-        completed: &Completed,
+        completed: &CompletedInvocation,
         call: &FunctionCall<'_>,
         begun: Instant,
         span: &Span,

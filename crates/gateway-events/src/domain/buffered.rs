@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use gateway_core::{AnswerBody, Error, Shared, body};
+use gateway_core::{AnswerBody, Error, GatewayState, body};
 use http::request::Parts;
 use http::{HeaderMap, Method, Response};
 use http1::server::Incoming;
-use protocol::event::{Encoded, Payload};
+use protocol::event::{EncodedEvent, Payload};
 use protocol::function::EventFormat;
 use protocol::invocation::{AnswerRule, Call};
 use protocol::{Event, InvocationId};
@@ -22,7 +22,7 @@ use crate::target::Target;
 
 /// Reads the body, and calls the function.
 pub(super) async fn answer(
-    shared: &Arc<Shared>,
+    shared: &Arc<GatewayState>,
     id: &InvocationId,
     callee: &Callee<'_>,
     parts: Parts,
@@ -51,7 +51,7 @@ pub(super) async fn answer(
 
 /// Plugins and subscribers of system events see the request as an `http` event.
 async fn run(
-    shared: &Shared,
+    shared: &GatewayState,
     id: &InvocationId,
     callee: &Callee<'_>,
     mut arrival: Arrival,
@@ -105,17 +105,17 @@ async fn run(
 }
 
 fn encode(
-    shared: &Shared,
+    shared: &GatewayState,
     callee: &Callee<'_>,
     arrival: &Arrival,
     event: &Event,
-) -> Result<Encoded, Error> {
+) -> Result<EncodedEvent, Error> {
     let format = callee.function.event_format();
     let mut encoded = match (format.lambda_proxy(), arrival.unreadable()) {
         (Some(proxy), _) => {
             let mut request = arrival.as_lambda_request(shared, &event.id);
             request.authorization = callee.admitted.authorization();
-            Encoded {
+            EncodedEvent {
                 payload: proxy.encode(&request),
                 content_type: "application/json".to_owned(),
                 call: Call::default(),

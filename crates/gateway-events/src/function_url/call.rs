@@ -1,12 +1,12 @@
 //! Calls the function of a URL, and makes the response from its complete or streamed answer.
 
-use actors::invoker::Completed;
+use actors::invoker::CompletedInvocation;
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use gateway_core::{AnswerBody, Error, Shared, qualified};
+use gateway_core::{AnswerBody, Error, GatewayState, qualified};
 use http::{HeaderMap, HeaderValue, Method, Response, header};
 use protocol::event::lambda_proxy::{Answer, Format, HeadReader, IamCaller, decode_url_answer};
-use protocol::event::{DEFAULT_DATA_TYPE, Encoded, Payload};
+use protocol::event::{DEFAULT_DATA_TYPE, EncodedEvent, Payload};
 use protocol::function::Contract;
 use protocol::function_url::InvokeMode;
 use protocol::invocation::{AnswerRule, Body, BodyStream, Call};
@@ -18,7 +18,7 @@ use crate::{plugins, response};
 
 /// Runs the function for a request. Plugins and subscribers of system events see it as an `http` event.
 pub(super) async fn run(
-    shared: &Shared,
+    shared: &GatewayState,
     id: &InvocationId,
     url: &FunctionUrl,
     mut arrival: Arrival,
@@ -65,7 +65,7 @@ pub(super) async fn run(
         begun: None,
     };
     invoking.outcome.map_err(|failure| call.refused(failure))?;
-    let encoded = Encoded {
+    let encoded = EncodedEvent {
         payload: encode(shared, id, arrival, caller, &withheld)?,
         content_type: "application/json".to_owned(),
         call: match registered.function.contract() {
@@ -81,7 +81,7 @@ pub(super) async fn run(
 }
 
 fn encode(
-    shared: &Shared,
+    shared: &GatewayState,
     id: &InvocationId,
     arrival: &Arrival,
     caller: Option<&IamCaller>,
@@ -102,7 +102,7 @@ fn encode(
 }
 
 /// How a function with the contract `lambda` is called.
-fn lambda_call(shared: &Shared, url: &FunctionUrl, method: &Method) -> Call {
+fn lambda_call(shared: &GatewayState, url: &FunctionUrl, method: &Method) -> Call {
     let mut call = Call::default();
     if url.invoke_mode == InvokeMode::ResponseStream && method != Method::HEAD {
         call.answer = AnswerRule::Whole;
@@ -119,7 +119,7 @@ fn lambda_call(shared: &Shared, url: &FunctionUrl, method: &Method) -> Call {
 
 async fn respond(
     call: &FunctionCall<'_>,
-    completed: &mut Completed,
+    completed: &mut CompletedInvocation,
 ) -> Result<Response<AnswerBody>, Error> {
     let reply = std::mem::take(&mut completed.reply);
     let (node, content_type) = (&*completed.node, reply.content_type.as_deref());

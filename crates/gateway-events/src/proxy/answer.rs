@@ -1,6 +1,6 @@
 //! Makes the client's response from a function's reply.
 
-use actors::invoker::Completed;
+use actors::invoker::CompletedInvocation;
 use gateway_core::{AnswerBody, Error};
 use http::header::{CONTENT_TYPE, DATE};
 use http::{HeaderMap, HeaderName, Method, Response, StatusCode, Version};
@@ -20,7 +20,7 @@ struct Ending {
 /// The response as the function made it. Usual ones need no map of headers.
 pub(super) fn response(
     request: &ProxyRequest<'_>,
-    mut completed: Completed,
+    mut completed: CompletedInvocation,
 ) -> Result<Response<AnswerBody>, Error> {
     let mut reply = std::mem::take(&mut completed.reply);
     if let Body::Stream(stream) = reply.body {

@@ -9,7 +9,7 @@ use gateway_core::{AnswerBody, Error, body};
 use http::{Response, header};
 use http1::server::{FullDuplex, Incoming};
 use protocol::Function;
-use protocol::invocation::{RequestPieces, RequestStream, StreamKind};
+use protocol::invocation::{RequestChunks, RequestStream, StreamKind};
 use tokio::time::{Instant, timeout};
 
 use super::{ProxyRequest, answer, visitor};
@@ -103,7 +103,7 @@ impl Upload {
     }
 
     /// Stores the error for the client in `refusal` when the body fails.
-    fn into_pieces(self, refusal: Arc<OnceLock<Error>>) -> RequestPieces {
+    fn into_pieces(self, refusal: Arc<OnceLock<Error>>) -> RequestChunks {
         let pieces = stream::try_unfold((self, refusal), |(mut upload, refusal)| async move {
             let next = upload.read().await;
             match next {

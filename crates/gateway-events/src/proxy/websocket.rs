@@ -16,7 +16,7 @@ use http::request::Parts;
 use http::{HeaderName, HeaderValue, Method, Response, StatusCode};
 use http1::server::{Incoming, Tunnel};
 use protocol::id::AliasName;
-use protocol::invocation::{Body, BodyStream, RequestPieces, RequestStream, StreamKind};
+use protocol::invocation::{Body, BodyStream, RequestChunks, RequestStream, StreamKind};
 use protocol::time::duration_ms;
 use protocol::{Alias, FunctionId, Space, Version};
 use tokio::time::{Instant, sleep};
@@ -112,7 +112,7 @@ pub(super) async fn forward(request: &ProxyRequest<'_>) -> Result<Response<Answe
     Ok(response)
 }
 
-fn pieces(from_client: Incoming, traffic: Arc<Traffic>) -> RequestPieces {
+fn pieces(from_client: Incoming, traffic: Arc<Traffic>) -> RequestChunks {
     let pieces = stream::try_unfold((from_client, traffic), |(mut body, traffic)| async move {
         let next = body.next_piece().await;
         traffic.note();

@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use catalog::Registry;
-use gateway_core::Shared;
+use gateway_core::GatewayState;
 use oidc::VerifiedToken;
-use protocol::event::Encoded;
+use protocol::event::EncodedEvent;
 use protocol::event::Payload;
 use protocol::event::cloudevents::STRUCTURED_TYPE;
 use protocol::invocation::{AnswerRule, Call};
@@ -43,7 +43,7 @@ pub(super) enum Verdict {
 
 /// The request and its event, on which authorizers decide.
 pub(crate) struct Question<'a> {
-    pub(crate) shared: &'a Shared,
+    pub(crate) shared: &'a GatewayState,
     pub(crate) id: &'a InvocationId,
     pub(crate) arrival: &'a Arrival,
     pub(crate) registry: &'a Registry,
@@ -221,7 +221,7 @@ impl Question<'_> {
     }
 
     /// `{"event","request"}`, the request with its body as a function of `http.request` would get it.
-    fn encoded(&self) -> serde_json::Result<Encoded> {
+    fn encoded(&self) -> serde_json::Result<EncodedEvent> {
         let arrival = self.arrival;
         let body = arrival.payload();
         let body = body.unwrap_or_else(|_| Payload::Bytes(arrival.body.clone()));
@@ -232,7 +232,7 @@ impl Question<'_> {
             request: serde_json::from_slice(request.bytes())?,
         };
         let payload = serde_json::to_vec(&authorizer_request)?;
-        Ok(Encoded {
+        Ok(EncodedEvent {
             payload: Bytes::from(payload),
             content_type: STRUCTURED_TYPE.to_owned(),
             call: Call {

@@ -1,7 +1,7 @@
 //! Calls the function of a subscription, and makes the client's response from its answer.
 
-use actors::invoker::Completed;
-use gateway_core::{AnswerBody, Error, Shared};
+use actors::invoker::CompletedInvocation;
+use gateway_core::{AnswerBody, Error, GatewayState};
 use http::{HeaderMap, Method, Response};
 use protocol::function::EventFormat;
 use protocol::invocation::AnswerRule;
@@ -20,7 +20,7 @@ pub(super) async fn run(
     callee: Callee<'_>,
     event: &Event,
     admitted: &Admitted,
-) -> Result<(Completed, AnswerFormat), Error> {
+) -> Result<(CompletedInvocation, AnswerFormat), Error> {
     let (shared, id, arrival) = (request.shared, request.id, request.arrival);
     let Callee { function, version } = callee;
     let format = function.event_format();
@@ -73,8 +73,8 @@ pub(super) async fn run(
 
 /// Makes the client's response from that of the function.
 pub(super) fn client_response(
-    shared: &Shared,
-    mut completed: Completed,
+    shared: &GatewayState,
+    mut completed: CompletedInvocation,
     format: AnswerFormat,
     method: &Method,
     fields: HeaderMap,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use accounts::Scope;
 use axum::Json;
 use axum::body::Bytes;
-use gateway_core::{Error, Query, Segments};
+use gateway_core::{Error, PathParams, Query};
 use protocol::time::duration_ms;
 use protocol::{Qualifier, Version};
 use serde::Deserialize;
@@ -65,7 +65,7 @@ pub(super) struct Selection {
 )]
 pub(super) async fn get(
     context: Context,
-    Segments(arn): Segments<String>,
+    PathParams(arn): PathParams<String>,
     Query(query): Query<WithData>,
 ) -> Result<Json<Value>, Error> {
     context.may(Scope::Read)?;
@@ -90,7 +90,7 @@ pub(super) async fn get(
 )]
 pub(super) async fn history(
     context: Context,
-    Segments(arn): Segments<String>,
+    PathParams(arn): PathParams<String>,
     Query(data): Query<WithData>,
     Query(paging): Query<Paging>,
 ) -> Result<Json<Value>, Error> {
@@ -124,7 +124,7 @@ pub(super) async fn history(
 )]
 pub(super) async fn stop(
     context: Context,
-    Segments(arn): Segments<String>,
+    PathParams(arn): PathParams<String>,
     body: Bytes,
 ) -> Result<Json<Value>, Error> {
     context.may(Scope::Write)?;

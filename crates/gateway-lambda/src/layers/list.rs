@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use accounts::Scope;
 use axum::Json;
-use gateway_core::{Error, Query, Segments};
+use gateway_core::{Error, PathParams, Query};
 use protocol::package::LayerVersion;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -84,7 +84,7 @@ pub(super) async fn layers(
     responses((status = 200, description = "A page of versions, newest first", body = Value)),
 )]
 pub(super) async fn versions(
-    Segments(layer): Segments<String>,
+    PathParams(layer): PathParams<String>,
     Query(compatible): Query<Compatible>,
     Query(page): Query<Page>,
     context: Context,

@@ -4,7 +4,7 @@ use accounts::Scope;
 use axum::Json;
 use axum::body::Bytes;
 use config::retry_on_conflict;
-use gateway_core::{AwsKind, Error, Query, Segments};
+use gateway_core::{AwsKind, Error, PathParams, Query};
 use http::StatusCode;
 use protocol::package::LayerVersion;
 use serde_json::{Value, json};
@@ -40,7 +40,7 @@ use crate::sent::Sent;
     ),
 )]
 pub(super) async fn add(
-    Segments((layer, version)): Segments<(String, String)>,
+    PathParams((layer, version)): PathParams<(String, String)>,
     Query(expected): Query<ExpectedRevision>,
     context: Context,
     body: Bytes,
@@ -76,7 +76,7 @@ pub(super) async fn add(
     ),
 )]
 pub(super) async fn get(
-    Segments((layer, version)): Segments<(String, String)>,
+    PathParams((layer, version)): PathParams<(String, String)>,
     context: Context,
 ) -> Result<Json<Value>, Error> {
     context.may(Scope::Read)?;
@@ -112,7 +112,7 @@ pub(super) async fn get(
     ),
 )]
 pub(super) async fn remove(
-    Segments((layer, version, id)): Segments<(String, String, String)>,
+    PathParams((layer, version, id)): PathParams<(String, String, String)>,
     Query(expected): Query<ExpectedRevision>,
     context: Context,
 ) -> Result<StatusCode, Error> {

@@ -5,7 +5,7 @@
 use std::net::IpAddr;
 
 use accounts::Caller;
-use gateway_core::shares::Holder;
+use gateway_core::shares::ShareOwner;
 use gateway_core::{AwsKind, Error, InFlight};
 use gateway_lambda::{DurableOperation, LambdaCaller};
 use http::request::Parts;
@@ -47,7 +47,7 @@ impl Guard {
         let mut in_flight = None;
         if operation != Some(DurableOperation::Checkpoint) {
             in_flight = Some(InFlight::new(shared, shared.enter_in_flight()?));
-            admission.share = shared.enter_call(|| Some(Holder::Space(space.to_string())))?;
+            admission.share = shared.enter_call(|| Some(ShareOwner::Space(space.to_string())))?;
         }
         admission.is_body_read = true;
         let body = gateway_lambda::read_body(shared, parts, body).await?;

@@ -8,12 +8,12 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use accounts::{Caller, Scope, Verdict, has_form_of_credential};
+use accounts::{Caller, CredentialVerdict, Scope, has_form_of_credential};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use config::settings::{AuthSettings, Secret};
 use gateway_core::access::{bearer, may, named_space};
-use gateway_core::{Error, Shared, headers};
+use gateway_core::{Error, GatewayState, headers};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, header};
 use protocol::{Failure, Space};
@@ -26,7 +26,7 @@ use crate::listener::Listener;
 
 /// The access rules of one node.
 pub(crate) struct Guard {
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<GatewayState>,
     admin_token: Option<Secret>,
     /// The node's own origins and the listed ones, in lower case.
     origins: Vec<String>,
@@ -38,7 +38,7 @@ impl Guard {
     /// Makes the rules; with auth required and neither token nor accounts, every caller is refused. `page_servers` are the
     /// schemes and addresses of the listeners that serve the node's own web pages.
     pub(crate) fn new(
-        shared: &Arc<Shared>,
+        shared: &Arc<GatewayState>,
         settings: &AuthSettings,
         admin_token: Option<Secret>,
         page_servers: [(&'static str, SocketAddr); 2],
@@ -194,13 +194,15 @@ impl Guard {
             return Err(Error::unauthorized());
         };
         let denied = match accounts.verify(credential) {
-            Verdict::Known(caller) => return Ok(caller),
+            CredentialVerdict::Known(caller) => return Ok(caller),
             // Boxed, to keep the future for known credentials small.
-            Verdict::Unknown => match Box::pin(accounts.verify_in_store(credential)).await {
-                Ok(caller) => return Ok(caller),
-                Err(denied) => denied,
-            },
-            Verdict::Denied(denied) => denied,
+            CredentialVerdict::Unknown => {
+                match Box::pin(accounts.verify_in_store(credential)).await {
+                    Ok(caller) => return Ok(caller),
+                    Err(denied) => denied,
+                }
+            }
+            CredentialVerdict::Denied(denied) => denied,
         };
         Err(Failure::from(denied).into())
     }
@@ -214,7 +216,7 @@ pub(super) fn check(required: &RequiredAccess, caller: &Caller) -> Result<(), Er
     match required {
         RequiredAccess::Nothing | RequiredAccess::Credential => Ok(()),
         RequiredAccess::Admin if caller.is_admin() => Ok(()),
-        RequiredAccess::Admin => Err(Error::admin_needed()),
+        RequiredAccess::Admin => Err(Error::admin_required()),
         RequiredAccess::Space(space, scope) => may(caller, space, *scope),
         RequiredAccess::Query(space) if caller.can_access(space, Scope::Write) => Ok(()),
         RequiredAccess::Code(space) if caller.is_viewer(space) => Err(Error::viewer(space)),
@@ -222,14 +224,14 @@ pub(super) fn check(required: &RequiredAccess, caller: &Caller) -> Result<(), Er
             may(caller, space, Scope::Read)
         }
         RequiredAccess::Any(scope) if caller.has_scope(*scope) => Ok(()),
-        RequiredAccess::Any(scope) => Err(Error::scope_needed(*scope)),
+        RequiredAccess::Any(scope) => Err(Error::scope_required(*scope)),
         RequiredAccess::Account(_) | RequiredAccess::Session if caller.user_id().is_none() => {
             Err(Error::no_account())
         }
         RequiredAccess::Session if caller.is_key() => Err(Error::no_account()),
         RequiredAccess::Session => Ok(()),
         RequiredAccess::Account(scope) if caller.has_scope(*scope) => Ok(()),
-        RequiredAccess::Account(scope) => Err(Error::scope_needed(*scope)),
+        RequiredAccess::Account(scope) => Err(Error::scope_required(*scope)),
     }
 }
 

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 
 use boxed_async::boxed_async;
 use catalog::Registry;
-use gateway_core::{Error, Shape, headers, invoke};
+use gateway_core::{Error, ErrorFormat, headers, invoke};
 use http::{HeaderMap, HeaderValue, Method, header};
 use protocol::invocation::Chain;
 use protocol::{FunctionId, Space, Version};
@@ -105,10 +105,10 @@ impl InnerApi {
         }
     }
 
-    pub(crate) fn shape(self) -> Shape {
+    pub(crate) fn shape(self) -> ErrorFormat {
         match self {
-            Self::Functions => Shape::Functions,
-            Self::Events => Shape::EventGateway,
+            Self::Functions => ErrorFormat::Functions,
+            Self::Events => ErrorFormat::EventGateway,
         }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! The access key is checked before the body is read. The signature covers the body, so it is verified afterwards.
 
-use accounts::{Caller, Denied, Scope};
+use accounts::{Caller, CredentialError, Scope};
 use bytes::Bytes;
 use config::settings::Secret;
 use gateway_core::{AwsKind, Error};
@@ -10,7 +10,7 @@ use http::request::Parts;
 use protocol::event::lambda_proxy::IamCaller;
 use protocol::{Failure, Space};
 use sha2::{Digest, Sha256};
-use sigv4::Claim;
+use sigv4::RequestSignature;
 
 use super::guard::{Guard, check, token};
 use super::host::check_host;
@@ -32,7 +32,7 @@ pub(super) struct UnverifiedCaller {
     caller: Caller,
     region: Option<String>,
     /// The signature that is still to be verified, and its secret.
-    signed: Option<(Claim, Secret)>,
+    signed: Option<(RequestSignature, Secret)>,
 }
 
 impl Guard {
@@ -50,14 +50,14 @@ impl Guard {
         if !self.shared.requires_token {
             check_host(&parts.uri, &parts.headers)?;
             // The signature is not verified, and only names the region that the client expects.
-            let claim = Claim::read(parts).ok().flatten();
+            let claim = RequestSignature::read(parts).ok().flatten();
             return Ok(UnverifiedCaller {
                 caller: Caller::operator(),
                 region: claim.map(|claim| claim.region),
                 signed: None,
             });
         }
-        let Some(claim) = Claim::read(parts).map_err(refused)? else {
+        let Some(claim) = RequestSignature::read(parts).map_err(refused)? else {
             if token(&parts.headers).is_none() {
                 return Err(Error::aws(
                     AwsKind::MissingAuthenticationToken,
@@ -125,7 +125,8 @@ impl Guard {
     /// # Errors
     /// As [`Guard::enter`]; without auth too, when the request has no credential at all.
     pub(super) async fn enter_url(&self, parts: &Parts) -> Result<UnverifiedCaller, Error> {
-        if token(&parts.headers).is_none() && !matches!(Claim::read(parts), Ok(Some(_))) {
+        if token(&parts.headers).is_none() && !matches!(RequestSignature::read(parts), Ok(Some(_)))
+        {
             return Err(Error::url_forbidden());
         }
         self.enter_service(SERVICE, parts).await
@@ -190,13 +191,15 @@ fn unrecognized() -> Error {
     )
 }
 
-fn denied(why: Denied) -> Error {
+fn denied(why: CredentialError) -> Error {
     match why {
-        Denied::Invalid | Denied::Ended => unrecognized(),
-        Denied::Expired => Error::aws(
+        CredentialError::Invalid | CredentialError::Ended => unrecognized(),
+        CredentialError::Expired => Error::aws(
             AwsKind::ExpiredToken,
             "The security token included in the request is expired",
         ),
-        Denied::Unavailable | Denied::Unreadable | Denied::Busy => Failure::from(why).into(),
+        CredentialError::Unavailable | CredentialError::Unreadable | CredentialError::Busy => {
+            Failure::from(why).into()
+        }
     }
 }

@@ -4,7 +4,7 @@ use accounts::Caller;
 use accounts::audit::{Annotation, AuditLog, AuditOutcome, AuditedRequest, shortened};
 use gateway_admin::releases;
 use gateway_core::client::Client;
-use gateway_core::{AnswerBody, AuditNote, Shared, headers};
+use gateway_core::{AnswerBody, AuditNote, GatewayState, headers};
 use http::request::Parts;
 use http::{Method, Response, Uri};
 use serde_json::Value;
@@ -51,7 +51,11 @@ pub(super) struct PendingEntry {
 
 impl PendingEntry {
     /// `None` if the request changes nothing. Client and caller are in its extensions.
-    pub(super) fn begin(shared: &Shared, listener: Listener, parts: &mut Parts) -> Option<Self> {
+    pub(super) fn begin(
+        shared: &GatewayState,
+        listener: Listener,
+        parts: &mut Parts,
+    ) -> Option<Self> {
         let path = parts.uri.path();
         if !is_change(listener, &parts.method, path) || is_dry_run(&parts.method, &parts.uri) {
             return None;

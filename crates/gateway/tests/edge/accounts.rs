@@ -115,7 +115,7 @@ impl Scene {
             .accounts
             .verify(self.member.1.token.expose().as_bytes())
         {
-            accounts::Verdict::Known(caller) => caller,
+            accounts::CredentialVerdict::Known(caller) => caller,
             other => panic!("{other:?}"),
         };
         let new = NewKey {

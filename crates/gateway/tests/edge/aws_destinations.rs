@@ -1,7 +1,7 @@
 //! Asynchronous calls through AWS Lambda's API: queues and topics as destinations, dead letters, and settings of aliases.
 
 use protocol::destination::Message;
-use protocol::{Answered, Component, Effect, ErrorCode, Failure};
+use protocol::{Component, Effect, ErrorCode, Failure, FailureResponse};
 use queue::{Queue, Stats};
 use serde_json::{Value, json};
 
@@ -56,7 +56,7 @@ fn raise(sandbox: &Sandbox) {
             Component::Function,
             Effect::Finished,
         );
-        raised.failure.answered = Some(Box::new(Answered {
+        raised.failure.answered = Some(Box::new(FailureResponse {
             status: 500,
             said: r#"{"errorMessage":"no stock","errorType":"ValueError"}"#.to_owned(),
             retry_after_ms: None,

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use actors::invoker::{Completed, Failed, Request};
+use actors::invoker::{CompletedInvocation, FailedInvocation, Request};
 use bytes::Bytes;
 use catalog::testing::registry;
 use protocol::invocation::Headers;
@@ -78,7 +78,7 @@ pub(crate) fn subscribe(sandbox: &Sandbox, subscriptions: &[(&str, Value)]) {
 
 /// Runs a function. One with the envelope format returns the envelope that it got; the function `answers` returns the body of the
 /// request unchanged.
-fn run(request: Request) -> Result<Completed, Box<Failed>> {
+fn run(request: Request) -> Result<CompletedInvocation, Box<FailedInvocation>> {
     match request.function_id.as_str() {
         "answers" | "lambda-answers" => {
             let envelope: Value = serde_json::from_slice(&request.payload).unwrap();
@@ -105,7 +105,7 @@ fn run(request: Request) -> Result<Completed, Box<Failed>> {
                 body: request.payload.into(),
                 ..Reply::default()
             };
-            Ok(Completed {
+            Ok(CompletedInvocation {
                 reply,
                 ..replied(None, "")
             })
@@ -146,7 +146,7 @@ pub(crate) async fn envelope(sandbox: &Sandbox, call: Call) -> Value {
     answer.json()
 }
 
-pub(crate) fn function_error() -> Box<Failed> {
+pub(crate) fn function_error() -> Box<FailedInvocation> {
     failed(
         ErrorCode::FunctionFailed,
         Component::Function,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use actors::invoker::{Completed, Failed};
+use actors::invoker::{CompletedInvocation, FailedInvocation};
 use bytes::Bytes;
 use protocol::invocation::{StartKind, TraceContext};
 use protocol::{Component, Effect, ErrorCode, Failure, Phases};
@@ -54,7 +54,7 @@ async fn forwarded_cold_call_names_executing_node() {
             create: Some(20_000),
             ..Phases::default()
         };
-        Ok(Completed {
+        Ok(CompletedInvocation {
             node: "n2".into(),
             start: StartKind::Cold,
             is_forwarded: true,
@@ -295,7 +295,7 @@ async fn failure_on_peer_names_node_and_retry_after() {
             "all slots are taken",
         );
         let failure = failure.at_node("n3").retry_after_ms(1_500);
-        Err(Box::new(Failed {
+        Err(Box::new(FailedInvocation {
             failure,
             is_forwarded: true,
             phases: Phases {
@@ -322,7 +322,7 @@ async fn unrouted_invocation_has_no_route_header() {
             Component::Gateway,
             Effect::Refused,
         );
-        Err(Box::new(Failed {
+        Err(Box::new(FailedInvocation {
             phases: Phases::default(),
             ..*failed
         }))
@@ -422,7 +422,7 @@ async fn trace_context_is_forwarded_unchanged() {
 
 #[tokio::test]
 async fn telemetry_context_replaces_incoming_trace_context() {
-    let propagate: gateway::Propagate = Arc::new(|headers, _span| TraceContext {
+    let propagate: gateway::TracePropagator = Arc::new(|headers, _span| TraceContext {
         parent: headers
             .get("traceparent")
             .map(|parent| format!("child of {}", parent.to_str().unwrap())),

@@ -1,6 +1,6 @@
 //! The metrics that an operator sees at `/metrics`.
 
-use actors::invoker::Completed;
+use actors::invoker::CompletedInvocation;
 use metrics_exporter_prometheus::PrometheusBuilder;
 use protocol::invocation::StartKind;
 use protocol::{Component, Effect, ErrorCode};
@@ -19,7 +19,7 @@ async fn requests_connections_and_durations_are_counted() {
     sandbox
         .node
         .on_invoke(async |request| match request.function_id.as_str() {
-            "cold" => Ok(Completed {
+            "cold" => Ok(CompletedInvocation {
                 start: StartKind::Cold,
                 ..replied(None, "x")
             }),

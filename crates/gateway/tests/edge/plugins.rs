@@ -8,7 +8,7 @@ use bytes::Bytes;
 use bytesize::ByteSize;
 use config::settings::{PluginSettings, PluginsSettings};
 use parking_lot::Mutex;
-use plugins::{Hooks, Mode, Refusal, Stage, Subject};
+use plugins::{Hooks, Mode, PluginRejection, Stage, Subject};
 use plugins_wasm::Plugins;
 use plugins_wasm::testing::{EXHAUST_MEMORY, HANG, TRAP, answer, answer_body, module};
 use protocol::{Component, Effect, ErrorCode};
@@ -23,7 +23,7 @@ const RECEIVED: &str = "gateway.event.received";
 const INVOKING: &str = "gateway.function.invoking";
 
 /// How a scripted plugin responds to a synchronous call: not at all, with other data, or with a refusal.
-type Respond = Box<dyn Fn(&Value) -> Option<Result<Value, Refusal>> + Send + Sync>;
+type Respond = Box<dyn Fn(&Value) -> Option<Result<Value, PluginRejection>> + Send + Sync>;
 
 /// A plugin that is called at every stage, synchronously and asynchronously, and records the calls.
 struct Scripted {
@@ -40,7 +40,7 @@ impl std::fmt::Debug for Scripted {
 
 impl Scripted {
     fn new(
-        respond: impl Fn(&Value) -> Option<Result<Value, Refusal>> + Send + Sync + 'static,
+        respond: impl Fn(&Value) -> Option<Result<Value, PluginRejection>> + Send + Sync + 'static,
     ) -> Arc<Self> {
         Arc::new(Self {
             respond: Box::new(respond),
@@ -72,7 +72,11 @@ impl Hooks for Scripted {
         mode == Mode::Async || stage.allows_sync()
     }
 
-    async fn call_sync(&self, stage: Stage, subject: &mut dyn Subject) -> Result<(), Refusal> {
+    async fn call_sync(
+        &self,
+        stage: Stage,
+        subject: &mut dyn Subject,
+    ) -> Result<(), PluginRejection> {
         let about: Value = serde_json::from_slice(&subject.to_json()).unwrap();
         let response = (self.respond)(&about);
         self.sync_calls.lock().push((stage, about));
@@ -81,7 +85,7 @@ impl Hooks for Scripted {
             Some(Err(refusal)) => Err(refusal),
             Some(Ok(data)) => subject
                 .replace_data(&to_raw_value(&data).unwrap())
-                .map_err(|_| Refusal::Failed {
+                .map_err(|_| PluginRejection::Failed {
                     plugin: "scripted".to_owned(),
                     stage,
                 }),
@@ -153,8 +157,8 @@ fn is_refused(answer: &Answer, status: u16, error: &str, message: &str) {
     assert_eq!(answer.json()["errors"][0]["message"], message, "{answer:?}");
 }
 
-fn veto() -> Refusal {
-    Refusal::Vetoed {
+fn veto() -> PluginRejection {
+    PluginRejection::Vetoed {
         plugin: "scripted".to_owned(),
         text: "not today".to_owned(),
     }

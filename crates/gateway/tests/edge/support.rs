@@ -7,7 +7,7 @@ use std::time::Duration;
 use config::Settings;
 use config::settings::Secret;
 use events::testing::Queues;
-use gateway::{Access, Addresses, Edge, InnerListener, Listeners, Serving};
+use gateway::{Access, Addresses, Edge, InnerListener, Listeners, RunningEdge};
 use protocol::NodeId;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -32,7 +32,7 @@ pub(crate) struct Sandbox {
     pub(crate) queues: Queues,
     /// The address of the inner listener, which instances call.
     pub(crate) inner: SocketAddr,
-    pub(crate) serving: Option<Serving>,
+    pub(crate) serving: Option<RunningEdge>,
 }
 
 impl Sandbox {
@@ -47,7 +47,7 @@ impl Sandbox {
 
     pub(crate) fn with_propagate(
         change: impl FnOnce(&mut Settings),
-        propagate: Option<gateway::Propagate>,
+        propagate: Option<gateway::TracePropagator>,
     ) -> Self {
         Self::with_all(change, propagate, None, None, None, usize::MAX)
     }
@@ -80,7 +80,7 @@ impl Sandbox {
 
     fn with_all(
         change: impl FnOnce(&mut Settings),
-        propagate: Option<gateway::Propagate>,
+        propagate: Option<gateway::TracePropagator>,
         hooks: Option<Arc<dyn ::plugins::Hooks>>,
         accounts: Option<::accounts::Accounts>,
         certificates: Option<certificates::Service>,

@@ -39,7 +39,7 @@ enum Part {
 
 /// A streamed body, or what is left of it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Rest {
+pub struct RemainingBody {
     /// A length counts the bytes that are left.
     framing: Framing,
     /// The most bytes that may follow.
@@ -118,7 +118,7 @@ impl Framing {
     }
 }
 
-impl Rest {
+impl RemainingBody {
     pub fn new(framing: Framing, bytes_max: usize) -> Self {
         Self {
             framing,

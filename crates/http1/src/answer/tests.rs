@@ -280,7 +280,7 @@ fn read_stream(bytes: &[u8], cuts: &[usize]) -> Result<(Vec<u8>, usize), Error> 
         stream_bytes_max: Some(200_000),
         ..OPTIONS
     };
-    let (mut parser, mut rest) = (Parser::new(options), None::<Rest>);
+    let (mut parser, mut rest) = (Parser::new(options), None::<RemainingBody>);
     let (mut buffer, mut body) = (BytesMut::new(), Vec::new());
     let mut bytes = bytes;
     for cut in cuts.iter().cycle() {

@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 use tokio::time::{Duration, Instant};
 
 use crate::Timer;
-use crate::answer::{self, Answer, AnswerOptions, Parser, Rest};
+use crate::answer::{self, Answer, AnswerOptions, Parser, RemainingBody};
 
 /// A connection. No task watches it while it is idle; `Connection::is_open` checks whether the other side has closed it.
 #[derive(Debug)]
@@ -181,7 +181,7 @@ impl Connection {
     ///
     /// # Cancel safety
     /// Nothing is lost when it is dropped.
-    pub async fn next(&mut self, rest: &mut Rest) -> Result<Option<Bytes>, Error> {
+    pub async fn next(&mut self, rest: &mut RemainingBody) -> Result<Option<Bytes>, Error> {
         while !rest.is_ended() {
             let piece = rest.take(&mut self.read)?;
             if !piece.is_empty() {

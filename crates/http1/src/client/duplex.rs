@@ -12,12 +12,12 @@ use std::task::{Context, Poll};
 use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
 use parking_lot::Mutex;
-use protocol::invocation::{RequestPieces, StreamKind};
+use protocol::invocation::{RequestChunks, StreamKind};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf, ReadHalf, WriteHalf};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::{Output, Rest, answer};
+use crate::{Output, RemainingBody, answer};
 
 /// Room for one read, on the stack.
 const READ_BYTES: usize = 32 * 1024;
@@ -82,7 +82,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Duplex<S> {
     }
 
     /// Starts to send the pieces, framed as their kind requires. The end of a WebSocket's pieces closes the writing side.
-    pub fn send(&mut self, pieces: RequestPieces, kind: StreamKind) {
+    pub fn send(&mut self, pieces: RequestChunks, kind: StreamKind) {
         let Some(mut writer) = self.writer.take() else {
             return;
         };
@@ -117,7 +117,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Duplex<S> {
     ///
     /// # Cancel safety
     /// Nothing is lost when it is dropped.
-    pub async fn next(&mut self, rest: &mut Rest) -> Result<Option<Bytes>, DuplexError> {
+    pub async fn next(&mut self, rest: &mut RemainingBody) -> Result<Option<Bytes>, DuplexError> {
         while !rest.is_ended() {
             let piece = rest.take(&mut self.input)?;
             if !piece.is_empty() {
@@ -182,7 +182,7 @@ impl SendProgress {
 /// A body that fails is never ended, so that the other side can tell.
 async fn send_pieces<W: AsyncWrite + Unpin>(
     writer: &mut W,
-    mut pieces: RequestPieces,
+    mut pieces: RequestChunks,
     kind: StreamKind,
     progress: &SendProgress,
 ) -> Result<(), DuplexError> {

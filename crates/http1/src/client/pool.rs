@@ -58,14 +58,14 @@ impl<'a> Content<'a> {
 
 /// How long a request may take.
 #[derive(Debug, Clone, Copy)]
-pub struct Bounds {
+pub struct RequestTimeouts {
     /// When it began.
     pub began: Instant,
     /// Its deadline.
     pub until: Instant,
 }
 
-impl Bounds {
+impl RequestTimeouts {
     /// From now until the timeout or the deadline, whichever comes first.
     pub fn new(timeout: Duration, deadline: protocol::Deadline) -> Self {
         let began = Instant::now();
@@ -81,7 +81,7 @@ impl Bounds {
 
 /// The result of a request.
 #[derive(Debug)]
-pub struct Exchanged {
+pub struct ExchangeOutcome {
     pub answer: Answer,
     /// The connection by which it came.
     pub connection: Box<Connection>,
@@ -117,8 +117,8 @@ impl Pool {
         head: impl Fn(&mut Vec<u8>),
         content: Content<'_>,
         options: AnswerOptions,
-        bounds: Bounds,
-    ) -> Result<Exchanged, Error> {
+        bounds: RequestTimeouts,
+    ) -> Result<ExchangeOutcome, Error> {
         join_batch().await;
         // The error of the first try, once the request is repeated.
         let mut broken = None;
@@ -162,7 +162,7 @@ impl Pool {
                     let has_one_handler = self.idle_timeout.is_none() && !options.has_headers;
                     let is_reusable =
                         is_reusable && (has_one_handler || content.payload.len() < LARGE_BYTES_MIN);
-                    return Ok(Exchanged {
+                    return Ok(ExchangeOutcome {
                         answer,
                         connection,
                         is_reusable,
@@ -177,7 +177,7 @@ impl Pool {
     pub async fn take_stream(
         &self,
         connect: impl Future<Output = io::Result<TcpStream>>,
-        bounds: Bounds,
+        bounds: RequestTimeouts,
     ) -> Result<TcpStream, Error> {
         while let Some(connection) = self.take() {
             if self.is_usable(&connection, false, bounds) {
@@ -231,7 +231,12 @@ impl Pool {
         self.idle.lock().pop()
     }
 
-    fn is_usable(&self, connection: &Connection, is_idempotent: bool, bounds: Bounds) -> bool {
+    fn is_usable(
+        &self,
+        connection: &Connection,
+        is_idempotent: bool,
+        bounds: RequestTimeouts,
+    ) -> bool {
         let may_cross_close = !is_idempotent
             && self.idle_timeout.is_none()
             && connection.is_unused_for(UNUSED_MAX, bounds.began);

@@ -15,7 +15,7 @@ use super::incoming::{Sender, broken};
 use super::request::{Caller, Exchange, HeadError, take_head};
 use super::{FullDuplex, Incoming, Options, Tunnel, response};
 use crate::Output;
-use crate::answer::{Framing, Rest};
+use crate::answer::{Framing, RemainingBody};
 
 /// The buffer of an idle connection.
 const INPUT_BYTES: usize = 2 * 1024;
@@ -40,7 +40,7 @@ pub(super) struct Connection<S> {
     /// Bytes of the input that do not contain the end of a head.
     seen: usize,
     /// The part of the request's body that was not read yet.
-    body: Option<Box<(Rest, Sender)>>,
+    body: Option<Box<(RemainingBody, Sender)>>,
     /// Whether a request was not read to its end.
     must_linger: bool,
     /// Whether the response switches to another protocol.
@@ -123,7 +123,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             None => Framing::chunked(),
         };
         // The handler limits the size.
-        let rest = Rest::new(framing, usize::MAX);
+        let rest = RemainingBody::new(framing, usize::MAX);
         let (sender, body) = Sender::new(rest.length(), context.waker());
         self.body = Some(Box::new((rest, sender)));
         body
@@ -156,7 +156,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         if response.status() == StatusCode::SWITCHING_PROTOCOLS
             && let Some(tunnel) = extensions.get::<Tunnel>()
         {
-            let rest = Rest::new(Framing::UntilClose, usize::MAX);
+            let rest = RemainingBody::new(Framing::UntilClose, usize::MAX);
             self.body = Some(Box::new((rest, tunnel.attach(context.waker()))));
             self.is_tunnel = true;
         } else if self.body.is_some() && extensions.get::<FullDuplex>().is_some() {
@@ -179,7 +179,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     }
 
     /// Passes a piece to the body's reader; false if there is none yet.
-    fn hand_over(&mut self, body: Box<(Rest, Sender)>, piece: Poll<io::Result<Bytes>>) -> bool {
+    fn hand_over(
+        &mut self,
+        body: Box<(RemainingBody, Sender)>,
+        piece: Poll<io::Result<Bytes>>,
+    ) -> bool {
         let Poll::Ready(piece) = piece else {
             self.body = Some(body);
             return false;
@@ -205,7 +209,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     pub(super) fn poll_piece(
         &mut self,
         context: &mut Context<'_>,
-        rest: &mut Rest,
+        rest: &mut RemainingBody,
     ) -> Poll<io::Result<Bytes>> {
         ready!(self.poll_send(context))?;
         self.complete_body(context, rest)?;
@@ -213,7 +217,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     }
 
     /// Adds what has arrived to a body that began in the buffer of its head: a reader need not copy one that is a single piece.
-    fn complete_body(&mut self, context: &mut Context<'_>, rest: &Rest) -> io::Result<()> {
+    fn complete_body(&mut self, context: &mut Context<'_>, rest: &RemainingBody) -> io::Result<()> {
         if let Some(length) = rest.length().and_then(|it| usize::try_from(it).ok())
             && length <= BODY_READ_BYTES_MAX
             && (1..length).contains(&self.input.len())
@@ -226,7 +230,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         Ok(())
     }
 
-    fn poll_take(&mut self, context: &mut Context<'_>, rest: &mut Rest) -> Poll<io::Result<Bytes>> {
+    fn poll_take(
+        &mut self,
+        context: &mut Context<'_>,
+        rest: &mut RemainingBody,
+    ) -> Poll<io::Result<Bytes>> {
         loop {
             let piece = rest.take(&mut self.input).map_err(broken)?;
             if !piece.is_empty() || rest.is_ended() {

@@ -15,7 +15,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use super::connection::Connection;
 use super::request::{Caller, HeadError};
 use super::{Options, response};
-use crate::Rest;
+use crate::RemainingBody;
 use crate::answer::{Error, Framing};
 
 const OPTIONS: Options = Options {
@@ -99,7 +99,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RuntimeConnection<S> {
     }
 
     /// Reads the next piece of a body; `None` at its end. Its trailers are in `body` then.
-    pub async fn read_piece(&mut self, body: &mut Rest) -> Result<Option<Bytes>, Error> {
+    pub async fn read_piece(&mut self, body: &mut RemainingBody) -> Result<Option<Bytes>, Error> {
         if body.is_ended() {
             return Ok(None);
         }

@@ -6,15 +6,19 @@ use redb::ReadableDatabase;
 use tokio::time::Instant;
 
 use super::{
-    Filter, Found, FoundLine, RECORD_BYTES, RESULT_BYTES_MAX, Rank, Search, Stored, TextMatcher,
+    Filter, FoundLine, RECORD_BYTES, RESULT_BYTES_MAX, Rank, Search, SearchResults, Stored,
+    TextMatcher,
 };
 use crate::file::{BATCH_SPAN_MS_MAX, BATCHES};
 use crate::record::{Kind, Line};
 
 impl Search<'_> {
     /// The oldest lines of the filter's function; `is_truncated` says whether newer ones pass it too.
-    pub(crate) fn oldest_lines(&self, filter: &Filter) -> Result<Found<FoundLine>, redb::Error> {
-        let mut found = Found {
+    pub(crate) fn oldest_lines(
+        &self,
+        filter: &Filter,
+    ) -> Result<SearchResults<FoundLine>, redb::Error> {
+        let mut found = SearchResults {
             records: Vec::new(),
             is_truncated: false,
             is_partial: false,

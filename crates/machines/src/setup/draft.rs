@@ -8,7 +8,7 @@ use config::settings::{AwsSettings, Flags, Origin};
 use toml::Value;
 
 use super::settings_file::{self, Values};
-use super::{Target, service};
+use super::{SetupOptions, service};
 use crate::etcd::process::QUOTA_BYTES;
 use crate::layout::{self, Layout};
 use crate::state::SharedSettings;
@@ -36,7 +36,7 @@ pub(super) struct Draft {
 
 impl Draft {
     /// Reads the settings that the machine has, and adds those of `--set` and `--name`. Changes no file.
-    pub(super) fn open(target: &Target) -> Result<Self, Error> {
+    pub(super) fn open(target: &SetupOptions) -> Result<Self, Error> {
         let (directory, data_dir) = match &target.dir {
             Some(dir) => {
                 let dir =
@@ -133,7 +133,7 @@ impl Draft {
     }
 
     /// Sets the name, the addresses, and all that makes the node secure.
-    pub(super) async fn describe_machine(&mut self, target: &Target) -> Result<(), Error> {
+    pub(super) async fn describe_machine(&mut self, target: &SetupOptions) -> Result<(), Error> {
         self.set_default("node.name", default_name());
         let advertise = target
             .advertise
@@ -183,7 +183,7 @@ impl Draft {
     }
 
     /// Clients reach all addresses, and other machines the advertised one. Ports stay as they are.
-    async fn bind_ports(&mut self, target: &Target, advertise: &str) -> Result<(), Error> {
+    async fn bind_ports(&mut self, target: &SetupOptions, advertise: &str) -> Result<(), Error> {
         let (clients, peers) = match target.listen {
             Some(host) => (host, host),
             None => own_address(advertise)
@@ -301,7 +301,7 @@ impl Draft {
     }
 
     /// The access to AWS of this command, which also comes from the environment. That part is never written.
-    pub(super) fn aws(&self, target: &Target) -> Result<AwsSettings, Error> {
+    pub(super) fn aws(&self, target: &SetupOptions) -> Result<AwsSettings, Error> {
         let given = target.settings.iter();
         let given = given.filter(|(key, _)| key.starts_with("aws."));
         let flags: Flags = given

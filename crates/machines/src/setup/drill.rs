@@ -2,7 +2,7 @@
 //! nothing that runs functions or sends requests.
 
 use super::draft::Draft;
-use super::recover::Restored;
+use super::recover::RestoreSource;
 use crate::Error;
 use crate::state::{Membership, State};
 
@@ -61,7 +61,7 @@ pub(super) fn isolate(membership: &mut Membership) {
     roster.notices.clear();
 }
 
-pub(super) fn notes(restored: &Restored) -> Vec<String> {
+pub(super) fn notes(restored: &RestoreSource) -> Vec<String> {
     let verified = match restored.code_count {
         Some(count) => {
             format!("the checksums of the snapshot, of the keys and of {count} files of code")

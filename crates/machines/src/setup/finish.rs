@@ -67,7 +67,7 @@ impl Prepared {
     pub(super) async fn resume(
         mut draft: Draft,
         state: State,
-        target: &super::Target,
+        target: &super::SetupOptions,
     ) -> Result<Self, Error> {
         let key = draft.layout.key_or_new()?;
         let Some(known) = state.roster().machine(&key_hash(&key)) else {

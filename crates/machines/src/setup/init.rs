@@ -9,7 +9,7 @@ use protocol::api::{EtcdRole, MachineSetup};
 use protocol::time::duration_ms;
 use support::clock::now_ms;
 
-use super::Target;
+use super::SetupOptions;
 use super::draft::Draft;
 use super::finish::{Prepared, Stopped, leave};
 use crate::authority::{key_hash, random_hex};
@@ -30,7 +30,7 @@ type MoveCheck = fn(Settings) -> BoxFuture<'static, Result<(), Error>>;
 
 /// The options that only `init` has.
 #[derive(Debug, Clone, Default)]
-pub struct Init {
+pub struct InitOptions {
     /// The URLs of a shared etcd.
     pub etcd: Vec<String>,
     /// Further names in the certificates of all nodes.
@@ -43,7 +43,7 @@ pub struct Init {
 ///
 /// # Errors
 /// When an option is wrong, a port or etcd is unavailable, or the machine is in another cluster.
-pub async fn init(target: &Target, options: &Init) -> Result<MachineSetup, Error> {
+pub async fn init(target: &SetupOptions, options: &InitOptions) -> Result<MachineSetup, Error> {
     let draft = Draft::open(target)?;
     let own_key = key_hash(&draft.layout.key_or_new()?);
     let is_first = |state: &State| {
@@ -90,7 +90,11 @@ pub async fn init(target: &Target, options: &Init) -> Result<MachineSetup, Error
     })
 }
 
-async fn create(mut draft: Draft, target: &Target, options: &Init) -> Result<Prepared, Error> {
+async fn create(
+    mut draft: Draft,
+    target: &SetupOptions,
+    options: &InitOptions,
+) -> Result<Prepared, Error> {
     draft.refuse_manual_cluster()?;
     if !options.etcd.is_empty() {
         draft.set("store.etcd.endpoints", options.etcd.clone());

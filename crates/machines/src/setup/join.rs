@@ -11,7 +11,7 @@ use rcgen::KeyPair;
 use support::clock::now_ms;
 use tokio::time::{Instant, sleep};
 
-use super::Target;
+use super::SetupOptions;
 use super::draft::Draft;
 use super::finish::{Prepared, Stopped, leave};
 use crate::Error;
@@ -36,7 +36,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(250);
 ///
 /// # Errors
 /// When the token or an option is wrong, a port is closed, or the machine is in another cluster. Nothing is changed then.
-pub async fn join(target: &Target, token: &str) -> Result<MachineSetup, Error> {
+pub async fn join(target: &SetupOptions, token: &str) -> Result<MachineSetup, Error> {
     let token: Token = token.parse()?;
     let draft = Draft::open(target)?;
     let prepared = match State::load(&draft.layout)? {
@@ -74,7 +74,7 @@ async fn was_removed(draft: &Draft, token: &Token) -> Result<bool, Error> {
         && !has(|answer| matches!(answer, Response::Status(_))))
 }
 
-async fn enter(mut draft: Draft, target: &Target, token: &Token) -> Result<Prepared, Error> {
+async fn enter(mut draft: Draft, target: &SetupOptions, token: &Token) -> Result<Prepared, Error> {
     draft.refuse_manual_cluster()?;
     draft.describe_machine(target).await?;
     let settings = draft.settings()?;

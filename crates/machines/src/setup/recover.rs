@@ -14,7 +14,7 @@ use rcgen::KeyPair;
 use super::draft::Draft;
 use super::finish::{Prepared, Stopped};
 use super::relocate::relocate;
-use super::{Target, drill};
+use super::{SetupOptions, drill};
 use crate::authority::key_hash;
 use crate::etcd::program::Program;
 use crate::etcd::store::RosterStore;
@@ -32,12 +32,12 @@ pub struct Recovery {
     settings: Settings,
     key: KeyPair,
     state: Option<State>,
-    options: Recover,
+    options: RecoverOptions,
 }
 
 /// The options that only `recover` has.
 #[derive(Debug, Clone, Copy)]
-pub struct Recover {
+pub struct RecoverOptions {
     /// Whether a backup or a snapshot replaces the machine's own data.
     pub has_source: bool,
     /// Whether a machine with a new address may go on without voters that could have a quorum.
@@ -48,7 +48,7 @@ pub struct Recover {
 
 /// What replaces the machine's own data.
 #[derive(Debug)]
-pub struct Restored {
+pub struct RestoreSource {
     /// A snapshot of etcd, or the directory with the files of a single node.
     pub snapshot: PathBuf,
     /// Where the user finds that snapshot.
@@ -66,7 +66,7 @@ impl Recovery {
     ///
     /// # Errors
     /// When an option is wrong, or etcd has a quorum.
-    pub async fn begin(target: &Target, options: Recover) -> Result<Self, Error> {
+    pub async fn begin(target: &SetupOptions, options: RecoverOptions) -> Result<Self, Error> {
         let has_source = options.has_source;
         let mut draft = Draft::open(target)?;
         draft.refuse_manual_cluster()?;
@@ -117,7 +117,7 @@ impl Recovery {
     ///
     /// # Errors
     /// When the machine has no usable data, the snapshot is damaged, or a shared etcd has no records of the cluster.
-    pub async fn finish(mut self, restored: Option<Restored>) -> Result<MachineSetup, Error> {
+    pub async fn finish(mut self, restored: Option<RestoreSource>) -> Result<MachineSetup, Error> {
         if restored.is_none()
             && self.has_moved()
             && let Some(state) = &self.state
@@ -242,7 +242,11 @@ impl Recovery {
     }
 
     /// Refuses a shared etcd without the cluster's records, since a recovery does not restore them.
-    async fn check_shared_etcd(&self, old: &Membership, restored: &Restored) -> Result<(), Error> {
+    async fn check_shared_etcd(
+        &self,
+        old: &Membership,
+        restored: &RestoreSource,
+    ) -> Result<(), Error> {
         let scratch = self.draft.layout.data_dir.join("recovery-files");
         let has_cluster = async {
             let settings = self.draft.settings_with_files(&old.settings, &scratch)?;
@@ -267,7 +271,7 @@ impl Recovery {
     }
 
     /// The state at the time of a snapshot, if it was saved.
-    fn read_saved(&self, restored: &Restored) -> Result<Option<State>, Error> {
+    fn read_saved(&self, restored: &RestoreSource) -> Result<Option<State>, Error> {
         let beside = layout::state_of_snapshot(&restored.snapshot);
         let Some(bytes) = restored
             .state
@@ -349,7 +353,7 @@ impl Recovery {
         &self,
         old: &Membership,
         machine: &Machine,
-        restored: Option<&Restored>,
+        restored: Option<&RestoreSource>,
     ) -> Result<(File, Bootstrap), Error> {
         let layout = &self.draft.layout;
         Bound::bind(&self.draft.settings()?, !old.roster.is_etcd_shared).await?;
@@ -398,7 +402,7 @@ impl Recovery {
 ///
 /// # Errors
 /// When no recovery has stopped it.
-pub async fn undo_recovery(target: &Target) -> Result<MachineSetup, Error> {
+pub async fn undo_recovery(target: &SetupOptions) -> Result<MachineSetup, Error> {
     let draft = Draft::open(target)?;
     let state = State::load(&draft.layout)?;
     let Some(mut state) = state.filter(|state| state.replaced_by.is_some()) else {
@@ -418,7 +422,7 @@ pub async fn undo_recovery(target: &Target) -> Result<MachineSetup, Error> {
     Box::pin(prepared.finish()).await
 }
 
-fn notes(lost: &[&str], is_etcd_shared: bool, restored: Option<&Restored>) -> Vec<String> {
+fn notes(lost: &[&str], is_etcd_shared: bool, restored: Option<&RestoreSource>) -> Vec<String> {
     let mut notes = vec!["The cluster has a new secret and a new authority. Give clients the new ca.pem. An old one still works if the recovered data is from its time or later.".to_owned()];
     if !lost.is_empty() {
         notes.push(format!(
@@ -451,7 +455,7 @@ mod tests {
 
     #[test]
     fn time_of_a_backup_is_named_only_if_its_records_were_restored() {
-        let restored = Restored {
+        let restored = RestoreSource {
             snapshot: PathBuf::new(),
             origin: "/backup/etcd.db".to_owned(),
             taken_at_ms: Some(1000),
@@ -467,9 +471,9 @@ mod tests {
     #[test]
     fn files_of_a_shared_etcd_are_readable_before_the_machine_has_them() {
         let dir = tempfile::tempdir().unwrap();
-        let target = Target {
+        let target = SetupOptions {
             dir: Some(dir.path().to_owned()),
-            ..Target::default()
+            ..SetupOptions::default()
         };
         let mut draft = Draft::open(&target).unwrap();
         let mut shared = SharedSettings::default();

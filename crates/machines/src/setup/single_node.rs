@@ -10,9 +10,9 @@ use protocol::api::MachineSetup;
 
 use super::draft::Draft;
 use super::finish::Stopped;
-use super::recover::{Restored, time_note};
+use super::recover::{RestoreSource, time_note};
 use super::settings_file::{self, Values};
-use super::{Target, drill, service};
+use super::{SetupOptions, drill, service};
 use crate::{Error, layout};
 
 /// The names of files in the snapshot. A file that a setting names has that setting as its name.
@@ -50,7 +50,7 @@ pub fn node_files(settings: &Settings, settings_file: Option<&Path>) -> Vec<(Str
 }
 
 /// Whether the data directory has the copy of a single node's backup for a drill.
-pub fn is_drill_of_single_node(data_dir: &Path) -> bool {
+pub fn is_single_node_drill(data_dir: &Path) -> bool {
     data_dir.join(DRILL_MARKER).exists()
 }
 
@@ -59,7 +59,7 @@ pub fn is_drill_of_single_node(data_dir: &Path) -> bool {
 pub struct NodeRestore {
     draft: Draft,
     settings: Settings,
-    target: Target,
+    target: SetupOptions,
     is_drill: bool,
 }
 
@@ -68,7 +68,7 @@ impl NodeRestore {
     ///
     /// # Errors
     /// When an option or the file is wrong.
-    pub fn open(target: &Target, is_drill: bool) -> Result<Self, Error> {
+    pub fn open(target: &SetupOptions, is_drill: bool) -> Result<Self, Error> {
         let draft = Draft::open(target)?;
         let mut settings = draft.before.clone();
         settings.aws = draft.aws(target)?;
@@ -93,7 +93,7 @@ impl NodeRestore {
     pub fn check(&self) -> Result<(), Error> {
         let layout = &self.draft.layout;
         let has_own_data =
-            layout.embedded_store.exists() && !is_drill_of_single_node(&layout.data_dir);
+            layout.embedded_store.exists() && !is_single_node_drill(&layout.data_dir);
         let cause = if layout.state.exists() || self.draft.before.store.etcd.is_used() {
             "this is the backup of a single node, but this machine is in a cluster"
         } else if self.is_drill && has_own_data {
@@ -110,7 +110,11 @@ impl NodeRestore {
     ///
     /// # Errors
     /// When the settings are invalid, or a file cannot be written.
-    pub async fn finish(self, restored: &Restored, cluster: &str) -> Result<MachineSetup, Error> {
+    pub async fn finish(
+        self,
+        restored: &RestoreSource,
+        cluster: &str,
+    ) -> Result<MachineSetup, Error> {
         let (draft, source) = (&self.draft, &restored.snapshot);
         let text = settings_file::render_lines(&self.merge_settings(source, cluster)?);
         let settings = Settings::parse(&text, Origin::Flag)?;

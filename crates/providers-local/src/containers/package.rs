@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::io::ErrorKind;
 use std::sync::Arc;
 
-use blob_store::Unpacked;
+use blob_store::UnpackedPackage;
 use container::ReadOnlyDir;
 use protocol::function::{ContainerProvider, Provider};
 use protocol::package::Package;
@@ -36,7 +36,7 @@ const DEFAULT_VARIABLES: [(&str, &str); 3] = [
 pub(crate) async fn prepare<'a>(
     setup: &Setup,
     spec: &'a LaunchSpec,
-) -> Result<(Cow<'a, LaunchSpec>, Option<Unpacked>), Error> {
+) -> Result<(Cow<'a, LaunchSpec>, Option<UnpackedPackage>), Error> {
     let Some(package) = spec.function.package() else {
         return Ok((Cow::Borrowed(spec), None));
     };
@@ -73,10 +73,10 @@ fn unpack_error(error: &blob_store::Error) -> Error {
 }
 
 /// The mounts of a package: its code, then its layers.
-pub(crate) fn mounts(unpacked: Option<&Unpacked>) -> Vec<ReadOnlyDir> {
+pub(crate) fn mounts(unpacked: Option<&UnpackedPackage>) -> Vec<ReadOnlyDir> {
     let code = unpacked.map(|unpacked| (unpacked.code(), CODE_DIR));
     let layers = unpacked
-        .and_then(Unpacked::layers)
+        .and_then(UnpackedPackage::layers)
         .map(|path| (path, LAYERS_DIR));
     let both = code.into_iter().chain(layers);
     both.map(|(source, target)| ReadOnlyDir {
@@ -89,7 +89,7 @@ pub(crate) fn mounts(unpacked: Option<&Unpacked>) -> Vec<ReadOnlyDir> {
 fn complete(
     container: &mut ContainerProvider,
     package: &Package,
-    unpacked: &Unpacked,
+    unpacked: &UnpackedPackage,
 ) -> Result<(), Error> {
     container
         .working_directory
@@ -114,7 +114,7 @@ fn complete(
     Ok(())
 }
 
-fn find_bootstrap(unpacked: &Unpacked) -> Result<String, Error> {
+fn find_bootstrap(unpacked: &UnpackedPackage) -> Result<String, Error> {
     let mut dirs = mounts(Some(unpacked)).into_iter();
     // A link is not followed: its target is a path of the container.
     let has_bootstrap = |dir: &ReadOnlyDir| {

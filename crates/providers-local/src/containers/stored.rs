@@ -17,7 +17,9 @@ pub(crate) fn check_room(
     digest: &str,
     bytes: u64,
 ) -> Result<(), Error> {
-    let checked = packages.map_or(Ok(()), |packages| packages.check_room_for_image(bytes));
+    let checked = packages.map_or(Ok(()), |packages| {
+        packages.check_disk_space_for_image(bytes)
+    });
     checked.map_err(|error| unavailable(digest, error))
 }
 

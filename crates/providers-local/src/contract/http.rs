@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use boxed_async::boxed_async;
-use http1::{AnswerOptions, Bounds, Content, Exchanged, Pool, write_content_length};
+use http1::{AnswerOptions, Content, ExchangeOutcome, Pool, RequestTimeouts, write_content_length};
 use protocol::invocation::{AnswerRule, Body, RequestStream, StreamKind};
 use protocol::{Function, Invocation, Reply};
 use tokio::net::TcpStream;
@@ -130,7 +130,7 @@ impl Shared {
     }
 
     /// Classifies a request that got no answer.
-    async fn failure(&self, error: http1::Error, bounds: Bounds) -> Error {
+    async fn failure(&self, error: http1::Error, bounds: RequestTimeouts) -> Error {
         match error {
             http1::Error::TimedOut => timeout_error(bounds.limit()),
             http1::Error::NotSent(error) => self.unreachable(&error),
@@ -171,7 +171,7 @@ impl Invoke for HttpInstance {
         if let Some(stream) = invocation.request_stream() {
             return Box::pin(duplex::invoke(shared, function, invocation, stream)).await;
         }
-        let bounds = Bounds::new(function.limits().timeout, invocation.deadline);
+        let bounds = RequestTimeouts::new(function.limits().timeout, invocation.deadline);
         let mut run = shared
             .running
             .enter_call(&invocation.id, &invocation.trace, bounds.until);
@@ -190,7 +190,7 @@ impl Invoke for HttpInstance {
         let exchange = shared
             .pool
             .request(connect, head, Content::of(invocation), options, bounds);
-        let Exchanged {
+        let ExchangeOutcome {
             answer,
             connection,
             is_reusable,

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use blob_store::Unpacked;
+use blob_store::UnpackedPackage;
 use parking_lot::Mutex;
 use protocol::{Function, InstanceId};
 
@@ -45,7 +45,7 @@ pub(super) struct RunningContainer {
     /// The network sandbox that it has joined.
     sandbox: Option<Sandbox>,
     /// The directories of its code and layers.
-    package: Option<Unpacked>,
+    package: Option<UnpackedPackage>,
     /// Its `limits.diskMb`.
     disk_mb: Option<u32>,
     /// Its `limits.stopTimeoutSeconds`.
@@ -86,7 +86,7 @@ impl Instances {
     }
 
     /// Keeps the directories of a package until its container has exited.
-    pub(super) fn set_package(&self, id: &InstanceId, package: Option<Unpacked>) {
+    pub(super) fn set_package(&self, id: &InstanceId, package: Option<UnpackedPackage>) {
         if let Some(up) = self.up.lock().get_mut(id) {
             up.package = package;
         }

@@ -18,7 +18,7 @@ use crate::contract::InstanceExit;
 use crate::contract::exit::BROKEN_RUNTIME;
 use crate::contract::lambda::{InstanceAccess, Server};
 use crate::output::RunningInvocations;
-use crate::{Error, LaunchSpec, Launched};
+use crate::{Error, LaunchSpec, LaunchedInstance};
 
 /// A placeholder for the port of an address of which only the IP address is used.
 const NO_PORT: u16 = 0;
@@ -68,7 +68,7 @@ pub(super) async fn start(
     running: Arc<RunningInvocations>,
     until: Instant,
     phases: &mut Phases,
-) -> Result<Launched, Error> {
+) -> Result<LaunchedInstance, Error> {
     let (function, tasks) = (&spec.function, &docker.shared.setup.tasks);
     let Created { id, guard, end, .. } = created;
     server.serve(function, Arc::clone(&end), tasks);
@@ -82,7 +82,7 @@ pub(super) async fn start(
     let instance = server.into_instance(function, running, Arc::clone(&end));
     guard.disarm()?;
     tasks.spawn(remove_when_broken(docker.clone(), id.clone(), end, broken));
-    Ok(Launched {
+    Ok(LaunchedInstance {
         id,
         invoke: Arc::new(instance),
         phases: *phases,

@@ -29,7 +29,7 @@ use crate::contract::worker::WorkerInstance;
 use crate::contract::{HttpInstance, InstanceExit};
 use crate::output::RunningInvocations;
 use crate::secrets::Readers;
-use crate::{Error, Invoke, LaunchSpec, Launched};
+use crate::{Error, Invoke, LaunchSpec, LaunchedInstance};
 
 /// A container that was created and not started yet.
 #[derive(Debug)]
@@ -52,7 +52,7 @@ const REPORT_MARGIN: Duration = Duration::from_millis(20);
 /// How many times to create a container if its start fails because its network was removed or its port taken.
 const STARTS_MAX: u32 = 3;
 
-pub(super) async fn start(docker: &Docker, spec: LaunchSpec) -> Result<Launched, Error> {
+pub(super) async fn start(docker: &Docker, spec: LaunchSpec) -> Result<LaunchedInstance, Error> {
     let until = Instant::from_std(spec.deadline.instant());
     let mut phases = Phases::default();
     match tokio::time::timeout_at(until, start_until(docker, &spec, until, &mut phases)).await {
@@ -66,7 +66,7 @@ async fn start_until(
     spec: &LaunchSpec,
     until: Instant,
     phases: &mut Phases,
-) -> Result<Launched, Error> {
+) -> Result<LaunchedInstance, Error> {
     let contract = spec.function.contract().unwrap_or(Contract::Http);
     let running = Arc::new(RunningInvocations::default());
     let mut attempt = 1;
@@ -99,7 +99,7 @@ async fn start_until(
     };
     phases.ready = Some(micros(began));
     created.guard.disarm()?;
-    Ok(Launched {
+    Ok(LaunchedInstance {
         id: created.id,
         invoke,
         phases: *phases,

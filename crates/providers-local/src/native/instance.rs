@@ -6,7 +6,7 @@ use std::os::fd::AsFd;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use blob_store::Unpacked;
+use blob_store::UnpackedPackage;
 use container::{Cgroup, Container, Exit, Output};
 use images::Image;
 use parking_lot::Mutex;
@@ -45,7 +45,7 @@ pub(super) struct Instance {
     /// Holding it keeps its layers on the disk.
     image: Arc<Image>,
     /// The same for the directories of its zip package.
-    _package: Option<Unpacked>,
+    _package: Option<UnpackedPackage>,
     /// Both are missing while a container of an earlier run waits for its adoption.
     writer: Mutex<Option<Writer>>,
     token: Mutex<Option<InstanceToken>>,
@@ -60,7 +60,7 @@ impl Instance {
         container: &Container,
         labels: Labels,
         image: Arc<Image>,
-        package: Option<Unpacked>,
+        package: Option<UnpackedPackage>,
     ) -> Result<Arc<Self>, Error> {
         Ok(Arc::new(Self {
             id: container.id().parse().map_err(start_error)?,

@@ -17,9 +17,9 @@ use crate::contract::exit::BROKEN_RUNTIME;
 use crate::contract::lambda::{InstanceAccess, Server};
 use crate::contract::ready::{NotReady, ready_until, wait_ready_in};
 use crate::contract::worker::WorkerInstance;
-use crate::{Error, Invoke, LaunchSpec, Launched};
+use crate::{Error, Invoke, LaunchSpec, LaunchedInstance};
 
-pub(super) async fn start(native: &Native, spec: &LaunchSpec) -> Result<Launched, Error> {
+pub(super) async fn start(native: &Native, spec: &LaunchSpec) -> Result<LaunchedInstance, Error> {
     let function = &spec.function;
     let mut phases = Phases::default();
     let StartedProgram {
@@ -78,7 +78,7 @@ pub(super) async fn start(native: &Native, spec: &LaunchSpec) -> Result<Launched
     instance.register(native)?;
     kill_on_drop.disarm();
     phases.ready = Some(micros(began));
-    Ok(Launched {
+    Ok(LaunchedInstance {
         id: instance.id.clone(),
         invoke,
         phases,

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use blob_store::Unpacked;
+use blob_store::UnpackedPackage;
 use container::{Limits, Program, Started, WritablePaths};
 use images::{Config, Image};
 use protocol::function::{ContainerProvider, Contract};
@@ -26,7 +26,7 @@ use crate::{Error, LaunchSpec};
 pub(super) struct StartedProgram {
     pub(super) started: Started,
     pub(super) image: Arc<Image>,
-    pub(super) package: Option<Unpacked>,
+    pub(super) package: Option<UnpackedPackage>,
     pub(super) volume_devices: Vec<u64>,
     pub(super) token: Option<InstanceToken>,
     /// Its Runtime API, if it has the `lambda` contract.

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use blob_store::Unpacked;
+use blob_store::UnpackedPackage;
 use container::{Bridge, Sandbox};
 use images::Image;
 use parking_lot::Mutex;
@@ -51,7 +51,7 @@ struct Kind {
     /// Its layers, if the container gets a user namespace.
     shifted_layers: Option<Vec<PathBuf>>,
     /// The zip package that is mounted over it.
-    package: Option<Unpacked>,
+    package: Option<UnpackedPackage>,
 }
 
 /// How long after a start another one of its image is expected.
@@ -180,7 +180,7 @@ pub(super) async fn take(
     network: Network,
     image: &Arc<Image>,
     shifted_layers: Option<Vec<PathBuf>>,
-    package: Option<Unpacked>,
+    package: Option<UnpackedPackage>,
 ) -> Result<Spare, Error> {
     let spares = &native.0.spares;
     let mounted = Kind {

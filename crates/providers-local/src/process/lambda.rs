@@ -11,10 +11,10 @@ use crate::contract::InstanceExit;
 use crate::contract::lambda::{InstanceAccess, Server};
 use crate::contract::ready::micros;
 use crate::contract::ready::ready_until;
-use crate::{Error, LaunchSpec, Launched};
+use crate::{Error, LaunchSpec, LaunchedInstance};
 
 /// Starts an instance, and waits until it asks for an invocation.
-pub(super) async fn start(process: &Process, spec: &LaunchSpec) -> Result<Launched, Error> {
+pub(super) async fn start(process: &Process, spec: &LaunchSpec) -> Result<LaunchedInstance, Error> {
     let until = Instant::from_std(spec.deadline.instant());
     let (setup, function) = (&process.shared.setup, &spec.function);
     let local = IpAddr::V4(Ipv4Addr::LOCALHOST);

@@ -32,7 +32,7 @@ use crate::contract::worker::{WorkerInstance, wait_until_steady};
 use crate::contract::{HttpInstance, InstanceExit};
 use crate::output::{InstanceLog, Pipes, RunningInvocations, Writer, now_us};
 use crate::secrets::{Readers, SecretDir};
-use crate::{Error, Invoke, LaunchSpec, Launched, ProviderEvent};
+use crate::{Error, Invoke, LaunchSpec, LaunchedInstance, ProviderEvent};
 
 /// A guarded command. Dropping the handle closes its link to the guard, which then kills the command and all its descendants.
 #[derive(Debug)]
@@ -82,7 +82,7 @@ const INHERITED_ENV: [&str; 4] = ["PATH", "HOME", "LANG", "TMPDIR"];
 /// The longest report of a guard.
 const REPORT_BYTES_MAX: u64 = 64 * 1024;
 
-pub(super) async fn start(process: &Process, spec: LaunchSpec) -> Result<Launched, Error> {
+pub(super) async fn start(process: &Process, spec: LaunchSpec) -> Result<LaunchedInstance, Error> {
     let until = Instant::from_std(spec.deadline.instant());
     let mut attempt = 1;
     loop {
@@ -102,7 +102,7 @@ async fn start_at(
     spec: &LaunchSpec,
     port: u16,
     until: Instant,
-) -> Result<Launched, Error> {
+) -> Result<LaunchedInstance, Error> {
     let starting =
         StartingInstance::new(process, spec, &[("PORT", port.to_string())], until).await?;
     let began = Instant::now();
@@ -250,7 +250,7 @@ impl StartingInstance {
             Option<CancellationToken>,
         ),
         ready_us: u64,
-    ) -> Launched {
+    ) -> LaunchedInstance {
         let mut phases = self.phases;
         phases.ready = Some(ready_us);
         let state = self.handle.state();
@@ -281,7 +281,7 @@ impl StartingInstance {
         process.shared.instances.lock().insert(id.clone(), instance);
         let output = (self.log, self.output);
         tasks.spawn(watch_exit(process.clone(), id.clone(), state, end, output));
-        Launched { id, invoke, phases }
+        LaunchedInstance { id, invoke, phases }
     }
 }
 

@@ -4,7 +4,7 @@ mod errors;
 
 use std::time::Duration;
 
-use protocol::Answered;
+use protocol::FailureResponse;
 use protocol::time::duration_ms;
 use serde_json::Value;
 
@@ -44,7 +44,7 @@ pub(super) fn to_error(call: &Call<'_>, response: &ApiResponse) -> Error {
         },
         Class::Permanent => Error::Refused {
             why,
-            answered: Some(Answered {
+            answered: Some(FailureResponse {
                 status,
                 said: summary,
                 retry_after_ms: None,

@@ -11,7 +11,7 @@ use config::settings::HttpSettings;
 use parking_lot::Mutex;
 use protocol::function::{GcloudFunctionProvider, ServiceAccountKey};
 use protocol::time::duration_ms;
-use protocol::{Answered, Function, FunctionId, Space, Version};
+use protocol::{FailureResponse, Function, FunctionId, Space, Version};
 use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderValue};
 use ring::rand::SystemRandom;
 use ring::signature::{RSA_PKCS1_SHA256, RsaKeyPair};
@@ -242,7 +242,7 @@ fn error_from_response(location: &str, response: &ApiResponse) -> Error {
         500.. => unreachable(why),
         _ => Error::Refused {
             why,
-            answered: Some(Answered {
+            answered: Some(FailureResponse {
                 status,
                 said,
                 retry_after_ms: None,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use config::settings::HttpSettings;
-use http_client::{ChosenBy, OutboundPolicy, find_forbidden};
+use http_client::{OutboundPolicy, UrlSource, find_forbidden};
 use http1::answer::BUFFERED_BYTES_MAX;
 use http1::{AnswerOptions, RetryHints};
 use protocol::Invocation;
@@ -83,14 +83,14 @@ impl Client {
         settings: &HttpSettings,
         guard: Option<Arc<OutboundPolicy>>,
     ) -> Result<Self, BuildError> {
-        let client = ResettingClient::new(settings, ChosenBy::User(guard.clone()))?;
+        let client = ResettingClient::new(settings, UrlSource::User(guard.clone()))?;
         Ok(Self { client, guard })
     }
 
     /// Makes a client for hosts that no user chooses. It has no guard, which could not see the addresses that a proxy connects to.
     pub(crate) fn for_operator(settings: &HttpSettings) -> Result<Self, BuildError> {
         Ok(Self {
-            client: ResettingClient::new(settings, ChosenBy::Operator)?,
+            client: ResettingClient::new(settings, UrlSource::Operator)?,
             guard: None,
         })
     }

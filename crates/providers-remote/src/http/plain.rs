@@ -12,7 +12,8 @@ use config::settings::HttpSettings;
 use http::Uri;
 use http_client::{OutboundPolicy, find_forbidden};
 use http1::{
-    AnswerOptions, Bounds, Connection, Exchanged, Pool, write_content_length, write_field,
+    AnswerOptions, Connection, ExchangeOutcome, Pool, RequestTimeouts, write_content_length,
+    write_field,
 };
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::connect::dns::Name;
@@ -131,7 +132,12 @@ impl Host {
     }
 
     /// Makes the error of a request without an answer.
-    pub(super) fn failure(&self, error: http1::Error, bytes_max: usize, bounds: Bounds) -> Error {
+    pub(super) fn failure(
+        &self,
+        error: http1::Error,
+        bytes_max: usize,
+        bounds: RequestTimeouts,
+    ) -> Error {
         match error {
             http1::Error::TimedOut => timeout_error(bounds.limit()),
             http1::Error::NotSent(error) => match find_forbidden(&error) {
@@ -197,7 +203,7 @@ impl PlainRoute {
         invocation: &Invocation,
         events: &EventHeaders,
         options: AnswerOptions,
-        bounds: Bounds,
+        bounds: RequestTimeouts,
     ) -> Result<Answer, Error> {
         let host = &self.host;
         let head = |request: &mut Vec<u8>| self.write_head(request, invocation, events);
@@ -212,7 +218,7 @@ impl PlainRoute {
                 bounds,
             )
             .await;
-        let Exchanged {
+        let ExchangeOutcome {
             answer,
             connection,
             is_reusable,

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use config::settings::HttpSettings;
-use http_client::{ChosenBy, Forbidden, OutboundPolicy, find_forbidden};
+use http_client::{ForbiddenAddress, OutboundPolicy, UrlSource, find_forbidden};
 use http1::RetryHints;
-use protocol::{Answered, Component, Effect, ErrorCode, Failure, shown_origin};
+use protocol::{Component, Effect, ErrorCode, Failure, FailureResponse, shown_origin};
 use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
 use support::error_chain;
 use url::Url;
@@ -21,7 +21,7 @@ const ANSWER_BYTES_MAX: usize = 64 * 1024;
 
 /// Posts to any URL that the guard allows. It follows no redirects: only the URL that was named gets the notification.
 #[derive(Debug)]
-pub struct Poster {
+pub struct NotificationClient {
     client: ResettingClient,
     guard: Option<Arc<OutboundPolicy>>,
     timeout: Duration,
@@ -38,7 +38,7 @@ pub struct Notification {
     pub body: Bytes,
 }
 
-impl Poster {
+impl NotificationClient {
     /// Makes a poster with a client of its own. Without a guard it posts to any URL.
     ///
     /// # Errors
@@ -52,7 +52,7 @@ impl Poster {
         guard: Option<Arc<OutboundPolicy>>,
     ) -> Result<Self, BuildError> {
         Ok(Self {
-            client: ResettingClient::new(settings, ChosenBy::User(guard.clone()))?,
+            client: ResettingClient::new(settings, UrlSource::User(guard.clone()))?,
             guard,
             timeout,
         })
@@ -144,12 +144,12 @@ fn headers(notification: &Notification) -> HeaderMap {
     headers
 }
 
-fn forbidden(error: &Forbidden) -> Failure {
+fn forbidden(error: &ForbiddenAddress) -> Failure {
     failure(ErrorCode::Forbidden, Effect::Refused, error.to_string())
 }
 
 fn status_error(url: &Url, status: u16, retry_hints: Option<&RetryHints>, body: &[u8]) -> Failure {
-    let (why, answered): (String, Option<Answered>) =
+    let (why, answered): (String, Option<FailureResponse>) =
         match status_failure(status, retry_hints, body) {
             crate::Error::Failed { why, answered } => (why, answered),
             other => (other.to_string(), None),

@@ -4,7 +4,7 @@
 use std::collections::HashSet;
 
 use config::settings::HttpSettings;
-use http_client::ChosenBy;
+use http_client::UrlSource;
 use http1::answer::has_no_body;
 use parking_lot::Mutex;
 use reqwest::header::{CONNECTION, CONTENT_LENGTH, HeaderMap, HeaderValue, TRANSFER_ENCODING};
@@ -17,7 +17,7 @@ use super::client::BuildError;
 #[derive(Debug)]
 pub(super) struct ResettingClient {
     settings: HttpSettings,
-    chosen_by: ChosenBy,
+    chosen_by: UrlSource,
     state: Mutex<State>,
 }
 
@@ -33,7 +33,7 @@ struct State {
 const DISTRUSTED_MAX: usize = 4096;
 
 impl ResettingClient {
-    pub(super) fn new(settings: &HttpSettings, chosen_by: ChosenBy) -> Result<Self, BuildError> {
+    pub(super) fn new(settings: &HttpSettings, chosen_by: UrlSource) -> Result<Self, BuildError> {
         let state = State {
             client: Some(build(settings, &chosen_by)?),
             distrusted: HashSet::new(),
@@ -81,7 +81,7 @@ impl ResettingClient {
     }
 }
 
-fn build(settings: &HttpSettings, chosen_by: &ChosenBy) -> reqwest::Result<Client> {
+fn build(settings: &HttpSettings, chosen_by: &UrlSource) -> reqwest::Result<Client> {
     http_client::build(chosen_by, |builder| {
         builder
             .connect_timeout(settings.connect_timeout)

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream;
-use http1::Bounds;
+use http1::RequestTimeouts;
 use protocol::invocation::BodyStream;
 use protocol::{Deadline, Failure};
 use tokio::time::Instant;
@@ -22,7 +22,7 @@ pub(super) struct Streaming {
     /// Held, so that the call counts as in flight.
     pub(super) _attempt: Attempt<WebhookRoute>,
     pub(super) limits: AnswerLimits,
-    pub(super) bounds: Bounds,
+    pub(super) bounds: RequestTimeouts,
 }
 
 /// The unread rest of a body, and its connection.
@@ -31,7 +31,7 @@ pub(super) enum Rest {
     Plain {
         host: Arc<Host>,
         connection: Box<http1::Connection>,
-        rest: Box<http1::Rest>,
+        rest: Box<http1::RemainingBody>,
         /// Whether the connection takes another request after the end, and for how long.
         is_reusable: bool,
         kept_for: Option<Duration>,
@@ -89,7 +89,7 @@ impl Rest {
         }
     }
 
-    async fn next(&mut self, bounds: Bounds) -> Result<Option<Bytes>, Error> {
+    async fn next(&mut self, bounds: RequestTimeouts) -> Result<Option<Bytes>, Error> {
         match self {
             Self::Plain {
                 host,

@@ -2,7 +2,7 @@
 
 use http1::RetryHints;
 use protocol::invocation::{Call, RedirectRule};
-use protocol::{Answered, shown_origin};
+use protocol::{FailureResponse, shown_origin};
 use reqwest::Method;
 use reqwest::header::{
     AUTHORIZATION, CONTENT_ENCODING, CONTENT_LANGUAGE, CONTENT_TYPE, COOKIE, HeaderMap,
@@ -69,7 +69,7 @@ impl Target {
                 "status {status}: it redirects to {}, {why}",
                 shown_origin(location)
             ),
-            answered: Some(Answered {
+            answered: Some(FailureResponse {
                 status,
                 said: String::new(),
                 retry_after_ms: None,

@@ -14,8 +14,8 @@ use protocol::{Component, Effect, ErrorCode, ExecutionId, Failure, Space, Subscr
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
-    Bound, Delivery, DeliveryGuarantee, DeliveryId, Error, Lease, Leased, Limits, Origin, Outcome,
-    Permits, Queue, Stats,
+    Bound, Delivery, DeliveryGuarantee, DeliveryId, Error, Lease, LeasedDelivery, Limits, Origin,
+    Outcome, Permits, Queue, Stats,
 };
 
 mod backlogs;
@@ -184,7 +184,7 @@ fn stats_with_dlq(queue: &dyn Queue, dead: usize) -> Stats {
 }
 
 /// The functions and ordinals of leased deliveries, in order.
-fn named(leased: &[Leased]) -> Vec<(String, u32)> {
+fn named(leased: &[LeasedDelivery]) -> Vec<(String, u32)> {
     leased
         .iter()
         .map(|leased| {
@@ -205,7 +205,7 @@ async fn assert_lease_lost(queue: &dyn Queue, lease: &Lease, outcome: Outcome) {
 }
 
 /// Waits for deliveries and leases them, as the loop does.
-async fn next(queue: &dyn Queue) -> Vec<Leased> {
+async fn next(queue: &dyn Queue) -> Vec<LeasedDelivery> {
     let leased = async {
         loop {
             let leased = queue.lease(MANY).await.unwrap();

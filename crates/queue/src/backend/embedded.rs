@@ -22,7 +22,7 @@ use tokio::sync::Semaphore;
 use super::limits::count;
 use super::{
     Audit, Backlog, Bound, Change, Counters, Delivery, DeliveryGuarantee, DeliveryId, DlqEntry,
-    Error, Lease, Leased, Limits, Location, Outcome, Permits, Queue, Stats,
+    Error, Lease, LeasedDelivery, Limits, Location, Outcome, Permits, Queue, Stats,
 };
 use super::{clock, record};
 use crate::delivery::log_throttle::LogThrottle;
@@ -257,7 +257,7 @@ impl Queue for EmbeddedQueue {
         accepted
     }
 
-    async fn lease(&self, permits: Permits) -> Result<Vec<Leased>, Error> {
+    async fn lease(&self, permits: Permits) -> Result<Vec<LeasedDelivery>, Error> {
         if self.shared.is_behind() {
             return Ok(Vec::new());
         }

@@ -30,7 +30,7 @@ use super::lease_table::{LeasedEntry, micros};
 use super::limits::count;
 use super::{
     Audit, Backlog, Change, Counters, Delivery, DeliveryGuarantee, DeliveryId, DlqEntry, Error,
-    Lease, Leased, Limits, Location, Outcome, Permits, Queue, Stats,
+    Lease, LeasedDelivery, Limits, Location, Outcome, Permits, Queue, Stats,
 };
 
 mod accept;
@@ -217,7 +217,7 @@ impl Queue for EtcdQueue {
         Ok(revision.map(|revision| Revision(revision.unsigned_abs())))
     }
 
-    async fn lease(&self, permits: Permits) -> Result<Vec<Leased>, Error> {
+    async fn lease(&self, permits: Permits) -> Result<Vec<LeasedDelivery>, Error> {
         let shared = &self.shared;
         let now = shared.clock.now();
         let (taken, lost) = {
@@ -392,8 +392,8 @@ impl Queue for EtcdQueue {
     }
 }
 
-fn leased(taken: LeasedEntry<BatchEntry>, now: u64) -> Leased {
-    Leased {
+fn leased(taken: LeasedEntry<BatchEntry>, now: u64) -> LeasedDelivery {
+    LeasedDelivery {
         lease: taken.lease,
         age: taken
             .kept

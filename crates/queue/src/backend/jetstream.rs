@@ -30,7 +30,7 @@ use super::lease_table::micros;
 use super::limits::count;
 use super::{
     Audit, Backlog, Counters, Delivery, DeliveryGuarantee, DeliveryId, DlqEntry, Error,
-    FailureDetector, Lease, Leased, Limits, Outcome, Permits, Queue, Stats,
+    FailureDetector, Lease, LeasedDelivery, Limits, Outcome, Permits, Queue, Stats,
 };
 use crate::delivery::log_throttle::LogThrottle;
 
@@ -277,7 +277,7 @@ impl Queue for JetStreamQueue {
         self.shared.enqueue(deliveries).await
     }
 
-    async fn lease(&self, permits: Permits) -> Result<Vec<Leased>, Error> {
+    async fn lease(&self, permits: Permits) -> Result<Vec<LeasedDelivery>, Error> {
         let shared = &self.shared;
         if !shared.sessions.is_held() || shared.paused.is_cancelled() {
             return Ok(Vec::new());
@@ -294,7 +294,7 @@ impl Queue for JetStreamQueue {
             shared.meters.lost.increment(lost as u64);
             tracing::warn!(lost, "delivery leases expired, repeating the deliveries");
         }
-        let leased = taken.into_iter().map(|taken| Leased {
+        let leased = taken.into_iter().map(|taken| LeasedDelivery {
             lease: taken.lease,
             age: taken
                 .kept

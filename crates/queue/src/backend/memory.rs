@@ -18,7 +18,7 @@ use super::limits::{count, room_of};
 use super::record;
 use super::{
     Audit, Backlog, Change, Counters, Delivery, DeliveryGuarantee, DeliveryId, DlqEntry, Error,
-    Lease, Leased, Outcome, Permits, Queue, Stats,
+    Lease, LeasedDelivery, Outcome, Permits, Queue, Stats,
 };
 
 /// The metrics of a queue.
@@ -99,7 +99,7 @@ impl Queue for MemoryQueue {
         self.try_enqueue(deliveries)
     }
 
-    async fn lease(&self, permits: Permits) -> Result<Vec<Leased>, Error> {
+    async fn lease(&self, permits: Permits) -> Result<Vec<LeasedDelivery>, Error> {
         let (lost, taken, now) = self.change(|state, now| {
             let expired = state.table.expired(now);
             for lease in &expired {
@@ -114,7 +114,7 @@ impl Queue for MemoryQueue {
             );
             self.meters.lost.increment(lost as u64);
         }
-        let leased = taken.into_iter().map(|entry| Leased {
+        let leased = taken.into_iter().map(|entry| LeasedDelivery {
             lease: entry.lease,
             age: entry.kept.age_after(now.saturating_sub(entry.since)),
             delivery: entry.kept,

@@ -1,13 +1,13 @@
 //! Chooses the dead letters to drop. Those of deliveries that overflowed go first, so that they displace only each other.
 
-use protocol::retention::Retained;
+use protocol::retention::RetentionIndex;
 use protocol::{Component, Effect, ErrorCode, Failure, FunctionId};
 
 /// Dead letters by owner and key; a smaller key is older. Within each kind, the owner that has most loses first.
 #[derive(Debug)]
 pub(super) struct DeadLetters<O, K, V> {
-    failed: Retained<O, K, V>,
-    overflowed: Retained<O, K, V>,
+    failed: RetentionIndex<O, K, V>,
+    overflowed: RetentionIndex<O, K, V>,
 }
 
 /// What decides whether a dead letter is kept.
@@ -54,7 +54,7 @@ impl<O: Ord + Clone, K: Ord + Copy, V> DeadLetters<O, K, V> {
         self.failed.pop_excess(len_max, bytes_max)
     }
 
-    fn of(&mut self, class: &Class<O>) -> &mut Retained<O, K, V> {
+    fn of(&mut self, class: &Class<O>) -> &mut RetentionIndex<O, K, V> {
         if class.is_overflow {
             &mut self.overflowed
         } else {
@@ -66,8 +66,8 @@ impl<O: Ord + Clone, K: Ord + Copy, V> DeadLetters<O, K, V> {
 impl<O, K, V> Default for DeadLetters<O, K, V> {
     fn default() -> Self {
         Self {
-            failed: Retained::default(),
-            overflowed: Retained::default(),
+            failed: RetentionIndex::default(),
+            overflowed: RetentionIndex::default(),
         }
     }
 }

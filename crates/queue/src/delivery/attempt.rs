@@ -6,13 +6,13 @@ use protocol::{Component, Effect, ErrorCode, Failure};
 use tokio::sync::watch;
 
 use super::{Deliver, FunctionState};
-use crate::backend::{DeliveryGuarantee, Leased, Origin, Queue};
+use crate::backend::{DeliveryGuarantee, LeasedDelivery, Origin, Queue};
 
 /// An attempt that waits for a slot of its function, or has started.
 #[derive(Debug)]
 pub struct Attempt<'a> {
     /// The delivery and its lease.
-    pub leased: &'a Leased,
+    pub leased: &'a LeasedDelivery,
     /// The attempts that the delivery has in all; `None` if its queue repeats nothing that may have run.
     pub attempts_max: Option<u32>,
     queue: &'a dyn Queue,
@@ -27,7 +27,7 @@ impl<'a> Attempt<'a> {
     /// An attempt that has not started. It does not start while `paused` is true.
     pub fn new(
         queue: &'a dyn Queue,
-        leased: &'a Leased,
+        leased: &'a LeasedDelivery,
         attempts_max: u32,
         paused: watch::Receiver<bool>,
     ) -> Self {
@@ -82,7 +82,7 @@ impl<'a> Attempt<'a> {
     /// attempt after a crash is stored so that an event which kills its nodes runs out of attempts. An execution has its attempts in
     /// its own record.
     pub fn must_store(&self) -> bool {
-        let Leased {
+        let LeasedDelivery {
             delivery,
             attempts,
             handling,

@@ -2,7 +2,7 @@
 
 use metrics::{Counter, Histogram};
 
-use crate::backend::{Delivery, Leased, Origin, Outcome};
+use crate::backend::{Delivery, LeasedDelivery, Origin, Outcome};
 
 /// The metrics of a delivery loop.
 #[derive(Debug, Clone)]
@@ -54,7 +54,7 @@ impl Meters {
     }
 
     /// Records how long a delivery waited for its first attempt. Counts an event with the first of its deliveries.
-    pub(super) fn count_first_attempt(&self, leased: &Leased, outcome: &Outcome) {
+    pub(super) fn count_first_attempt(&self, leased: &LeasedDelivery, outcome: &Outcome) {
         // Invocations and completion notices are not events.
         if !matches!(leased.delivery.origin, Origin::Subscription(_)) {
             return;

@@ -8,7 +8,7 @@ use protocol::{Component, Effect, ErrorCode, Failure};
 use support::Backoff;
 
 use super::{FunctionState, Shared};
-use crate::backend::{DeliveryGuarantee, Leased, Outcome, WaitCause, overflow_reason};
+use crate::backend::{DeliveryGuarantee, LeasedDelivery, Outcome, WaitCause, overflow_reason};
 
 /// The longest pause of a function whose endpoint is ejected. A change of its record ends the ejection at once.
 const EJECTED_PAUSE_MAX: Duration = Duration::from_secs(2);
@@ -53,7 +53,11 @@ pub(super) struct Policy {
 
 impl Shared {
     /// Why a delivery is given up before this attempt: it overflowed, is too old, or has used its attempts.
-    pub(super) fn exhausted_reason(&self, leased: &Leased, policy: &Policy) -> Option<Failure> {
+    pub(super) fn exhausted_reason(
+        &self,
+        leased: &LeasedDelivery,
+        policy: &Policy,
+    ) -> Option<Failure> {
         if leased.handling.is_overflow {
             self.args.meters.overflowed.increment(1);
             return Some(overflow_reason(&leased.delivery.function_id));
@@ -71,7 +75,7 @@ impl Shared {
         })
     }
 
-    pub(super) fn retry(&self, leased: &Leased, state: FunctionState) -> Policy {
+    pub(super) fn retry(&self, leased: &LeasedDelivery, state: FunctionState) -> Policy {
         let retry = self.args.retry;
         let overrides = match self.args.queue.guarantee() {
             DeliveryGuarantee::AtMostOnce => RetryOverride::default(),
@@ -96,14 +100,14 @@ impl Shared {
     /// What happens to a delivery after a failed attempt.
     pub(super) fn classify_failure(
         &self,
-        leased: &Leased,
+        leased: &LeasedDelivery,
         policy: &Policy,
         failure: Failure,
     ) -> Outcome {
         let is_repeated = self.args.queue.guarantee() == DeliveryGuarantee::AtLeastOnce;
         let retry = policy.retry;
         // In an at-least-once queue, its next lease finds it expired.
-        if is_capacity_refusal(&failure) && (is_repeated || policy.age < retry.until_age) {
+        if is_capacity_rejection(&failure) && (is_repeated || policy.age < retry.until_age) {
             return wait(&failure);
         }
         let may_pass = !is_permanent(failure.code)
@@ -129,7 +133,7 @@ impl Shared {
     }
 
     /// Gives up a delivery.
-    pub(super) fn give_up(&self, leased: &Leased, mut reason: Failure) -> Outcome {
+    pub(super) fn give_up(&self, leased: &LeasedDelivery, mut reason: Failure) -> Outcome {
         let delivery = &leased.delivery;
         self.warnings.giving_up.warn(|more| {
             tracing::warn!(
@@ -153,7 +157,7 @@ impl Policy {
     }
 
     /// Whether an at-least-once queue tries again after a failure that may be temporary.
-    fn allows_another(&self, leased: &Leased, failure: &Failure) -> bool {
+    fn allows_another(&self, leased: &LeasedDelivery, failure: &Failure) -> bool {
         is_retryable(failure, &self.statuses) && leased.attempts + 1 < self.retry.attempts_max
     }
 }
@@ -199,7 +203,7 @@ fn wait(failure: &Failure) -> Outcome {
 }
 
 /// How long a delivery has been due: a requested delay does not count.
-fn age(leased: &Leased) -> Duration {
+fn age(leased: &LeasedDelivery) -> Duration {
     let delivery = &leased.delivery;
     let delay = delivery
         .not_before
@@ -216,7 +220,7 @@ fn requested_pause(failure: &Failure) -> Duration {
 }
 
 /// Whether nothing ran because the cluster lacked capacity or a dependency, which is no fault of the function.
-pub fn is_capacity_refusal(failure: &Failure) -> bool {
+pub fn is_capacity_rejection(failure: &Failure) -> bool {
     let is_ejected = failure.code == ErrorCode::Unreachable && failure.retry_after_ms.is_some();
     let is_cluster_fault = matches!(
         failure.code,
@@ -259,7 +263,7 @@ mod tests {
     use std::sync::Arc;
     use std::time::SystemTime;
 
-    use protocol::Answered;
+    use protocol::FailureResponse;
 
     use super::*;
     use crate::backend::{Delivery, Lease, conformance};
@@ -291,7 +295,7 @@ mod tests {
                 accepted_at,
                 ..conformance::deliveries("f", 1).remove(0)
             };
-            let leased = Leased {
+            let leased = LeasedDelivery {
                 lease: Lease {
                     id: delivery.id,
                     epoch: 1,
@@ -309,7 +313,7 @@ mod tests {
     fn longer_requested_pause_is_used() {
         let failed = |by_node, by_function| {
             let (code, component) = (ErrorCode::FunctionFailed, Component::Function);
-            let answered = Answered {
+            let answered = FailureResponse {
                 status: 503,
                 said: String::new(),
                 retry_after_ms: by_function,

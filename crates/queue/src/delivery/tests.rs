@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 
 use futures_util::future::{BoxFuture, pending};
 use parking_lot::Mutex;
-use protocol::{Answered, Component, Effect, ErrorCode};
+use protocol::{Component, Effect, ErrorCode, FailureResponse};
 
 use super::*;
 use crate::backend::embedded::{self, EmbeddedQueue};
@@ -424,7 +424,7 @@ async fn a_drain_leaves_what_is_kept() {
 }
 
 fn answered(status: u16) -> Failure {
-    let answered = Answered {
+    let answered = FailureResponse {
         status,
         said: "what it said".into(),
         retry_after_ms: None,

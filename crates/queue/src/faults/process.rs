@@ -19,8 +19,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::armed;
 use crate::backend::{
-    Delivery, DeliveryId, Error, FailureDetector, Leased, Limits, Queue, conformance, embedded,
-    etcd, jetstream,
+    Delivery, DeliveryId, Error, FailureDetector, LeasedDelivery, Limits, Queue, conformance,
+    embedded, etcd, jetstream,
 };
 use crate::delivery::{Args, Completion, Deliver, DeliveryLoop, Meters, Retry};
 use crate::{EmbeddedQueue, EtcdQueue, JetStreamQueue};
@@ -92,7 +92,7 @@ impl History {
 impl Deliver for Functions {
     async fn deliver(&self, attempt: &crate::Attempt<'_>) -> Result<Completion, Failure> {
         attempt.start().await?;
-        let Leased { delivery, .. } = attempt.leased;
+        let LeasedDelivery { delivery, .. } = attempt.leased;
         let id = delivery.id;
         self.history.record("call", id);
         fault_point!("loop.called");

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use protocol::{Generation, NodeId};
 use queue::backend::etcd::{FailureDetector, Meters, Options};
 use queue::backend::{Limits, conformance};
-use queue::{Delivery, DeliveryId, EtcdQueue, Leased, Permits, Queue};
+use queue::{Delivery, DeliveryId, EtcdQueue, LeasedDelivery, Permits, Queue};
 use test_servers::{Etcd, Link};
 use tokio::time::Instant;
 
@@ -125,7 +125,7 @@ async fn enqueue(queue: &EtcdQueue, count: u32) -> BTreeSet<DeliveryId> {
 }
 
 /// Leases deliveries until all of these are leased.
-async fn lease_all(queue: &EtcdQueue, ids: &BTreeSet<DeliveryId>) -> Vec<Leased> {
+async fn lease_all(queue: &EtcdQueue, ids: &BTreeSet<DeliveryId>) -> Vec<LeasedDelivery> {
     let mut leased = Vec::new();
     until("all were leased", async || {
         leased.extend(queue.lease(MANY).await.unwrap());
@@ -136,7 +136,7 @@ async fn lease_all(queue: &EtcdQueue, ids: &BTreeSet<DeliveryId>) -> Vec<Leased>
     leased
 }
 
-fn ids_of(leased: &[Leased]) -> BTreeSet<DeliveryId> {
+fn ids_of(leased: &[LeasedDelivery]) -> BTreeSet<DeliveryId> {
     leased.iter().map(|leased| leased.lease.id).collect()
 }
 

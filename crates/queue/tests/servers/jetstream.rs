@@ -8,7 +8,7 @@ use config::settings::JetStreamSettings;
 use protocol::{Generation, NodeId};
 use queue::backend::jetstream::{Meters, OpenError, Options};
 use queue::backend::{FailureDetector, conformance};
-use queue::{JetStreamQueue, Leased, Permits, Queue, Stats};
+use queue::{JetStreamQueue, LeasedDelivery, Permits, Queue, Stats};
 use test_servers::Nats;
 use tokio::time::{Instant, timeout};
 
@@ -84,7 +84,7 @@ async fn refused(options: Options) -> OpenError {
 }
 
 /// Waits for deliveries and leases them, as the loop does.
-async fn next(queue: &dyn Queue) -> Vec<Leased> {
+async fn next(queue: &dyn Queue) -> Vec<LeasedDelivery> {
     let leased = async {
         loop {
             let leased = queue.lease(MANY).await.unwrap();
@@ -100,7 +100,7 @@ async fn next(queue: &dyn Queue) -> Vec<Leased> {
 }
 
 /// Leases deliveries until there are this many.
-async fn lease_at_least(queue: &dyn Queue, count: usize) -> Vec<Leased> {
+async fn lease_at_least(queue: &dyn Queue, count: usize) -> Vec<LeasedDelivery> {
     let mut leased = Vec::new();
     while leased.len() < count {
         leased.extend(next(queue).await);

@@ -1,7 +1,7 @@
 //! Tests with a cluster of NATS servers, for which `make test-system` installs a later version.
 
 use queue::Queue;
-use test_servers::nats::Trio;
+use test_servers::nats::NatsCluster;
 use test_servers::ports::Ports;
 
 use crate::jetstream::{nodes, open, options};
@@ -11,7 +11,7 @@ use crate::{PATIENCE, until};
 #[tokio::test]
 async fn server_that_joins_after_the_queue_has_connected_is_announced() {
     let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::reserve());
-    let mut trio = Trio::start(dir.path(), "127.0.0.1", &ports).await;
+    let mut trio = NatsCluster::start(dir.path(), "127.0.0.1", &ports).await;
     let (first, late) = (trio.servers()[0].url(), trio.servers()[2].address());
     trio.servers()[2].kill9();
     until("the killed server is not announced", async || {
@@ -34,7 +34,7 @@ async fn server_that_joins_after_the_queue_has_connected_is_announced() {
 #[tokio::test]
 async fn replicated_stream_at_its_limit_of_records_empties_after_a_restart() {
     let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::reserve());
-    let trio = Trio::start(dir.path(), "127.0.0.1", &ports).await;
+    let trio = NatsCluster::start(dir.path(), "127.0.0.1", &ports).await;
     let options = || {
         let mut options = options(&trio.servers()[0].url(), "c");
         (options.settings.replicas, options.settings.len_max) = (3, 20);
@@ -46,7 +46,7 @@ async fn replicated_stream_at_its_limit_of_records_empties_after_a_restart() {
 #[tokio::test]
 async fn workflows_pass_a_replicated_stream_at_either_limit() {
     let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::reserve());
-    let trio = Trio::start(dir.path(), "127.0.0.1", &ports).await;
+    let trio = NatsCluster::start(dir.path(), "127.0.0.1", &ports).await;
     for (cluster, len_max, bytes_max) in [("len", 20, "1MiB"), ("bytes", 1_000, "16KiB")] {
         let options = || {
             let mut options = options(&trio.servers()[0].url(), cluster);

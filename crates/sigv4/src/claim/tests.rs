@@ -328,7 +328,7 @@ fn header_signatures_match_aws_vectors() {
         ];
         let fields = [fields, signature_fields.as_slice()].concat();
         let parts = request(method, target, &fields);
-        let claim = Claim::read(&parts).unwrap().expect(name);
+        let claim = RequestSignature::read(&parts).unwrap().expect(name);
         assert!(claim.is_signed_by(SECRET, &parts, &hash(body)), "{name}");
         assert!(
             !claim.is_signed_by("another", &parts, &hash(body)),
@@ -345,12 +345,12 @@ fn header_signatures_match_aws_vectors() {
 fn query_signatures_match_aws_vectors() {
     for (name, target, fields) in SIGNED_IN_QUERY {
         let parts = request("GET", target, fields);
-        let claim = Claim::read(&parts).unwrap().expect(name);
+        let claim = RequestSignature::read(&parts).unwrap().expect(name);
         assert_eq!(claim.expires, Some(3600));
         assert!(claim.is_signed_by(SECRET, &parts, &hash("")), "{name}");
         let other = target.replacen("20150830T1236", "20150830T1237", 1);
         let parts = request("GET", &other, fields);
-        let claim = Claim::read(&parts).unwrap().expect(name);
+        let claim = RequestSignature::read(&parts).unwrap().expect(name);
         assert!(!claim.is_signed_by(SECRET, &parts, &hash("")), "{name}");
     }
 }
@@ -381,7 +381,7 @@ fn unsigned_required_header_is_detected() {
         ),
     ];
     let parts = request("POST", "/", &fields);
-    let claim = Claim::read(&parts).unwrap().unwrap();
+    let claim = RequestSignature::read(&parts).unwrap().unwrap();
     assert_eq!(
         claim.unsigned(&parts.headers),
         Some("x-amz-invocation-type")
@@ -392,7 +392,7 @@ fn unsigned_required_header_is_detected() {
 fn incomplete_signature_names_missing_part() {
     let check = |value: &str, expected: &str| {
         let fields = [("x-amz-date", "20150830T123600Z"), ("authorization", value)];
-        let error = Claim::read(&request("GET", "/", &fields)).unwrap_err();
+        let error = RequestSignature::read(&request("GET", "/", &fields)).unwrap_err();
         assert!(error.to_string().contains(expected), "{value}: {error}");
     };
     check("AWS4-HMAC-SHA256", "expected Credential");
@@ -409,7 +409,7 @@ fn incomplete_signature_names_missing_part() {
         "Signature is not",
     );
     let parts = request("GET", "/", &[("authorization", "Bearer x")]);
-    assert_eq!(Claim::read(&parts), Ok(None));
+    assert_eq!(RequestSignature::read(&parts), Ok(None));
     let parts = request("GET", "/?X-Amz-Signature=00", &[]);
-    assert!(Claim::read(&parts).is_err());
+    assert!(RequestSignature::read(&parts).is_err());
 }

@@ -19,13 +19,13 @@ const AGREED: Duration = Duration::from_secs(60);
 
 /// A NATS cluster of three servers.
 #[derive(Debug)]
-pub struct Trio {
+pub struct NatsCluster {
     servers: Vec<Nats>,
     /// The addresses of the servers' monitoring endpoints.
     monitors: Vec<String>,
 }
 
-impl Trio {
+impl NatsCluster {
     /// Starts three servers that listen on `host`, and waits until they have a leader.
     ///
     /// # Panics

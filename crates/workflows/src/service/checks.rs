@@ -2,14 +2,14 @@
 //!
 //! Work that is lost here is brought back by the execution's timer, like any other.
 
-use actors::invoker::{Completed, Invoker, Request, StartGate};
+use actors::invoker::{CompletedInvocation, Invoker, Request, StartGate};
 use boxed_async::boxed_async;
 use futures_util::{StreamExt, stream};
 use protocol::{ExecutionId, Failure, Space};
 use queue::{Delivery, Origin};
 use tokio::sync::{Mutex, mpsc};
 
-use super::{Call, Workflows};
+use super::{FunctionCaller, Workflows};
 use crate::{Error, Head};
 
 const WAITING_MAX: usize = 1024;
@@ -39,8 +39,12 @@ impl CheckQueue {
 }
 
 #[boxed_async]
-impl Call for Invoker {
-    async fn call(&self, request: Request, gate: &dyn StartGate) -> Result<Completed, Failure> {
+impl FunctionCaller for Invoker {
+    async fn call(
+        &self,
+        request: Request,
+        gate: &dyn StartGate,
+    ) -> Result<CompletedInvocation, Failure> {
         let outcome = self.invoke_job(request, gate).await;
         outcome.map_err(|failed| failed.failure)
     }
@@ -51,7 +55,7 @@ impl Workflows {
     ///
     /// # Cancel safety
     /// Dropping the future cancels their invocations.
-    pub async fn run_checks(&self, functions: &dyn Call) {
+    pub async fn run_checks(&self, functions: &dyn FunctionCaller) {
         let mut receiver = self.checks.receiver.lock().await;
         let deliveries = stream::poll_fn(|context| receiver.poll_recv(context));
         let run = |delivery: Delivery| async move {

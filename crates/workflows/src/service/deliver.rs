@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 
 use actors::calls::Trigger;
-use actors::invoker::{Completed, Request, StartGate};
+use actors::invoker::{CompletedInvocation, Request, StartGate};
 use boxed_async::boxed_async;
 use config::store::Error as StoreError;
 use config::store::retry::OUTAGE_BACKOFF;
@@ -14,17 +14,17 @@ use protocol::time::duration_ms;
 use protocol::{
     Component, Effect, ErrorCode, ExecutionId, Failure, InvocationId, Space, lambda_error,
 };
-use queue::delivery::{is_capacity_refusal, is_retryable};
+use queue::delivery::{is_capacity_rejection, is_retryable};
 use queue::{Attempt, Completion, Delivery, DeliveryId, Origin};
 use sha2::{Digest, Sha256};
 use support::clock::now_ms;
 use tokio::time::Instant;
 
 use super::storage::Read;
-use super::{Ended, PAUSE_SUSPECTED, Workflows, new_secret};
+use super::{EndedWorkflow, PAUSE_SUSPECTED, Workflows, new_secret};
 use crate::head::{Caller, Invocation};
 use crate::state::{Answer, NewExecution};
-use crate::{Error, ErrorObject, Head, Notify, Outcome, State, Status};
+use crate::{CompletionOptions, Error, ErrorObject, Head, Outcome, State, Status};
 
 /// How long after its function's timeout an invocation counts as lost, if the queue has not repeated its delivery before.
 const LOST_AFTER: Duration = Duration::from_secs(30);
@@ -40,18 +40,22 @@ const FUNCTION_ERROR: &str = "x-amz-function-error";
 
 /// Calls functions for a delivery.
 #[boxed_async]
-pub trait Call: Send + Sync {
+pub trait FunctionCaller: Send + Sync {
     /// Runs a job within the limits of its function and its space, once the gate lets it start.
     ///
     /// # Errors
     /// Why it gave no answer.
-    async fn call(&self, request: Request, gate: &dyn StartGate) -> Result<Completed, Failure>;
+    async fn call(
+        &self,
+        request: Request,
+        gate: &dyn StartGate,
+    ) -> Result<CompletedInvocation, Failure>;
 }
 
 /// What a delivery does next.
 enum Work {
     Nothing,
-    RunEndHook(Box<Ended>),
+    RunEndHook(Box<EndedWorkflow>),
     /// Tells the workflow that waits for it of its end.
     Report(Caller),
     /// Starts the call at this position, unless it has failed already.
@@ -112,7 +116,7 @@ impl Workflows {
         &self,
         attempt: &Attempt<'_>,
         id: ExecutionId,
-        functions: &dyn Call,
+        functions: &dyn FunctionCaller,
     ) -> Result<Completion, Failure> {
         self.work_on(&attempt.leased.delivery, Some(attempt), id, functions)
             .await
@@ -123,7 +127,7 @@ impl Workflows {
         delivery: &Delivery,
         attempt: Option<&Attempt<'_>>,
         id: ExecutionId,
-        functions: &dyn Call,
+        functions: &dyn FunctionCaller,
     ) -> Result<Completion, Failure> {
         let run = Run {
             workflows: self,
@@ -182,7 +186,7 @@ impl Workflows {
 }
 
 impl Run<'_> {
-    async fn work(&self, functions: &dyn Call) -> Result<Completion, Error> {
+    async fn work(&self, functions: &dyn FunctionCaller) -> Result<Completion, Error> {
         let (workflows, space) = (self.workflows, self.key.0);
         let mut read = Read::First;
         let mut first = self.first_invocation().await;
@@ -256,7 +260,7 @@ impl Run<'_> {
         if let Some(caller) = head.caller.filter(|_| has_ended) {
             return Work::Report(caller);
         }
-        if let Some(ended) = Ended::pending(state) {
+        if let Some(ended) = EndedWorkflow::pending(state) {
             // The timer stays queued, so the index repeats it if the owner of the claim is lost.
             if !state.head.claim_end(&delivery, now_ms) {
                 return Work::Nothing;
@@ -288,7 +292,7 @@ impl Run<'_> {
                         operation,
                     }),
                     depth: head.depth + 1,
-                    notify: Notify::default(),
+                    notify: CompletionOptions::default(),
                 });
             return Work::StartCall(operation, new.map(Box::new));
         }
@@ -356,7 +360,11 @@ impl Run<'_> {
         }
     }
 
-    async fn invoke(&self, prepared: Prepared, functions: &dyn Call) -> Result<Completion, Error> {
+    async fn invoke(
+        &self,
+        prepared: Prepared,
+        functions: &dyn FunctionCaller,
+    ) -> Result<Completion, Error> {
         let gate = Gate {
             run: self,
             request_id: prepared.request.id.clone(),
@@ -371,7 +379,7 @@ impl Run<'_> {
         if let Err(failure) = &outcome
             && !gate.has_begun.load(Ordering::Acquire)
         {
-            if is_capacity_refusal(failure) {
+            if is_capacity_rejection(failure) {
                 return Err(failure.clone().into());
             }
             // An instance that does not start is an attempt as well.
@@ -549,7 +557,7 @@ fn trace_of(state: &State) -> TraceContext {
     TraceContext { chain, ..trace }
 }
 
-fn answer_of(completed: &Completed, is_durable: bool) -> Answer {
+fn answer_of(completed: &CompletedInvocation, is_durable: bool) -> Answer {
     let body = completed.reply.body.expect_whole();
     if completed.reply.headers.get(FUNCTION_ERROR).is_some() {
         return Answer::Crashed(error_of(body));
@@ -564,7 +572,7 @@ fn answer_of(completed: &Completed, is_durable: bool) -> Answer {
 fn answer_of_failure(failure: &Failure, id: &InvocationId) -> Answer {
     let is_lost = failure.effect == Effect::Interrupted && failure.component != Component::Function;
     let interrupted = || ErrorObject::new("Invocation.Interrupted", &failure.message);
-    if is_capacity_refusal(failure) {
+    if is_capacity_rejection(failure) {
         return Answer::Refused(interrupted());
     }
     if is_lost && failure.code != ErrorCode::DeadlineExceeded {

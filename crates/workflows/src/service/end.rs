@@ -26,12 +26,12 @@ pub trait EndHook: Send + Sync + fmt::Debug + 'static {
     ///
     /// # Errors
     /// It is repeated then.
-    async fn run(&self, ended: Ended) -> Result<Vec<QueuedNotification>, Failure>;
+    async fn run(&self, ended: EndedWorkflow) -> Result<Vec<QueuedNotification>, Failure>;
 }
 
 /// An end of a workflow.
 #[derive(Debug)]
-pub struct Ended {
+pub struct EndedWorkflow {
     /// The workflow.
     pub head: Head,
     /// Its number among the ends of this workflow that needed the hook, from 1. A repetition of the hook has the same.
@@ -44,7 +44,7 @@ pub struct Ended {
     pub trace: TraceContext,
 }
 
-impl Ended {
+impl EndedWorkflow {
     /// The end that waits for the hook.
     pub(super) fn pending(state: &State) -> Option<Self> {
         let number = state.head.pending_end()?;
@@ -75,7 +75,7 @@ impl Workflows {
         state.schedule(now_ms);
     }
 
-    pub(super) async fn run_end_hook(&self, ended: Ended) -> Result<(), Error> {
+    pub(super) async fn run_end_hook(&self, ended: EndedWorkflow) -> Result<(), Error> {
         let (space, id, number) = (ended.head.space.clone(), ended.head.id, ended.number);
         let told = self.call_hook(ended).await?;
         let settled = self.change((&space, id), Read::IfNeeded, |state, _| {
@@ -93,7 +93,8 @@ impl Workflows {
     ) -> Result<(), Error> {
         let (before, revision) = self.versioned_head(space, id).await?;
         let mut state = State::without_history(before.clone());
-        let Some(mut ended) = Ended::pending(&state).filter(|_| before.status == Status::Stopped)
+        let Some(mut ended) =
+            EndedWorkflow::pending(&state).filter(|_| before.status == Status::Stopped)
         else {
             return Err(unreadable);
         };
@@ -124,7 +125,7 @@ impl Workflows {
             .is_ok()
     }
 
-    async fn call_hook(&self, ended: Ended) -> Result<Vec<QueuedNotification>, Failure> {
+    async fn call_hook(&self, ended: EndedWorkflow) -> Result<Vec<QueuedNotification>, Failure> {
         let hook = self.end_hook.get().and_then(Weak::upgrade);
         let hook = hook.ok_or_else(|| {
             Failure::new(

@@ -20,7 +20,7 @@ use crate::event::Target;
 use crate::head::Invocation;
 use crate::state::{Answer, NewExecution, Rules};
 use crate::summary::Summary;
-use crate::{Checkpoint, ErrorObject, Head, Notify, Outcome, State};
+use crate::{Checkpoint, CompletionOptions, ErrorObject, Head, Outcome, State};
 
 /// The steps of a failed workflow. The last one fails.
 const STEPS: usize = 10;
@@ -32,7 +32,7 @@ const SAMPLES_MAX: u64 = 100;
 
 /// The ended workflows of a space that has no others. The succeeded ones are summaries, and the failed ones have their history.
 #[derive(Debug, Clone)]
-pub struct Fill {
+pub struct WorkflowFixture {
     /// Their space.
     pub space: Space,
     /// Their function.
@@ -45,9 +45,9 @@ pub struct Fill {
     pub span: Duration,
 }
 
-/// A workflow of a [`Fill`].
+/// A workflow of a [`WorkflowFixture`].
 #[derive(Debug, Clone, Serialize)]
-pub struct FillSample {
+pub struct FixtureSample {
     /// Its id.
     pub id: ExecutionId,
     /// Its name, which is as long as a UUID.
@@ -56,9 +56,9 @@ pub struct FillSample {
     pub input: String,
 }
 
-impl Fill {
+impl WorkflowFixture {
     /// The writes of the workflows with their indexes and the usage of the space, and evenly spread samples.
-    pub fn writes(&self) -> (Vec<Write>, Vec<FillSample>) {
+    pub fn writes(&self) -> (Vec<Write>, Vec<FixtureSample>) {
         let span_ms = duration_ms(self.span);
         let (first_ms, steps) = (now_ms() - span_ms, checkpoints());
         let success = Answer::Succeeded(Outcome::result(Some(RESULT.into())));
@@ -95,7 +95,7 @@ impl Fill {
     /// Runs a workflow in one invocation. Returns its last head, and the writes of its log.
     fn run(
         &self,
-        workflow: &FillSample,
+        workflow: &FixtureSample,
         at_ms: u64,
         steps: &[Checkpoint],
         answer: Answer,
@@ -128,7 +128,7 @@ impl Fill {
         (state.head, log)
     }
 
-    fn new_execution(&self, workflow: &FillSample) -> NewExecution {
+    fn new_execution(&self, workflow: &FixtureSample) -> NewExecution {
         NewExecution {
             space: self.space.clone(),
             target: Target {
@@ -145,14 +145,14 @@ impl Fill {
             not_before_ms: 0,
             caller: None,
             depth: 0,
-            notify: Notify::default(),
+            notify: CompletionOptions::default(),
         }
     }
 }
 
-fn identify(number: u64, at_ms: u64) -> FillSample {
+fn identify(number: u64, at_ms: u64) -> FixtureSample {
     let name = format!("order-{number:030}");
-    FillSample {
+    FixtureSample {
         id: ExecutionId::at(UNIX_EPOCH + Duration::from_millis(at_ms)),
         input: format!(r#"{{"id":"{name}"}}"#),
         name,

@@ -9,10 +9,10 @@ use tokio::time::Instant;
 
 use super::start::resolve_call;
 use super::storage::Read;
-use super::{Ended, Workflows};
+use super::{EndedWorkflow, Workflows};
 use crate::head::Caller;
 use crate::resumption::{Code, Resumption};
-use crate::{Error, ErrorObject, Head, Outcome, Refusal, Status};
+use crate::{Error, ErrorObject, Head, Outcome, Status, TransitionError};
 
 /// How long a request waits for the trial of a move, which goes on without it.
 const TRIAL_WAIT: Duration = Duration::from_secs(20);
@@ -25,7 +25,7 @@ impl Workflows {
     /// Resumes a failed or timed-out workflow, or moves a workflow to the live code. It is still moving if the trial takes long.
     ///
     /// # Errors
-    /// [`Refusal::NotResumable`] and [`Refusal::Ended`] leave it as it was; [`Error::NotFound`], [`Error::Full`], or the store's.
+    /// [`TransitionError::NotResumable`] and [`TransitionError::Ended`] leave it as it was; [`Error::NotFound`], [`Error::Full`], or the store's.
     pub async fn resume(
         &self,
         space: &Space,
@@ -51,7 +51,7 @@ impl Workflows {
             head = self.head(space, id).await?;
         }
         match head.trial_error.take() {
-            Some(why) => Err(Refusal::NotResumable(why).into()),
+            Some(why) => Err(TransitionError::NotResumable(why).into()),
             None => Ok(head),
         }
     }
@@ -118,11 +118,11 @@ impl Workflows {
         // While its function is paused, no delivery records its timeout or runs its end hook.
         let advanced = self.change((space, id), Read::First, |state, _| Ok(state.head.clone()));
         let head = advanced.await?;
-        if let Some(ended) = self.read(space, id, Ended::pending).await? {
+        if let Some(ended) = self.read(space, id, EndedWorkflow::pending).await? {
             Box::pin(self.run_end_hook(ended)).await?;
         }
         if matches!(head.status, Status::Succeeded | Status::Stopped) {
-            return Err(Refusal::Ended(head.status).into());
+            return Err(TransitionError::Ended(head.status).into());
         }
         let mut resumption = Resumption {
             force: options.force,
@@ -158,9 +158,9 @@ impl Workflows {
             let Some(id) = called.pop() else { break };
             match self.prepare_resumption((space, id), options).await {
                 Ok((_, further)) => called.extend(further),
-                Err(Error::Refused(Refusal::NotResumable(why))) => {
+                Err(Error::Refused(TransitionError::NotResumable(why))) => {
                     let why = format!("in the called workflow {id}, {why}");
-                    return Err(Refusal::NotResumable(why).into());
+                    return Err(TransitionError::NotResumable(why).into());
                 }
                 // Somebody has resumed it meanwhile.
                 Err(Error::Refused(_)) => {}
@@ -193,13 +193,13 @@ impl Workflows {
             let why = format!(
                 "the code of {id} that it ran is gone: latest (--latest) moves it to the live code"
             );
-            return Err(Refusal::NotResumable(why).into());
+            return Err(TransitionError::NotResumable(why).into());
         }
         let live = resolve_call(&registry, space, None, id.as_str());
-        let live = live.map_err(Refusal::NotResumable)?;
-        let durable = live
-            .durable
-            .ok_or_else(|| Refusal::NotResumable(format!("function {id} is not durable")))?;
+        let live = live.map_err(TransitionError::NotResumable)?;
+        let durable = live.durable.ok_or_else(|| {
+            TransitionError::NotResumable(format!("function {id} is not durable"))
+        })?;
         Ok(Some(Code {
             version: live.version,
             release: registry.release_running(space, id, live.version, None),

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use actors::invoker::{Completed, Request, WorkflowRunner};
+use actors::invoker::{CompletedInvocation, Request, WorkflowRunner};
 use boxed_async::boxed_async;
 use bytes::Bytes;
 use catalog::Registry;
@@ -25,7 +25,7 @@ use super::{Workflows, keys, new_secret};
 use crate::event::{CallRetry, Target};
 use crate::state::NewExecution;
 use crate::update::EXECUTION_PAYLOAD_BYTES_MAX;
-use crate::{Error, Head, Notify, Outcome, Refusal, State, Status};
+use crate::{CompletionOptions, Error, Head, Outcome, State, Status, TransitionError};
 
 /// How long a synchronous caller waits, as on AWS.
 const WAIT_MAX: Duration = Duration::from_secs(900);
@@ -35,13 +35,13 @@ const POLL_BACKOFF: Backoff = Backoff::capped(Duration::from_millis(50), Duratio
 
 /// The options of a start.
 #[derive(Debug, Clone, Default)]
-pub struct Start {
+pub struct StartOptions {
     /// The name, which makes the start idempotent.
     pub name: Option<String>,
     /// When the function is invoked at the earliest.
     pub not_before: Option<SystemTime>,
     /// Who is notified of its end.
-    pub notify: Notify,
+    pub notify: CompletionOptions,
 }
 
 impl Workflows {
@@ -49,7 +49,7 @@ impl Workflows {
     ///
     /// # Errors
     /// [`Error::NameTaken`], [`Error::Full`], or when the payload or the function is not valid.
-    pub async fn start(&self, request: &Request, start: Start) -> Result<Head, Error> {
+    pub async fn start(&self, request: &Request, start: StartOptions) -> Result<Head, Error> {
         if start.notify.callback.is_some() {
             let supported = self
                 .args
@@ -75,7 +75,7 @@ impl Workflows {
         &self,
         id: ExecutionId,
         request: &Request,
-        start: Start,
+        start: StartOptions,
         removal: Transaction,
     ) -> Result<Head, Error> {
         let name = start.name.clone();
@@ -100,7 +100,7 @@ impl Workflows {
         &self,
         caller: Option<&Chain>,
         request: &Request,
-        start: Start,
+        start: StartOptions,
     ) -> Result<NewExecution, Error> {
         let registry = self.registry()?;
         let qualifier = request
@@ -127,7 +127,7 @@ impl Workflows {
         &self,
         caller: Option<&Chain>,
         request: &Request,
-        start: Start,
+        start: StartOptions,
     ) -> Result<Head, Error> {
         let (space, function_id) = (&request.space, &request.function_id);
         let new = self.new_execution(caller, request, start)?;
@@ -251,8 +251,8 @@ impl Workflows {
     }
 
     /// The answer of a call that this node has given in place of the function.
-    pub fn completed(&self, body: Bytes) -> Completed {
-        Completed {
+    pub fn completed(&self, body: Bytes) -> CompletedInvocation {
+        CompletedInvocation {
             reply: Reply {
                 status: 200,
                 content_type: Some("application/json".to_owned()),
@@ -270,9 +270,12 @@ impl Workflows {
 
 #[boxed_async]
 impl WorkflowRunner for Workflows {
-    async fn run(&self, request: Request) -> Result<Completed, Failure> {
+    async fn run(&self, request: Request) -> Result<CompletedInvocation, Failure> {
         let caller = request.trace.chain.as_deref();
-        let id = self.start_for(caller, &request, Start::default()).await?.id;
+        let id = self
+            .start_for(caller, &request, StartOptions::default())
+            .await?
+            .id;
         let (head, outcome) = self
             .wait(&request.space, id)
             .await
@@ -406,7 +409,7 @@ fn read_input(payload: &Bytes, function: &Function) -> Result<Arc<str>, Error> {
         .into());
     }
     let text = std::str::from_utf8(payload).map_err(|error| {
-        Refusal::Invalid(format!(
+        TransitionError::Invalid(format!(
             "the payload is no text, expected JSON in UTF-8: {error}"
         ))
     })?;

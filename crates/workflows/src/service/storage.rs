@@ -15,7 +15,7 @@ use super::{Workflows, keys};
 use crate::event::Event;
 use crate::head::Log;
 use crate::summary::Summary;
-use crate::{Error, Head, Refusal, State, Status};
+use crate::{Error, Head, State, Status, TransitionError};
 
 /// Larger entries of the log go to the archives.
 const INLINE_BYTES_MAX: usize = 64 << 10;
@@ -76,7 +76,7 @@ impl Workflows {
         &self,
         (space, id): (&Space, ExecutionId),
         read: Read,
-        mut decide: impl FnMut(&mut State, u64) -> Result<T, Refusal>,
+        mut decide: impl FnMut(&mut State, u64) -> Result<T, TransitionError>,
     ) -> Result<T, Error> {
         let slot = self.cache.slot(space, id);
         let mut cached = slot.loaded.lock().await;
@@ -247,7 +247,7 @@ impl Workflows {
         more: Transaction,
     ) -> Result<Revision, Error> {
         if state.head.is_reduced() {
-            return Err(Refusal::Ended(state.head.status).into());
+            return Err(TransitionError::Ended(state.head.status).into());
         }
         let bytes_before = before.map_or(0, |(head, _)| head.stored_bytes());
         let log_writes = self

@@ -1,4 +1,4 @@
-use actors::invoker::{Completed, Request, StartGate};
+use actors::invoker::{CompletedInvocation, Request, StartGate};
 use boxed_async::boxed_async;
 use catalog::testing::TestCatalog;
 use config::store::{FaultyStore, MemoryStore, Transaction, Write};
@@ -90,9 +90,9 @@ impl Node {
             trace: TraceContext::default(),
             begun: None,
         };
-        let start = Start {
+        let start = StartOptions {
             name: name.map(str::to_owned),
-            ..Start::default()
+            ..StartOptions::default()
         };
         self.workflows.start(&request, start).await
     }
@@ -102,7 +102,7 @@ impl Node {
         self.work_with(self).await;
     }
 
-    async fn work_with(&self, functions: &dyn Call) {
+    async fn work_with(&self, functions: &dyn FunctionCaller) {
         while let [leased] = &self
             .queue
             .lease(Permits { free: 1, total: 1 })
@@ -139,8 +139,12 @@ impl Node {
 
 /// `plain` echoes. `f` starts the operation that its input describes, and returns the result of that.
 #[boxed_async]
-impl Call for Node {
-    async fn call(&self, request: Request, gate: &dyn StartGate) -> Result<Completed, Failure> {
+impl FunctionCaller for Node {
+    async fn call(
+        &self,
+        request: Request,
+        gate: &dyn StartGate,
+    ) -> Result<CompletedInvocation, Failure> {
         gate.start().await?;
         if request.function_id.as_str() == "plain" {
             return Ok(self.workflows.completed(request.payload));
@@ -167,7 +171,10 @@ impl Call for Node {
                 .workflows
                 .checkpoint(key, Some(&"plain".parse().unwrap()), &checkpoint)
                 .await;
-            assert!(matches!(foreign, Err(Error::Refused(Refusal::StaleToken))));
+            assert!(matches!(
+                foreign,
+                Err(Error::Refused(TransitionError::StaleToken))
+            ));
             self.workflows
                 .checkpoint(key, Some(&request.function_id), &checkpoint)
                 .await?;

@@ -8,7 +8,7 @@ use subtle::ConstantTimeEq;
 use super::{State, after};
 use crate::event::Options;
 use crate::update::{PAYLOAD_BYTES_MAX, check_size};
-use crate::{ErrorObject, Outcome, Refusal, Status};
+use crate::{ErrorObject, Outcome, Status, TransitionError};
 
 /// What is sent to a callback.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,9 +26,9 @@ impl CallbackAction {
     ///
     /// # Errors
     /// When the body is no text.
-    pub fn succeed(body: &[u8]) -> Result<Self, Refusal> {
+    pub fn succeed(body: &[u8]) -> Result<Self, TransitionError> {
         let text = std::str::from_utf8(body).map_err(|error| {
-            Refusal::Invalid(format!("the result is no text, expected UTF-8: {error}"))
+            TransitionError::Invalid(format!("the result is no text, expected UTF-8: {error}"))
         })?;
         Ok(Self::Succeed(Outcome::result(
             (!text.is_empty()).then(|| text.into()),
@@ -39,7 +39,7 @@ impl CallbackAction {
     ///
     /// # Errors
     /// When the body is no error object.
-    pub fn fail(body: &[u8]) -> Result<Self, Refusal> {
+    pub fn fail(body: &[u8]) -> Result<Self, TransitionError> {
         Ok(Self::Fail(Outcome::error(ErrorObject::parse(body)?)))
     }
 }
@@ -51,11 +51,13 @@ impl State {
         id: &str,
         action: &CallbackAction,
         now_ms: u64,
-    ) -> Result<(), Refusal> {
-        let position = self.find_callback(id).ok_or(Refusal::UnknownCallback)?;
+    ) -> Result<(), TransitionError> {
+        let position = self
+            .find_callback(id)
+            .ok_or(TransitionError::UnknownCallback)?;
         let operation = &self.operations[position];
         let is_open = !operation.status.is_end() && self.head.status == Status::Running;
-        let closed = Refusal::CallbackEnded(match operation.status {
+        let closed = TransitionError::CallbackEnded(match operation.status {
             OperationStatus::Succeeded => "it has a result already",
             OperationStatus::Failed => "it has an error already",
             OperationStatus::TimedOut => "it has timed out",
@@ -74,7 +76,8 @@ impl State {
                 return Ok(());
             }
         };
-        check_size("the result", outcome.bytes(), PAYLOAD_BYTES_MAX).map_err(Refusal::Invalid)?;
+        check_size("the result", outcome.bytes(), PAYLOAD_BYTES_MAX)
+            .map_err(TransitionError::Invalid)?;
         if is_open {
             self.complete(position, status, outcome.clone(), now_ms);
         } else if (operation.status, &operation.outcome) != (status, outcome) {

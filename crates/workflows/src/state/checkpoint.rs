@@ -9,7 +9,7 @@ use super::{Rules, State};
 use crate::event::{CallOptions, EventKind, Identity, Options, Target};
 use crate::head::Invocation;
 use crate::update::{Action, Update, invalid_update};
-use crate::{Checkpoint, ErrorObject, Outcome, Refusal, Status};
+use crate::{Checkpoint, ErrorObject, Outcome, Status, TransitionError};
 
 /// How many workflows may wait for each other in a row. This ends a recursion before it has used its space's quota.
 const CALL_DEPTH_MAX: u32 = 100;
@@ -31,7 +31,7 @@ impl State {
         resolve: &dyn Fn(&str) -> Result<Target, String>,
         rules: Rules,
         now_ms: u64,
-    ) -> Result<Acknowledged, Refusal> {
+    ) -> Result<Acknowledged, TransitionError> {
         let sent = &checkpoint.checkpoint_token;
         if let Some(repeated) = self.repeat(checkpoint) {
             return Ok(repeated);
@@ -54,7 +54,8 @@ impl State {
             applied.map_err(|why| invalid_update(index, &why))?;
         }
         if self.head.status == Status::Running && !checkpoint.updates.is_empty() {
-            self.check_history(rules).map_err(Refusal::Invalid)?;
+            self.check_history(rules)
+                .map_err(TransitionError::Invalid)?;
             (self.head.failures, self.head.error) = (0, None);
         }
         if of_trial.is_none() {
@@ -65,10 +66,10 @@ impl State {
     }
 
     /// Checks that a token is the next one of the invocation that runs.
-    pub(crate) fn check_token(&self, token: &str) -> Result<(), Refusal> {
+    pub(crate) fn check_token(&self, token: &str) -> Result<(), TransitionError> {
         match &self.head.invocation {
             Some(invocation) if is_token(invocation, invocation.checkpoints, token) => Ok(()),
-            _ => Err(Refusal::StaleToken),
+            _ => Err(TransitionError::StaleToken),
         }
     }
 

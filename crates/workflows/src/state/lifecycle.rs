@@ -13,7 +13,7 @@ use crate::ending::Ending;
 use crate::event::{CallOptions, EventKind, Options, Target};
 use crate::head::{Caller, HORIZON_MS, Log, Timer};
 use crate::update::{PAYLOAD_BYTES_MAX, check_size};
-use crate::{ErrorObject, Head, Notify, Outcome, Refusal, Status};
+use crate::{CompletionOptions, ErrorObject, Head, Outcome, Status, TransitionError};
 
 /// How long a call waits for the invocation that made it to return. Most return at once, and need not be invoked twice then.
 const CALL_DELAY_MS: u64 = 500;
@@ -33,7 +33,7 @@ pub(crate) struct NewExecution {
     pub(crate) not_before_ms: u64,
     pub(crate) caller: Option<Caller>,
     pub(crate) depth: u32,
-    pub(crate) notify: Notify,
+    pub(crate) notify: CompletionOptions,
 }
 
 impl State {
@@ -158,13 +158,14 @@ impl State {
     }
 
     /// Stops it. A running invocation goes on until its next checkpoint.
-    pub(crate) fn stop(&mut self, error: ErrorObject, now_ms: u64) -> Result<(), Refusal> {
+    pub(crate) fn stop(&mut self, error: ErrorObject, now_ms: u64) -> Result<(), TransitionError> {
         let outcome = Outcome::error(error);
-        check_size("the error", outcome.bytes(), PAYLOAD_BYTES_MAX).map_err(Refusal::Invalid)?;
+        check_size("the error", outcome.bytes(), PAYLOAD_BYTES_MAX)
+            .map_err(TransitionError::Invalid)?;
         match self.head.status {
             Status::Running => self.end(Status::Stopped, outcome, now_ms),
             Status::Stopped => {}
-            status => return Err(Refusal::Ended(status)),
+            status => return Err(TransitionError::Ended(status)),
         }
         Ok(())
     }

@@ -11,7 +11,7 @@ use super::{Answer, Rules, State, after};
 use crate::event::{EventKind, Options};
 use crate::head::Invocation;
 use crate::resumption::{Code, Resumption, Trial};
-use crate::{ErrorObject, Outcome, Refusal, Status};
+use crate::{ErrorObject, Outcome, Status, TransitionError};
 
 /// How long a trial is told to wait for a step that is held back. No invocation lasts as long.
 const HOLD_SECONDS: u32 = 3600;
@@ -25,7 +25,7 @@ impl State {
         &self,
         resumption: &Resumption,
         rules: Rules,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), TransitionError> {
         let why = match self.head.status {
             _ if self.head.durable.is_none() => "it is a call: resume its workflow".to_owned(),
             Status::Running if resumption.code.is_some() => return Ok(()),
@@ -34,12 +34,16 @@ impl State {
                 let risks = self.risks(&self.rewind_for(resumption));
                 match risks.filter(|_| !resumption.force) {
                     Some(risks) => format!("{risks}; check that, and repeat with force (--force)"),
-                    None => return self.check_history(rules).map_err(Refusal::NotResumable),
+                    None => {
+                        return self
+                            .check_history(rules)
+                            .map_err(TransitionError::NotResumable);
+                    }
                 }
             }
-            status => return Err(Refusal::Ended(status)),
+            status => return Err(TransitionError::Ended(status)),
         };
-        Err(Refusal::NotResumable(why))
+        Err(TransitionError::NotResumable(why))
     }
 
     /// Resumes it, or requests the trial of a move. A second request for the same move changes nothing.
@@ -48,8 +52,8 @@ impl State {
         resumption: &Resumption,
         rules: Rules,
         now_ms: u64,
-    ) -> Result<(), Refusal> {
-        let refuse = |why: &str| Err(Refusal::NotResumable(why.to_owned()));
+    ) -> Result<(), TransitionError> {
+        let refuse = |why: &str| Err(TransitionError::NotResumable(why.to_owned()));
         match &self.head.trial {
             Some(trial) if trial.resumption == *resumption => return Ok(()),
             Some(_) => return refuse("it is moving to other code"),

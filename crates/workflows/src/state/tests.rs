@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::*;
 use crate::event::{CallRetry, Target};
 use crate::head::Invocation;
-use crate::{Checkpoint, ErrorObject, Notify, Refusal, Status};
+use crate::{Checkpoint, CompletionOptions, ErrorObject, Status, TransitionError};
 
 mod resume;
 
@@ -68,7 +68,7 @@ impl Machine {
             not_before_ms: 0,
             caller: None,
             depth: 0,
-            notify: Notify::default(),
+            notify: CompletionOptions::default(),
         };
         let (mut state, now_ms) = (State::new(new, "n1", "secret".into(), 1000), 1000);
         state.schedule(now_ms);
@@ -83,8 +83,8 @@ impl Machine {
 
     fn change<T>(
         &mut self,
-        decide: impl FnOnce(&mut State, u64) -> Result<T, Refusal>,
-    ) -> Result<T, Refusal> {
+        decide: impl FnOnce(&mut State, u64) -> Result<T, TransitionError>,
+    ) -> Result<T, TransitionError> {
         let before = self.state.clone();
         self.state.advance(RULES, self.now_ms);
         let decided = decide(&mut self.state, self.now_ms);
@@ -139,18 +139,22 @@ impl Machine {
         token: &str,
         client_token: Option<&str>,
         updates: &[Value],
-    ) -> Result<Acknowledged, Refusal> {
+    ) -> Result<Acknowledged, TransitionError> {
         let body =
             json!({"CheckpointToken": token, "ClientToken": client_token, "Updates": updates});
         let checkpoint = Checkpoint::parse(body.to_string().as_bytes())?;
         self.change(|state, now_ms| state.checkpoint(&checkpoint, &|_| Ok(target()), RULES, now_ms))
     }
 
-    fn checkpoint(&mut self, updates: &[Value]) -> Result<Acknowledged, Refusal> {
+    fn checkpoint(&mut self, updates: &[Value]) -> Result<Acknowledged, TransitionError> {
         self.send(&self.token(), None, updates)
     }
 
-    fn callback(&mut self, position: usize, action: &CallbackAction) -> Result<(), Refusal> {
+    fn callback(
+        &mut self,
+        position: usize,
+        action: &CallbackAction,
+    ) -> Result<(), TransitionError> {
         let id = self.state.callback_id(position);
         self.change(|state, now_ms| state.callback(&id, action, now_ms))
     }
@@ -168,9 +172,12 @@ fn repeated_checkpoint_gets_the_same_answer_and_a_used_token_none() {
     assert_eq!(machine.send(&token, Some("c1"), &updates), Ok(first));
     assert_eq!(
         machine.send(&token, Some("c2"), &[]),
-        Err(Refusal::StaleToken)
+        Err(TransitionError::StaleToken)
     );
-    assert_eq!(machine.send(&token, None, &[]), Err(Refusal::StaleToken));
+    assert_eq!(
+        machine.send(&token, None, &[]),
+        Err(TransitionError::StaleToken)
+    );
 }
 
 #[test]
@@ -270,7 +277,7 @@ fn heartbeats_extend_a_callback_up_to_its_timeout() {
         let late = CallbackAction::succeed(b"1").unwrap();
         assert_eq!(
             machine.callback(1, &late),
-            Err(Refusal::CallbackEnded("it has timed out"))
+            Err(TransitionError::CallbackEnded("it has timed out"))
         );
     }
 }
@@ -377,7 +384,7 @@ impl Machine {
                     None,
                     &[update("z", "STEP", "SUCCEED")],
                 );
-                assert_eq!(sent, Err(Refusal::StaleToken));
+                assert_eq!(sent, Err(TransitionError::StaleToken));
             }
             Command::Stale(_) => {}
             Command::Finish(answer) => self.finish(answer),

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use actors::view::View;
+use actors::view::NodeView;
 use cluster::Membership;
 use config::{Settings, Store};
 use queue::Queue;
@@ -27,7 +27,7 @@ pub(super) async fn report_delivery_problems(queue: Arc<dyn Queue>, membership: 
 }
 
 /// Copies what the node tells its peers about its processors to the metrics, until the future is dropped.
-pub(super) async fn report_processors(view: View) {
+pub(super) async fn report_processors(view: NodeView) {
     let total = metrics::gauge!("hearth_processors");
     let pressure = metrics::gauge!("hearth_processor_pressure");
     loop {

@@ -6,7 +6,7 @@ use serde_json::json;
 
 use super::answer::read_members;
 use super::fields::{self, MultiMap, last_values};
-use super::{Answer, Malformed, Request};
+use super::{Answer, MalformedResponse, Request};
 
 /// There are no target groups, but frameworks recognise the format by this member.
 const TARGET_GROUP: &str = "targetgroup/hearth/0000000000000000";
@@ -35,11 +35,11 @@ pub(super) fn encode(request: &Request<'_>, is_multi_value: bool) -> Bytes {
 }
 
 /// Reads the answer of a function. Its headers are in the same member as those of the request.
-pub(super) fn decode(answer: &[u8], is_multi_value: bool) -> Result<Answer, Malformed> {
+pub(super) fn decode(answer: &[u8], is_multi_value: bool) -> Result<Answer, MalformedResponse> {
     let mut members = read_members(answer)?;
     if !members.contains_key("statusCode") {
         let why = "statusCode is missing, expected a number from 200 to 999";
-        return Err(Malformed(why.to_owned()));
+        return Err(MalformedResponse(why.to_owned()));
     }
     let headers = match is_multi_value {
         true => "multiValueHeaders",

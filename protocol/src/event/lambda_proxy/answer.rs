@@ -21,7 +21,7 @@ pub struct Answer {
 /// An answer that is not a response object: which member is wrong, and what was expected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("HTTP response object malformed: {0}")]
-pub struct Malformed(pub(super) String);
+pub struct MalformedResponse(pub(super) String);
 
 /// The members of a JSON object, each as JSON.
 pub(super) type Members<'a> = BTreeMap<String, &'a RawValue>;
@@ -35,14 +35,14 @@ impl Answer {
     ///
     /// # Errors
     /// When it is not a JSON object, or a member is invalid.
-    pub fn read(json: &[u8]) -> Result<Self, Malformed> {
+    pub fn read(json: &[u8]) -> Result<Self, MalformedResponse> {
         let members: Option<Members<'_>> = serde_json::from_slice(json)
-            .map_err(|_| Malformed("the answer is not a JSON object".to_owned()))?;
+            .map_err(|_| MalformedResponse("the answer is not a JSON object".to_owned()))?;
         Self::of_members(members.unwrap_or_default())
     }
 
     /// Reads the members of a response object.
-    pub(super) fn of_members(members: Members<'_>) -> Result<Self, Malformed> {
+    pub(super) fn of_members(members: Members<'_>) -> Result<Self, MalformedResponse> {
         let members: BTreeMap<_, _> = members
             .into_iter()
             .map(|(name, value)| (name.to_ascii_lowercase(), value))
@@ -89,12 +89,12 @@ impl Answer {
 }
 
 /// Reads an answer that must be a JSON object.
-pub(super) fn read_members(json: &[u8]) -> Result<Members<'_>, Malformed> {
+pub(super) fn read_members(json: &[u8]) -> Result<Members<'_>, MalformedResponse> {
     serde_json::from_slice(json)
-        .map_err(|_| Malformed("the answer is not a JSON object".to_owned()))
+        .map_err(|_| MalformedResponse("the answer is not a JSON object".to_owned()))
 }
 
-fn status(value: Option<&RawValue>) -> Result<u16, Malformed> {
+fn status(value: Option<&RawValue>) -> Result<u16, MalformedResponse> {
     let wrong = |value: &RawValue| malformed("statusCode", value, "a number from 200 to 999");
     let Some(value) = value else {
         return Ok(200);
@@ -111,7 +111,10 @@ fn status(value: Option<&RawValue>) -> Result<u16, Malformed> {
 }
 
 /// Decodes the body. An object or a list becomes its JSON text.
-fn body(value: Option<&RawValue>, is_base64: Option<&RawValue>) -> Result<Bytes, Malformed> {
+fn body(
+    value: Option<&RawValue>,
+    is_base64: Option<&RawValue>,
+) -> Result<Bytes, MalformedResponse> {
     let is_base64 = match is_base64.map(|value| (value, text(value))) {
         None | Some((_, Some(None))) => false,
         Some((value, flag)) => match flag.flatten().as_deref() {
@@ -138,7 +141,10 @@ fn body(value: Option<&RawValue>, is_base64: Option<&RawValue>) -> Result<Bytes,
     }
 }
 
-fn read_headers(field: &str, value: Option<&RawValue>) -> Result<Vec<(String, String)>, Malformed> {
+fn read_headers(
+    field: &str,
+    value: Option<&RawValue>,
+) -> Result<Vec<(String, String)>, MalformedResponse> {
     let Some(value) = value else {
         return Ok(Vec::new());
     };
@@ -154,7 +160,7 @@ fn read_headers(field: &str, value: Option<&RawValue>) -> Result<Vec<(String, St
 }
 
 /// Reads a string or a list of strings; null is an empty list.
-fn values(field: &str, value: Option<&RawValue>) -> Result<Vec<String>, Malformed> {
+fn values(field: &str, value: Option<&RawValue>) -> Result<Vec<String>, MalformedResponse> {
     let Some(value) = value else {
         return Ok(Vec::new());
     };
@@ -178,10 +184,10 @@ fn text(value: &RawValue) -> Option<Option<String>> {
     }
 }
 
-fn malformed(field: &str, value: &RawValue, expected: &str) -> Malformed {
+fn malformed(field: &str, value: &RawValue, expected: &str) -> MalformedResponse {
     let json = value.get();
     let shown: String = json.chars().take(SHOWN_CHARS_MAX).collect();
-    Malformed(format!("{field} is {shown}, expected {expected}"))
+    MalformedResponse(format!("{field} is {shown}, expected {expected}"))
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use sha2::{Digest, Sha256};
 
 use super::answer::read_members;
 use super::fields::{self, MultiMap, last_values};
-use super::{Answer, Malformed, Request};
+use super::{Answer, MalformedResponse, Request};
 
 /// The members of a response object.
 const MEMBERS: [&str; 5] = [
@@ -67,13 +67,13 @@ pub(super) fn encode(request: &Request<'_>) -> Bytes {
 }
 
 /// Reads the answer of a function. No response is inferred from other JSON.
-pub(super) fn decode(answer: &[u8]) -> Result<Answer, Malformed> {
+pub(super) fn decode(answer: &[u8]) -> Result<Answer, MalformedResponse> {
     let mut members = read_members(answer)?;
     let is_known = |name: &String| MEMBERS.contains(&name.as_str());
     if !members.contains_key("statusCode")
         && let Some(name) = members.keys().find(|name| !is_known(name))
     {
-        return Err(Malformed(format!(
+        return Err(MalformedResponse(format!(
             "the answer has \"{name:.64}\" and no statusCode, expected a response object"
         )));
     }

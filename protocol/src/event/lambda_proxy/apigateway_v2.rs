@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use super::answer::Members;
 use super::fields::{self, common_log_time, route_path};
-use super::{Answer, DEFAULT, HeadReader, Malformed, Request};
+use super::{Answer, DEFAULT, HeadReader, MalformedResponse, Request};
 use crate::event::payload::is_json;
 
 /// The account of a request that is not signed.
@@ -126,7 +126,10 @@ pub(super) fn encode(request: &Request<'_>) -> Bytes {
 ///
 /// # Errors
 /// When it has a `statusCode` but is not a valid response object.
-pub(super) fn decode(answer: &Bytes, content_type: Option<&str>) -> Result<Answer, Malformed> {
+pub(super) fn decode(
+    answer: &Bytes,
+    content_type: Option<&str>,
+) -> Result<Answer, MalformedResponse> {
     decode_with_default(answer, content_type, DEFAULT_TYPE)
 }
 
@@ -134,7 +137,10 @@ pub(super) fn decode(answer: &Bytes, content_type: Option<&str>) -> Result<Answe
 ///
 /// # Errors
 /// When it has a `statusCode` but is not a valid response object.
-pub fn decode_url_answer(answer: &Bytes, content_type: Option<&str>) -> Result<Answer, Malformed> {
+pub fn decode_url_answer(
+    answer: &Bytes,
+    content_type: Option<&str>,
+) -> Result<Answer, MalformedResponse> {
     decode_with_default(answer, content_type, "application/json")
 }
 
@@ -142,7 +148,7 @@ fn decode_with_default(
     answer: &Bytes,
     content_type: Option<&str>,
     default_type: &str,
-) -> Result<Answer, Malformed> {
+) -> Result<Answer, MalformedResponse> {
     if let Some(mut reader) = HeadReader::for_type(content_type) {
         let answer = reader.push(answer)?.ok_or_else(|| reader.incomplete())?;
         return Ok(answer.with_default_type(default_type));

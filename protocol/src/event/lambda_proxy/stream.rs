@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Answer, Malformed};
+use super::{Answer, MalformedResponse};
 
 const MEDIA_TYPE: &str = "application/vnd.awslambda.http-integration-response";
 const SEPARATOR: [u8; 8] = [0; 8];
@@ -28,7 +28,7 @@ impl HeadReader {
     ///
     /// # Errors
     /// When the head is too long, or no response object.
-    pub fn push(&mut self, chunk: &Bytes) -> Result<Option<Answer>, Malformed> {
+    pub fn push(&mut self, chunk: &Bytes) -> Result<Option<Answer>, MalformedResponse> {
         for (position, byte) in chunk.iter().enumerate() {
             self.head.push(*byte);
             if let Some(head) = self.head.strip_suffix(&SEPARATOR) {
@@ -46,8 +46,8 @@ impl HeadReader {
     }
 
     /// The error for an answer that ends here.
-    pub fn incomplete(&self) -> Malformed {
-        Malformed(format!(
+    pub fn incomplete(&self) -> MalformedResponse {
+        MalformedResponse(format!(
             "the streamed answer has no eight NULs after its head, within {} bytes",
             self.head.len()
         ))

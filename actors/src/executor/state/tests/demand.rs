@@ -24,7 +24,7 @@ fn sweep_until(fixture: &mut StateFixture, until: Instant) -> (usize, usize) {
 }
 
 /// Makes a call that ends at once; true if an instance was ready.
-async fn call(fixture: &mut StateFixture, record: &Registered) -> bool {
+async fn call(fixture: &mut StateFixture, record: &RegisteredFunction) -> bool {
     let warm = fixture.pool(record).try_checkout();
     let is_warm = warm.is_some();
     let checkout = match warm {

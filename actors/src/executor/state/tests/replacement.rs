@@ -13,7 +13,7 @@ fn started_keys(actions: &[Action]) -> Vec<InstanceKey> {
 }
 
 /// Two records of a function.
-fn records() -> (Arc<Registered>, Arc<Registered>) {
+fn records() -> (Arc<RegisteredFunction>, Arc<RegisteredFunction>) {
     let new = json!({"limits": {"memoryMb": 64}});
     (function(json!({})), function(new))
 }

@@ -7,7 +7,7 @@ use protocol::SecretRecord;
 use super::*;
 
 /// A function that uses one version of the secret `db`.
-fn with_secret(mut fields: Value, version: &str, follows: Option<&str>) -> Arc<Registered> {
+fn with_secret(mut fields: Value, version: &str, follows: Option<&str>) -> Arc<RegisteredFunction> {
     fields["provider"] = json!({"command": ["run"], "secrets": [{"name": "db"}]});
     let plain = function(fields);
     let secret = SecretRecord {
@@ -19,17 +19,17 @@ fn with_secret(mut fields: Value, version: &str, follows: Option<&str>) -> Arc<R
         created_at_ms: 1,
         updated_at_ms: 1,
     };
-    Arc::new(Registered {
+    Arc::new(RegisteredFunction {
         key: plain.function.instance_key(|_| Some(version)),
         secrets: vec![Versioned {
             record: Arc::new(secret),
             revision: Revision(1),
         }],
-        ..Registered::clone(&plain)
+        ..RegisteredFunction::clone(&plain)
     })
 }
 
-fn server(version: &str, follows: Option<&str>) -> Arc<Registered> {
+fn server(version: &str, follows: Option<&str>) -> Arc<RegisteredFunction> {
     let fields = json!({"health": "/up", "scaling": {"max": 1, "idleSeconds": 3600}});
     with_secret(fields, version, follows)
 }

@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn in_space(space: &str, min: u32) -> Arc<Registered> {
+fn in_space(space: &str, min: u32) -> Arc<RegisteredFunction> {
     registered("f", &json!({"space": space, "scaling": {"min": min}}))
 }
 
@@ -32,7 +32,7 @@ impl StateFixture {
         self.complete(actions)
     }
 
-    fn open(&self, record: &Registered) -> u32 {
+    fn open(&self, record: &RegisteredFunction) -> u32 {
         self.pool(record).status().open
     }
 }

@@ -12,7 +12,7 @@ impl InstancePlacement for SecondInTurn {
         0
     }
 
-    fn plan(&self, _: &Registered, _: &PoolKind, _: u32) -> Plan {
+    fn plan(&self, _: &RegisteredFunction, _: &PoolKind, _: u32) -> Plan {
         Plan {
             below_min: Some((1, 1)),
             ..Plan::default()
@@ -24,7 +24,7 @@ impl InstancePlacement for SecondInTurn {
     }
 }
 
-fn single_worker() -> Arc<Registered> {
+fn single_worker() -> Arc<RegisteredFunction> {
     function(json!({"worker": true, "scaling": {"min": 1, "max": 1}}))
 }
 

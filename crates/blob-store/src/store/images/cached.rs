@@ -105,7 +105,7 @@ impl Packages {
                 "the image has {bytes} bytes, expected at most {bytes_max} (docker.image_disk_max)"
             )));
         }
-        self.check_room_for_image(bytes)?;
+        self.check_disk_space_for_image(bytes)?;
         self.copy_image(&image).await?;
         Ok(image)
     }

@@ -296,10 +296,10 @@ async fn slow_peer_leaves_a_pulled_image_to_the_registry() {
 #[tokio::test(start_paused = true)]
 async fn image_needs_room_beyond_the_disk_reserve() {
     let [node] = nodes(&PackagesSettings::default());
-    node.packages.check_room_for_image(1).unwrap();
+    node.packages.check_disk_space_for_image(1).unwrap();
     let refused = node
         .packages
-        .check_room_for_image(u64::MAX / 4)
+        .check_disk_space_for_image(u64::MAX / 4)
         .unwrap_err();
     assert!(refused.to_string().contains("twice the image"), "{refused}");
 }

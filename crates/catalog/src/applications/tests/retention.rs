@@ -44,7 +44,7 @@ async fn pruning_keeps_ten_releases_and_the_versions_of_users() {
             let (id, name) = ("web".parse().unwrap(), "first".parse().unwrap());
             let alias = Alias::parse(Space::default_space(), id, name, br#"{"version":1}"#);
             catalog
-                .set_alias(alias.unwrap(), Expected::Any)
+                .set_alias(alias.unwrap(), AliasPrecondition::Any)
                 .await
                 .unwrap();
         }

@@ -83,7 +83,7 @@ impl Cache {
         self.change(prefix, Revision(revision), Change::Deleted(key.to_owned()));
     }
 
-    fn resolve(&self, qualifier: &str, dice: f64) -> Result<Option<u32>, Unresolved> {
+    fn resolve(&self, qualifier: &str, dice: f64) -> Result<Option<u32>, QualifierError> {
         let (space, id) = ("default".parse().unwrap(), "f".parse().unwrap());
         let registry = self.0.registry();
         let qualifier = qualifier.parse().unwrap();

@@ -11,7 +11,7 @@ use crate::membership::chitchat_config;
 use crate::membership::keys::{self, Bounds};
 use crate::membership::scripted::local_state;
 use crate::peer::Fingerprint;
-use crate::{Hint, Members};
+use crate::{CapacityHint, Members};
 
 const BOUND: Duration = Duration::from_secs(10);
 
@@ -140,7 +140,7 @@ async fn changes_that_had_to_wait_arrive_without_a_further_change() {
     let cluster = Cluster::start(16).await;
     let mut state = local_state("n1");
     state.hints = (0_u32..300)
-        .map(|n| Hint::new(InstanceKey::hash([n.to_be_bytes().as_slice()]), 1, 1))
+        .map(|n| CapacityHint::new(InstanceKey::hash([n.to_be_bytes().as_slice()]), 1, 1))
         .collect();
     cluster.nodes[0].publish(state);
     wait_until(&cluster.nodes[1], |members| {

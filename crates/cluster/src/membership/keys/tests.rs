@@ -42,7 +42,7 @@ fn state() -> LocalState {
             memory_used_mb: 256,
             memory_max_mb: 4096,
         },
-        hints: vec![Hint::new(key(1), 5, 2)],
+        hints: vec![CapacityHint::new(key(1), 5, 2)],
         images: vec!["sha256:aa".into(), "sha256:bb".into()],
     }
 }
@@ -122,7 +122,7 @@ fn calls_and_starts_add_a_key_and_change_no_other() {
 #[test]
 fn hints_and_images_are_bounded_to_the_first() {
     let mut state = state();
-    state.hints = (0..10).map(|n| Hint::new(key(n), 1, 1)).collect();
+    state.hints = (0..10).map(|n| CapacityHint::new(key(n), 1, 1)).collect();
     state.images = (0..10).map(|n| format!("sha256:{n}")).collect();
     let (read, _) = reread(&write(
         &state,

@@ -7,7 +7,7 @@ use super::*;
 use crate::membership::keys::{self, Bounds};
 use crate::membership::scripted::local_state;
 use crate::peer::Fingerprint;
-use crate::{Hint, LocalState};
+use crate::{CapacityHint, LocalState};
 
 const INTERVAL: Duration = Duration::from_millis(200);
 
@@ -20,7 +20,7 @@ struct Node {
 }
 
 impl Node {
-    fn new(nodes: usize, hints: Vec<Hint>) -> Self {
+    fn new(nodes: usize, hints: Vec<CapacityHint>) -> Self {
         let (mut state, now) = (local_state("n1"), Instant::now());
         state.hints = hints;
         let interval = INTERVAL;
@@ -46,10 +46,10 @@ fn entries(state: &LocalState) -> BTreeMap<String, String> {
     keys::write(state, Fingerprint([0; 32]), bounds)
 }
 
-fn hints(numbers: Range<u32>, instances: u32) -> Vec<Hint> {
+fn hints(numbers: Range<u32>, instances: u32) -> Vec<CapacityHint> {
     let key = |number: u32| InstanceKey::hash([number.to_be_bytes().as_slice()]);
     numbers
-        .map(|number| Hint::new(key(number), 1, instances))
+        .map(|number| CapacityHint::new(key(number), 1, instances))
         .collect()
 }
 

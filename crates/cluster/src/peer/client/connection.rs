@@ -13,7 +13,7 @@ use std::task::Poll;
 use bytes::{Bytes, BytesMut};
 use http::StatusCode;
 use http1::answer::{self, Framing, take_head};
-use http1::{AnswerOptions, Output, Rest, Timer};
+use http1::{AnswerOptions, Output, RemainingBody, Timer};
 use rustls::ClientConfig;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
@@ -45,7 +45,7 @@ pub(super) struct Answer {
     pub(super) status: StatusCode,
     /// The body, unless it is streamed.
     pub(super) message: Bytes,
-    pub(super) rest: Option<Box<Rest>>,
+    pub(super) rest: Option<Box<RemainingBody>>,
 }
 
 /// Why there is no [`Answer`].
@@ -116,7 +116,7 @@ impl Connection {
         let is_ok = status == StatusCode::OK;
         // Only a streamed response has no length. The peer limits its size.
         if may_stream && is_ok && !matches!(framing, Framing::Length(_)) {
-            let rest = Some(Box::new(Rest::new(framing, usize::MAX)));
+            let rest = Some(Box::new(RemainingBody::new(framing, usize::MAX)));
             return Ok(Answer {
                 status,
                 message: Bytes::new(),
@@ -146,7 +146,10 @@ impl Connection {
     }
 
     /// Reads a streamed body until the head of its message is complete; returns all bytes read.
-    pub(super) async fn read_start(&mut self, rest: &mut Rest) -> Result<Bytes, ExchangeError> {
+    pub(super) async fn read_start(
+        &mut self,
+        rest: &mut RemainingBody,
+    ) -> Result<Bytes, ExchangeError> {
         let mut start = BytesMut::new();
         // The decoder reports a message that is incomplete, or whose head is too long.
         while let Some(piece) = self.next(rest).await? {
@@ -162,7 +165,10 @@ impl Connection {
     ///
     /// # Cancel safety
     /// Dropping the future loses no data.
-    pub(super) async fn next(&mut self, rest: &mut Rest) -> Result<Option<Bytes>, ExchangeError> {
+    pub(super) async fn next(
+        &mut self,
+        rest: &mut RemainingBody,
+    ) -> Result<Option<Bytes>, ExchangeError> {
         while !rest.is_ended() {
             let piece = rest.take(&mut self.input).map_err(lost)?;
             if !piece.is_empty() {

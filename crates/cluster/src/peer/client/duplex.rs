@@ -9,7 +9,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use futures_util::{StreamExt, stream};
 use http::StatusCode;
 use http1::answer::{self, Framing, take_head};
-use http1::{AnswerOptions, Duplex, DuplexError, Rest, Timer};
+use http1::{AnswerOptions, Duplex, DuplexError, RemainingBody, Timer};
 use protocol::invocation::{Body, BodyStream, RequestStream, StreamKind};
 use protocol::peer::{InvokeHead, ReplyHead};
 use protocol::time::duration_ms;
@@ -30,7 +30,7 @@ type PeerDuplex = Duplex<TlsStream<TcpStream>>;
 struct Exchange {
     connections: Arc<PeerConnections>,
     duplex: PeerDuplex,
-    body: Rest,
+    body: RemainingBody,
     deadline: Instant,
     timer: Timer,
 }
@@ -52,7 +52,7 @@ pub(super) async fn invoke(
     let mut exchange = Box::new(Exchange {
         connections,
         duplex,
-        body: Rest::new(framing, usize::MAX),
+        body: RemainingBody::new(framing, usize::MAX),
         deadline,
         timer,
     });

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream};
-use http1::{Rest, Timer};
+use http1::{RemainingBody, Timer};
 use protocol::invocation::{Body, BodyStream};
 use protocol::peer::ReplyHead;
 use protocol::{Deadline, Failure};
@@ -22,7 +22,7 @@ use crate::peer::frame;
 pub(super) struct Streaming {
     pub(super) connections: Arc<PeerConnections>,
     pub(super) connection: Box<Connection>,
-    pub(super) body: Box<Rest>,
+    pub(super) body: Box<RemainingBody>,
     /// When the caller stops waiting.
     pub(super) deadline: Instant,
     pub(super) timer: Timer,

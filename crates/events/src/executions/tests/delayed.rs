@@ -1,13 +1,13 @@
 //! Delayed executions: nodes with their own queues, from which nothing is delivered.
 
-use actors::invoker::{Completed, Failed, Request};
+use actors::invoker::{CompletedInvocation, FailedInvocation, Request};
 use catalog::{Quotas, Registry};
 use config::Settings;
 use config::store::FaultyStore;
 use protocol::invocation::TraceContext;
 use protocol::{Feature, Function, InvocationId};
 use queue::backend::{conformance, memory};
-use queue::{Leased, Permits};
+use queue::{LeasedDelivery, Permits};
 
 use super::super::release::LEASE_MS;
 use super::super::submit::Submitted;
@@ -28,7 +28,7 @@ impl Node for UpgradedNode {
         Arc::clone(&self.0)
     }
 
-    async fn invoke(&self, _: Request) -> Result<Completed, Box<Failed>> {
+    async fn invoke(&self, _: Request) -> Result<CompletedInvocation, Box<FailedInvocation>> {
         panic!("nothing is delivered");
     }
 
@@ -96,7 +96,7 @@ async fn delay(node: &Emitter, name: &str) -> Result<ExecutionId, Error> {
 
 fn after(delay: Duration) -> Options {
     Options {
-        start: Start::After(delay),
+        start: StartTime::After(delay),
         ..Options::default()
     }
 }
@@ -120,7 +120,7 @@ async fn stored(store: &dyn Store) -> [usize; 4] {
 }
 
 /// Leases a delivery after its delay.
-async fn lease(node: &Emitter) -> (Leased, Submitted) {
+async fn lease(node: &Emitter) -> (LeasedDelivery, Submitted) {
     tokio::time::advance(WEEK).await;
     let mut leased = node.queue().lease(PERMITS).await.unwrap();
     let leased = leased.pop().unwrap();

@@ -1,4 +1,4 @@
-use catalog::progress::Fired;
+use catalog::progress::FiredSlot;
 use cluster::membership::scripted::{member, members};
 use serde_json::{Value, json};
 
@@ -50,7 +50,7 @@ fn known(until_ms: u64, revision: u64) -> Known {
 
 fn claimed(slot_ms: u64, node: &str, generation: u64, revision: u64) -> Known {
     let mut known = known(slot_ms, revision);
-    known.progress.claim = Some(Claim {
+    known.progress.claim = Some(SlotClaim {
         node: node_id(node),
         generation: Generation(generation),
         at_ms: slot_ms,
@@ -378,7 +378,7 @@ fn queued_slot_is_only_recorded_after_store_outage() {
         [AttemptKind::Settle { slot_ms }]
     );
     let mut settled = super::tests::known(slot_ms, 4);
-    settled.progress.fired = Some(Fired {
+    settled.progress.fired = Some(FiredSlot {
         slot_ms,
         at_ms: slot_ms,
         node: "n1".into(),

@@ -1,6 +1,6 @@
 use std::collections::VecDeque;
 
-use actors::invoker::{Completed, Failed, Request, StartGate};
+use actors::invoker::{CompletedInvocation, FailedInvocation, Request, StartGate};
 use boxed_async::boxed_async;
 use bytes::Bytes;
 use catalog::{Quotas, Registry, Versioned};
@@ -92,7 +92,7 @@ impl Node for Fake {
         Arc::clone(&self.registry)
     }
 
-    async fn invoke(&self, request: Request) -> Result<Completed, Box<Failed>> {
+    async fn invoke(&self, request: Request) -> Result<CompletedInvocation, Box<FailedInvocation>> {
         let event: Value = serde_json::from_slice(&request.payload).unwrap();
         let invocation = (
             self.started_at.elapsed().as_secs(),
@@ -102,13 +102,13 @@ impl Node for Fake {
         let delay = self.state.lock().delay;
         sleep(SECOND + delay).await;
         match self.state.lock().failures.pop_front() {
-            Some(effect) => Err(Box::new(Failed {
+            Some(effect) => Err(Box::new(FailedInvocation {
                 failure: Failure::new(ErrorCode::FunctionFailed, Component::Function, effect, "no"),
                 is_forwarded: false,
                 phases: Phases::default(),
                 rate_limit_status: None,
             })),
-            None => Ok(Completed {
+            None => Ok(CompletedInvocation {
                 reply: Reply {
                     body: Body::Whole(Bytes::new()),
                     ..Reply::default()
@@ -126,7 +126,7 @@ impl Node for Fake {
         &self,
         request: Request,
         gate: &dyn StartGate,
-    ) -> Result<Completed, Box<Failed>> {
+    ) -> Result<CompletedInvocation, Box<FailedInvocation>> {
         gate.start().await.unwrap();
         self.state.lock().jobs.push(gate.is_admitted());
         self.invoke(request).await

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use gateway_core::Shared;
+use gateway_core::GatewayState;
 use protocol::{ErrorCode, Space};
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -11,7 +11,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const FAILURES_MAX: usize = 300;
 
 /// The entry has the ID of the operation as its name.
-pub(super) async fn record_end(shared: Arc<Shared>, space: Space, id: String) {
+pub(super) async fn record_end(shared: Arc<GatewayState>, space: Space, id: String) {
     let (Some(accounts), Some(volumes)) = (&shared.accounts, shared.volumes.get()) else {
         return;
     };

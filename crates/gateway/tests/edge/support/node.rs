@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use actors::invoker::{Completed, Failed, Request};
+use actors::invoker::{CompletedInvocation, FailedInvocation, Request};
 use actors::output::Output;
 use actors::view::Readiness;
 use boxed_async::boxed_async;
@@ -23,8 +23,11 @@ use protocol::invocation::{Body, StartKind};
 use protocol::{Component, Effect, ErrorCode, Failure, FunctionId, Phases, Reply, Space, api};
 
 /// How the scripted node handles an invocation.
-pub(crate) type Run =
-    Box<dyn Fn(Request) -> BoxFuture<'static, Result<Completed, Box<Failed>>> + Send + Sync>;
+pub(crate) type Run = Box<
+    dyn Fn(Request) -> BoxFuture<'static, Result<CompletedInvocation, Box<FailedInvocation>>>
+        + Send
+        + Sync,
+>;
 
 /// A node with real records, on a store in memory. Everything else is scripted.
 #[derive(Clone)]
@@ -87,7 +90,7 @@ impl ScriptedNode {
     /// Replaces how the node handles invocations. By default it responds with the payload.
     pub(crate) fn on_invoke<F>(&self, run: impl Fn(Request) -> F + Send + Sync + 'static)
     where
-        F: Future<Output = Result<Completed, Box<Failed>>> + Send + 'static,
+        F: Future<Output = Result<CompletedInvocation, Box<FailedInvocation>>> + Send + 'static,
     {
         *self.run.lock() = Arc::new(Box::new(move |request| Box::pin(run(request))));
     }
@@ -134,8 +137,8 @@ impl Capabilities for NoProcesses {
 }
 
 /// The result of a function that ran warm on this node.
-pub(crate) fn replied(content_type: Option<&str>, body: impl Into<Bytes>) -> Completed {
-    Completed {
+pub(crate) fn replied(content_type: Option<&str>, body: impl Into<Bytes>) -> CompletedInvocation {
+    CompletedInvocation {
         reply: Reply {
             status: 200,
             content_type: content_type.map(str::to_owned),
@@ -155,9 +158,13 @@ pub(crate) fn replied(content_type: Option<&str>, body: impl Into<Bytes>) -> Com
 }
 
 /// An invocation that failed after it was routed.
-pub(crate) fn failed(code: ErrorCode, component: Component, effect: Effect) -> Box<Failed> {
+pub(crate) fn failed(
+    code: ErrorCode,
+    component: Component,
+    effect: Effect,
+) -> Box<FailedInvocation> {
     let failure = Failure::new(code, component, effect, "the reason");
-    Box::new(Failed {
+    Box::new(FailedInvocation {
         failure,
         is_forwarded: false,
         phases: Phases {
@@ -188,7 +195,7 @@ impl events::Node for ScriptedNode {
         None
     }
 
-    async fn invoke(&self, request: Request) -> Result<Completed, Box<Failed>> {
+    async fn invoke(&self, request: Request) -> Result<CompletedInvocation, Box<FailedInvocation>> {
         self.requests.lock().push(request.clone());
         let run = Arc::clone(&self.run.lock());
         let mut cancelled = CountDrop(Some(&self.0.cancelled));

@@ -48,7 +48,7 @@ async fn send(
         is_idempotent,
     };
     let (connect, options) = (|| TcpStream::connect(address), AnswerOptions::default());
-    let bounds = Bounds { began, until };
+    let bounds = RequestTimeouts { began, until };
     let request = pool.request(connect, |head| head.push(0), content, options, bounds);
     let exchanged = request.await?;
     if exchanged.is_reusable {
@@ -151,7 +151,7 @@ async fn one_broken_connection_ends_the_reuse_after_large_payloads() {
         payload: &Bytes::new(),
         is_idempotent: false,
     };
-    let bounds = Bounds {
+    let bounds = RequestTimeouts {
         began,
         until: began + Duration::from_secs(30),
     };

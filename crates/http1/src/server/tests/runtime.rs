@@ -3,7 +3,7 @@
 use http::StatusCode;
 
 use super::*;
-use crate::Rest;
+use crate::RemainingBody;
 use crate::answer::{Error, Framing};
 
 type Server = RuntimeConnection<DuplexStream>;
@@ -95,7 +95,10 @@ async fn body_over_its_limit_ends_the_connection() {
         let (mut server, runtime) = connect("POST / HTTP/1.1|content-length: 3||abc", 4096);
         let (_, mut body) = next_request(&mut server).await;
         let error = if is_streamed {
-            server.read_piece(&mut Rest::new(body, 2)).await.err()
+            server
+                .read_piece(&mut RemainingBody::new(body, 2))
+                .await
+                .err()
         } else {
             server.read_body(&mut body, 2).await.err()
         };

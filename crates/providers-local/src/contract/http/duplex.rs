@@ -9,7 +9,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::stream;
 use http1::answer::{Framing, Parser};
-use http1::{Answer, AnswerOptions, Bounds, Duplex, DuplexError, Rest, SendProgress, SendState};
+use http1::{
+    Answer, AnswerOptions, Duplex, DuplexError, RemainingBody, RequestTimeouts, SendProgress,
+    SendState,
+};
 use protocol::invocation::{Body, BodyStream, RequestStream};
 use protocol::{Deadline, Failure, Function, Invocation, Reply};
 use tokio::net::TcpStream;
@@ -27,7 +30,7 @@ const CHECK_INTERVAL_MIN: Duration = Duration::from_secs(1);
 struct Exchange {
     shared: Arc<Shared>,
     duplex: Duplex<TcpStream>,
-    bounds: Bounds,
+    bounds: RequestTimeouts,
     /// The function's `timeoutMs`, as far as it applies.
     timeout: Duration,
     /// `None` for an open WebSocket: each line of output would name all of them, and each short call would search among them.
@@ -61,7 +64,7 @@ pub(super) async fn invoke(
         Some(_) if answer.status == 101 => {
             exchange.send(stream)?;
             drop(exchange.run.take());
-            Body::Stream(exchange.into_body(Rest::new(Framing::UntilClose, usize::MAX)))
+            Body::Stream(exchange.into_body(RemainingBody::new(Framing::UntilClose, usize::MAX)))
         }
         Some(rest) => Body::Stream(exchange.into_body(*rest)),
     };
@@ -82,7 +85,7 @@ impl Exchange {
         invocation: &Invocation,
     ) -> Result<Self, Error> {
         let timeout = function.limits().timeout;
-        let bounds = Bounds::new(timeout, invocation.deadline);
+        let bounds = RequestTimeouts::new(timeout, invocation.deadline);
         let socket = match shared.pool.take_stream(shared.connect(), bounds).await {
             Ok(socket) => socket,
             Err(error) => return Err(shared.failure(error, bounds).await),
@@ -128,7 +131,7 @@ impl Exchange {
         }
     }
 
-    fn into_body(self, rest: Rest) -> BodyStream {
+    fn into_body(self, rest: RemainingBody) -> BodyStream {
         let until = match self.duplex.progress().state() {
             SendState::Ended(at) => at + self.timeout,
             SendState::Waiting | SendState::Writing(_) => {
@@ -147,7 +150,7 @@ impl Exchange {
         BodyStream::new(length, Deadline::at(until.into_std()), pieces)
     }
 
-    async fn next(&mut self, rest: &mut Rest) -> Result<Option<Bytes>, Error> {
+    async fn next(&mut self, rest: &mut RemainingBody) -> Result<Option<Bytes>, Error> {
         let (progress, timeout) = (self.duplex.progress(), self.timeout);
         let idle_timeout = self.shared.limits.stream_idle_timeout;
         let piece = within(&progress, timeout, idle_timeout, self.duplex.next(rest)).await;
@@ -204,7 +207,7 @@ async fn within<T>(
     }
 }
 
-async fn classify(shared: &Shared, error: DuplexError, bounds: Bounds) -> Error {
+async fn classify(shared: &Shared, error: DuplexError, bounds: RequestTimeouts) -> Error {
     let error = match error {
         DuplexError::Request(_) => {
             return Error::Interrupted {

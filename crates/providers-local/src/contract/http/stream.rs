@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream;
-use http1::{Bounds, Connection, Rest};
+use http1::{Connection, RemainingBody, RequestTimeouts};
 use protocol::invocation::BodyStream;
 use protocol::{Deadline, Failure};
 use tokio::time::Instant;
@@ -19,11 +19,11 @@ use crate::output::OwnedRun;
 pub(super) struct Streaming {
     pub(super) shared: Arc<Shared>,
     pub(super) connection: Box<Connection>,
-    pub(super) rest: Box<Rest>,
+    pub(super) rest: Box<RemainingBody>,
     /// Whether the connection takes another request after the end, and for how long.
     pub(super) is_reusable: bool,
     pub(super) kept_for: Option<Duration>,
-    pub(super) bounds: Bounds,
+    pub(super) bounds: RequestTimeouts,
     /// When it is cut.
     pub(super) until: Instant,
     pub(super) run: OwnedRun,

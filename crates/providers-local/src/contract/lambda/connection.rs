@@ -13,7 +13,7 @@ use bytes::Bytes;
 use http::StatusCode;
 use http1::answer::{self, Framing};
 use http1::server::RuntimeConnection;
-use http1::{Rest, Timer};
+use http1::{RemainingBody, Timer};
 use tokio::io::{AsyncWrite, Join};
 use tokio::net::TcpStream;
 use tokio::net::tcp::OwnedReadHalf;
@@ -195,7 +195,7 @@ impl Connection {
     /// Reads the next piece of a streamed body; `None` if that takes too long.
     pub(super) async fn piece(
         &mut self,
-        body: &mut Rest,
+        body: &mut RemainingBody,
         within: Duration,
     ) -> Option<Result<Option<Bytes>, answer::Error>> {
         read_rest(&self.link, within, self.http.read_piece(body)).await

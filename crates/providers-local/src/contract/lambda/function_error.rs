@@ -3,7 +3,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use protocol::Answered;
+use protocol::FailureResponse;
 use protocol::Reply;
 use protocol::invocation::{AnswerRule, Body, Headers};
 use protocol::text::truncate_middle;
@@ -110,7 +110,7 @@ impl FunctionError {
         };
         Error::Failed {
             why,
-            answered: Some(Answered {
+            answered: Some(FailureResponse {
                 status: STATUS,
                 said: text,
                 retry_after_ms: None,

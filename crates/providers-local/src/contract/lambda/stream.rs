@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::stream;
-use http1::{Rest, answer};
+use http1::{RemainingBody, answer};
 use protocol::Failure;
 use protocol::invocation::{BodyStream, Deadline};
 use tokio::sync::oneshot;
@@ -22,7 +22,7 @@ use crate::output::OwnedRun;
 #[derive(Debug)]
 pub(super) struct Streaming {
     pub(super) connection: Connection,
-    pub(super) rest: Rest,
+    pub(super) rest: RemainingBody,
     pub(super) content_type: Option<String>,
     /// Where the connection goes at the end.
     pub(super) given_back: oneshot::Sender<Connection>,

@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::sync::Arc;
 
 use protocol::Function;
-use providers::{Launch, Launched};
+use providers::{Launch, LaunchedInstance};
 use serde_json::json;
 
 use super::engine::Cluster;
@@ -13,7 +13,7 @@ use crate::program::{eventually, invocation, spec};
 
 /// The address and the token in the environment of a function.
 pub(crate) async fn node_environment(
-    launched: &Launched,
+    launched: &LaunchedInstance,
     function: &Function,
 ) -> Option<(SocketAddr, String)> {
     let env = invocation(function, "env");

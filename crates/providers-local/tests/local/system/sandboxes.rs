@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bollard::query_parameters::KillContainerOptions;
 use protocol::Function;
-use providers::{Launch, Launched, ProviderEvent};
+use providers::{Launch, LaunchedInstance, ProviderEvent};
 use providers_local::Setup;
 use providers_local::docker::Docker;
 use serde_json::json;
@@ -35,7 +35,7 @@ async fn start_in_sandbox(
     cluster: &Cluster,
     docker: &Docker,
     function: &Arc<Function>,
-) -> (Launched, String) {
+) -> (LaunchedInstance, String) {
     let launched = docker.start(spec(function)).await.unwrap();
     let inspect = |id| cluster.client.inspect_container(id, None);
     let config = inspect(launched.id.as_str()).await.unwrap().host_config;

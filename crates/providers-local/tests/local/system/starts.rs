@@ -3,14 +3,18 @@
 use std::collections::HashSet;
 
 use protocol::Function;
-use providers::{Launch, Launched};
+use providers::{Launch, LaunchedInstance};
 use serde_json::json;
 
 use super::engine::Cluster;
 use super::{container, http, lines, text};
 use crate::program::{eventually, invocation, spec};
 
-pub(crate) async fn invoke(launched: &Launched, function: &Function, payload: &str) -> String {
+pub(crate) async fn invoke(
+    launched: &LaunchedInstance,
+    function: &Function,
+    payload: &str,
+) -> String {
     let call = invocation(function, payload);
     let reply = launched.invoke.invoke(function, &call).await.unwrap();
     text(&reply).to_owned()

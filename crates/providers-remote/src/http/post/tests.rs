@@ -3,14 +3,14 @@ use std::net::SocketAddr;
 use super::super::tests::{answer, closed_port, server};
 use super::*;
 
-fn poster(guard: Option<Arc<OutboundPolicy>>) -> Poster {
+fn poster(guard: Option<Arc<OutboundPolicy>>) -> NotificationClient {
     // A second test of the process finds it installed already.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let timeout = Duration::from_secs(10);
-    Poster::new(&HttpSettings::default(), timeout, guard).unwrap()
+    NotificationClient::new(&HttpSettings::default(), timeout, guard).unwrap()
 }
 
-async fn post(poster: &Poster, url: &str) -> Result<(), Failure> {
+async fn post(poster: &NotificationClient, url: &str) -> Result<(), Failure> {
     let notification = Notification {
         headers: vec![("ce-type".to_owned(), Bytes::from_static(b"a.b"))],
         content_type: "application/json".to_owned(),

@@ -10,14 +10,14 @@ use super::journal::{Segments, Unreadable};
 use super::record::{self, Death, Record, Row, system_time};
 use super::segment::Place;
 use super::writer::Shared;
-use crate::backend::{Delivery, DeliveryId, DlqEntry, Error, Lease, Leased};
+use crate::backend::{Delivery, DeliveryId, DlqEntry, Error, Lease, LeasedDelivery};
 
 /// The pause before a delivery that could not be read is leased again.
 const UNREADABLE_PAUSE: Duration = Duration::from_secs(30);
 
 impl EmbeddedQueue {
     /// Reads the leased deliveries that are not in memory. Those that cannot be read wait for [`UNREADABLE_PAUSE`].
-    pub(super) async fn read(&self, taken: Vec<LeasedEntry>) -> Vec<Leased> {
+    pub(super) async fn read(&self, taken: Vec<LeasedEntry>) -> Vec<LeasedDelivery> {
         let wanted = taken.iter().filter(|taken| taken.cached.is_none());
         let wanted: Vec<_> = wanted
             .map(|taken| (taken.kept.place, taken.lease.id))
@@ -38,7 +38,7 @@ impl EmbeddedQueue {
                 None => read.remove(&taken.lease.id)?,
             };
             match delivery {
-                Ok(delivery) => Some(Leased {
+                Ok(delivery) => Some(LeasedDelivery {
                     lease: taken.lease,
                     age: delivery.age_after(now.saturating_sub(taken.since)),
                     delivery,

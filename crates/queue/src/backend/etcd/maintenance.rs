@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use config::etcd::{CompactionSchedule, Storage};
+use config::etcd::{CompactionSchedule, StorageUsage};
 use support::failure_log::{FailureLog, FailureSummary};
 use tokio::time::Instant;
 
@@ -47,7 +47,7 @@ impl Maintenance {
 
     /// Refuses events while etcd is so full that it might soon refuse everything.
     async fn check_storage(&mut self, shared: &Shared) {
-        let Ok(Storage { used, size }) = shared.members.storage().await else {
+        let Ok(StorageUsage { used, size }) = shared.members.storage().await else {
             return;
         };
         let max = shared.options.storage_max;

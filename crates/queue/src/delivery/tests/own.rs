@@ -59,7 +59,12 @@ impl Deliver for Failing {
         Err(failure(ErrorCode::FunctionFailed, Effect::Finished))
     }
 
-    async fn failed(&self, leased: &Leased, failure: &Failure, outcome: Outcome) -> Outcome {
+    async fn failed(
+        &self,
+        leased: &LeasedDelivery,
+        failure: &Failure,
+        outcome: Outcome,
+    ) -> Outcome {
         let delivery = &leased.delivery;
         let function = delivery.function_id.to_string();
         let is_over = matches!(outcome, Outcome::DeadLetter { .. });

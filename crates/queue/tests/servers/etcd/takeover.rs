@@ -5,7 +5,7 @@ use queue::{Error, Outcome};
 use super::*;
 
 /// Settles deliveries on these nodes until all of `ids` are done.
-async fn finish(queues: &[&EtcdQueue], ids: &BTreeSet<DeliveryId>) -> Vec<Leased> {
+async fn finish(queues: &[&EtcdQueue], ids: &BTreeSet<DeliveryId>) -> Vec<LeasedDelivery> {
     let mut all = Vec::new();
     until("all were delivered", async || {
         for queue in queues {

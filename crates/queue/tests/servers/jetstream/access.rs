@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use config::settings::Secret;
-use test_servers::Authority;
+use test_servers::CertificateAuthority;
 
 use super::*;
 
@@ -212,7 +212,7 @@ async fn unusable_creds_file_is_named() {
 
 #[tokio::test]
 async fn tls_works_with_an_authority_and_a_client_certificate() {
-    let ours = Authority::new("ours");
+    let ours = CertificateAuthority::new("ours");
     let ca_file = &ours.ca_file;
     let (server, server_key) = ours.issue("server");
     let (client, client_key) = ours.issue("client");
@@ -229,7 +229,7 @@ async fn tls_works_with_an_authority_and_a_client_certificate() {
     };
     assert_accepts(with(ca_file, true)).await;
     assert_refuses(with(ca_file, false)).await;
-    let other = Authority::new("other");
+    let other = CertificateAuthority::new("other");
     assert_refuses(with(&other.ca_file, true)).await;
     let error = refused(with(&ca_file.with_file_name("none"), true))
         .await

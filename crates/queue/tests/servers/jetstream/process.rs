@@ -62,13 +62,13 @@ impl Drop for Other {
     }
 }
 
-async fn taken_over(survivor: &JetStreamQueue) -> Vec<Leased> {
+async fn taken_over(survivor: &JetStreamQueue) -> Vec<LeasedDelivery> {
     let taken = lease_at_least(survivor, 4).await;
     assert!(taken.iter().all(|leased| leased.attempts == 0), "{taken:?}");
     taken
 }
 
-async fn settle_all(survivor: &JetStreamQueue, taken: &[Leased]) {
+async fn settle_all(survivor: &JetStreamQueue, taken: &[LeasedDelivery]) {
     for leased in taken {
         let settled = survivor.settle(&leased.lease, Outcome::Delivered).await;
         settled.unwrap();

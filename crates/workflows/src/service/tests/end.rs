@@ -21,7 +21,7 @@ impl EndHook for Hook {
         head.status != Status::Succeeded
     }
 
-    async fn run(&self, ended: Ended) -> Result<Vec<QueuedNotification>, Failure> {
+    async fn run(&self, ended: EndedWorkflow) -> Result<Vec<QueuedNotification>, Failure> {
         let seen = (ended.head.status, ended.number, ended.input.is_some());
         self.0.lock().push(seen);
         Ok(vec![QueuedNotification {
@@ -111,7 +111,7 @@ impl EndHook for HeldHook {
         true
     }
 
-    async fn run(&self, _: Ended) -> Result<Vec<QueuedNotification>, Failure> {
+    async fn run(&self, _: EndedWorkflow) -> Result<Vec<QueuedNotification>, Failure> {
         self.entered.notify_one();
         self.released.notified().await;
         Ok(Vec::new())

@@ -109,8 +109,12 @@ impl Shop {
 }
 
 #[boxed_async]
-impl Call for Shop {
-    async fn call(&self, request: Request, gate: &dyn StartGate) -> Result<Completed, Failure> {
+impl FunctionCaller for Shop {
+    async fn call(
+        &self,
+        request: Request,
+        gate: &dyn StartGate,
+    ) -> Result<CompletedInvocation, Failure> {
         gate.start().await?;
         let payload: Value = serde_json::from_slice(&request.payload).unwrap();
         let answer = self.replay(&payload, request.version).await;

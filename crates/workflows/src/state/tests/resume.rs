@@ -40,7 +40,7 @@ fn replayed(state: &State) -> Vec<String> {
 }
 
 impl Machine {
-    fn resume(&mut self, force: bool, latest: bool) -> Result<(), Refusal> {
+    fn resume(&mut self, force: bool, latest: bool) -> Result<(), TransitionError> {
         let resumption = Resumption {
             force,
             code: latest.then(|| Code {

@@ -1,7 +1,7 @@
 //! Streamed requests.
 
 use protocol::Component;
-use protocol::invocation::{RequestPieces, RequestStream, StreamKind};
+use protocol::invocation::{RequestChunks, RequestStream, StreamKind};
 
 use super::*;
 
@@ -61,7 +61,7 @@ async fn call(pair: &Pair, target: &str, request: &RequestStream) -> Result<Body
     Ok(body)
 }
 
-fn zeros(pieces: usize) -> RequestPieces {
+fn zeros(pieces: usize) -> RequestChunks {
     let piece = Bytes::from(vec![0; 100_000]);
     streams::repeat(piece).take(pieces).map(Ok).boxed()
 }

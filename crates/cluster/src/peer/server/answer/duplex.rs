@@ -11,7 +11,7 @@ use futures_util::{StreamExt, stream};
 use http::{HeaderValue, Request, Response};
 use http_body::Frame;
 use http1::server::{FullDuplex, Incoming};
-use protocol::invocation::{Body, BodyStream, RequestPieces};
+use protocol::invocation::{Body, BodyStream, RequestChunks};
 use protocol::peer::{InvokeHead, ReplyHead};
 use protocol::{Component, Deadline, Effect, ErrorCode, Failure};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
@@ -85,7 +85,7 @@ async fn read_head(body: &mut Incoming) -> Result<InvokeHead, Refusal> {
 }
 
 /// The client's bytes. The caller limits their size and pauses.
-fn pieces(body: Incoming, want: oneshot::Sender<()>, is_read: Arc<AtomicBool>) -> RequestPieces {
+fn pieces(body: Incoming, want: oneshot::Sender<()>, is_read: Arc<AtomicBool>) -> RequestChunks {
     let state = (body, Some(want), is_read);
     let pieces = stream::try_unfold(state, |(mut body, want, is_read)| async move {
         if let Some(want) = want {

@@ -2,7 +2,7 @@ use std::net::SocketAddr;
 
 use futures_util::StreamExt;
 use protocol::ErrorCode;
-use protocol::invocation::{AnswerRule, Call, RequestPieces, StreamKind};
+use protocol::invocation::{AnswerRule, Call, RequestChunks, StreamKind};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
@@ -18,7 +18,7 @@ async fn listen() -> (TcpListener, SocketAddr) {
     (listener, address)
 }
 
-fn pieces(texts: &'static [&'static str]) -> RequestPieces {
+fn pieces(texts: &'static [&'static str]) -> RequestChunks {
     let pieces = texts.iter().copied().map(Bytes::from).map(Ok);
     stream::iter(pieces).boxed()
 }

@@ -1,7 +1,7 @@
 //! Handles what a runtime posts: the answer to an invocation, its error, or a failed initialisation.
 
 use http::StatusCode;
-use http1::Rest;
+use http1::RemainingBody;
 use http1::answer::{self, Framing};
 use protocol::InvocationId;
 use tokio::sync::oneshot;
@@ -94,7 +94,7 @@ impl Connection {
         let streaming = Streaming {
             connection: self,
             content_type: request.content_type(),
-            rest: Rest::new(request.body, shared.limits.stream),
+            rest: RemainingBody::new(request.body, shared.limits.stream),
             given_back,
         };
         // Two answers arrived at the same moment: this one is too late, and its connection is closed.

@@ -165,10 +165,8 @@ mod tests {
         let fail = |id: &str, error: &Error| {
             condition.note_start(&function(id, &json!({})), Some(error));
         };
-        let (broken, full) = (
-            Error::unreachable("it exited"),
-            Error::node_fault("disk full"),
-        );
+        let broken = Error::unreachable("it exited");
+        let full = Error::node_fault("disk full");
         fail("a", &broken);
         fail("b", &broken);
         fail("c", &full);

@@ -175,7 +175,8 @@ impl Actor for Executor {
 
 /// Spawns the tasks that turn events into messages. Each task has at most one message waiting in the mailbox.
 fn listen(mailbox: &Mailbox<Message>, args: &Args, token: &CancellationToken) {
-    let (tracker, settings) = (&args.tracker, &args.settings);
+    let tracker = &args.tracker;
+    let settings = &args.settings;
     let spawn = |task: BoxFuture<'static, ()>| {
         tracker.spawn(token.clone().run_until_cancelled_owned(task));
     };
@@ -188,7 +189,8 @@ fn listen(mailbox: &Mailbox<Message>, args: &Args, token: &CancellationToken) {
     );
     spawn(Box::pin(args.journal.clone().lower_records_later()));
     spawn(Box::pin(args.log_sweep.clone().run()));
-    let (executor, mut changes) = (mailbox.clone(), args.registry.changes());
+    let executor = mailbox.clone();
+    let mut changes = args.registry.changes();
     changes.mark_changed();
     spawn(Box::pin(async move {
         while changes.changed().await.is_ok() && executor.send(Message::RegistryChanged).await {}
@@ -197,7 +199,8 @@ fn listen(mailbox: &Mailbox<Message>, args: &Args, token: &CancellationToken) {
         args.routes.clone(),
         mailbox.clone(),
     )));
-    let (executor, pool_checks) = (mailbox.clone(), args.pool_checks.clone());
+    let executor = mailbox.clone();
+    let pool_checks = args.pool_checks.clone();
     spawn(Box::pin(async move {
         let mut is_alive = true;
         while is_alive {
@@ -207,7 +210,8 @@ fn listen(mailbox: &Mailbox<Message>, args: &Args, token: &CancellationToken) {
                 .await;
         }
     }));
-    let (executor, budget) = (mailbox.clone(), args.budget.clone());
+    let executor = mailbox.clone();
+    let budget = args.budget.clone();
     spawn(Box::pin(async move {
         let mut is_alive = true;
         let mut freed = Box::pin(budget.freed());
@@ -219,7 +223,8 @@ fn listen(mailbox: &Mailbox<Message>, args: &Args, token: &CancellationToken) {
         }
     }));
     for (kind, launch) in args.launchers.iter() {
-        let (executor, mut updates) = (mailbox.clone(), launch.watch());
+        let executor = mailbox.clone();
+        let mut updates = launch.watch();
         spawn(Box::pin(async move {
             let mut is_alive = true;
             while is_alive {
@@ -343,7 +348,8 @@ impl Incarnation {
             .filter(|launch| self.has_registry && launch.is_available())
             && self.is_listing.insert(kind)
         {
-            let (launch, actor) = (Arc::clone(launch), self.mailbox.clone());
+            let launch = Arc::clone(launch);
+            let actor = self.mailbox.clone();
             let before = self.state.on_listing(kind);
             self.spawn(async move {
                 let result = launch.list().await;

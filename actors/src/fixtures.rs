@@ -175,7 +175,8 @@ impl TestNode {
         settings.node.name = "n1".into();
         settings.process.allow = true;
         change(&mut settings);
-        let (store, peers) = (Arc::new(MemoryStore::new()), ScriptedPeer::new());
+        let store = Arc::new(MemoryStore::new());
+        let peers = ScriptedPeer::new();
         let (members, members_receiver) = watch::channel(Arc::default());
         let meter = Arc::new(FakeMeter::default());
         let parts = supervisor::SupervisorArgs {

@@ -42,6 +42,7 @@ pub(crate) fn add_timeout(
 
 /// Whether the function still exists, in any version.
 fn exists(registry: &Registry, function: &Function) -> bool {
-    let (space, id) = (&function.space, &function.function_id);
+    let space = &function.space;
+    let id = &function.function_id;
     registry.function(space, id).is_some()
 }

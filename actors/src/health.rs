@@ -104,7 +104,8 @@ impl HealthRequest {
         instance: &dyn Invoke,
         mut until: Instant,
     ) -> Result<(), String> {
-        let (deadline, mut pauses) = (until, PAUSES);
+        let deadline = until;
+        let mut pauses = PAUSES;
         loop {
             let Err(unhealthy) = self.send(instance, deadline).await else {
                 return Ok(());

@@ -175,7 +175,8 @@ impl Invoker {
         let Some(detach) = detach else {
             return Either::Left(self.invoke_as(request, registered, Mode::Call, is_admitted));
         };
-        let (invoker, mode) = (self.clone(), Mode::Detachable(detach.clone()));
+        let invoker = self.clone();
+        let mode = Mode::Detachable(detach.clone());
         let call = async move {
             invoker
                 .invoke_as(request, registered, mode, is_admitted)
@@ -207,14 +208,16 @@ impl Invoker {
         };
         let rate_limit_status = admitted.rate_limit_status;
         attempt.holds_permit = admitted.holds_permit();
-        let (version, begun) = (request.version, request.begun.unwrap_or(attempt.begun));
+        let version = request.version;
+        let begun = request.begun.unwrap_or(attempt.begun);
         let mut invocation = request.into_invocation(begun);
         attempt.has_request_stream = invocation.request_stream().is_some();
         let outcome = loop {
             if let Err(failure) = self.apply_limits(&registered, &mut invocation, begun) {
                 break Err(failure);
             }
-            let (invocation, attempt) = (&mut invocation, &mut attempt);
+            let invocation = &mut invocation;
+            let attempt = &mut attempt;
             let outcome = if let Some(caller) = nested::caller(invocation) {
                 Box::pin(self.attempt_nested(&*caller, &registered, invocation, attempt)).await
             } else if registered.function.contract().is_none() {
@@ -394,7 +397,8 @@ impl Invoker {
         match registry.callee(space, id, version) {
             Some(registered) => Ok(Arc::clone(registered)),
             None if registry.is_loaded => {
-                let (space, id) = (space.clone(), id.clone());
+                let space = space.clone();
+                let id = id.clone();
                 Err(match version {
                     Some(version) if registry.function(&space, &id).is_some() => {
                         QualifierError::Version { space, id, version }
@@ -438,7 +442,8 @@ impl Invoker {
             ));
         }
         let limits = registered.function.limits();
-        let (bytes, bytes_max) = (invocation.payload.len(), limits.body_bytes);
+        let bytes = invocation.payload.len();
+        let bytes_max = limits.body_bytes;
         if let Some(bytes_max) = bytes_max.filter(|bytes_max| bytes > *bytes_max as usize) {
             let message = format!(
                 "the payload has {bytes} bytes, limits.bodyBytes of the function is {bytes_max}"
@@ -482,7 +487,8 @@ impl Invoker {
         failure: &Failure,
         is_kept: bool,
     ) {
-        let (outputs, registry) = (&self.parts.outputs, self.parts.registry.load());
+        let outputs = &self.parts.outputs;
+        let registry = self.parts.registry.load();
         function_log::add_timeout(outputs, &registry, function, ran, failure, is_kept);
     }
 

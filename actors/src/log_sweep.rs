@@ -95,7 +95,8 @@ mod tests {
 
     #[tokio::test]
     async fn only_logs_of_deleted_functions_are_removed_and_none_after_a_wipe() {
-        let (dir, age_max) = (tempfile::tempdir().unwrap(), Duration::from_secs(3600));
+        let dir = tempfile::tempdir().unwrap();
+        let age_max = Duration::from_secs(3600);
         let disk = LogStore::start(log_store::Args {
             path: dir.path().join("logs.redb"),
             node: "n1".to_owned(),

@@ -152,7 +152,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn outlier_is_tried_again_and_judged_by_new_calls() {
-        let (fast, slow) = (measured(20, false), measured(400, false));
+        let fast = measured(20, false);
+        let slow = measured(400, false);
         compare(&[&fast, &slow]);
         tokio::time::advance(AVOIDED_FOR).await;
         assert_eq!(slow.symptom(), None);

@@ -92,9 +92,11 @@ impl Relay {
 
     /// Repeats attempts for as long as the worker may take to start.
     async fn connect(&self, space: &Space, id: &FunctionId, port: u16) -> Result<Upstream, String> {
-        let (began, mut pauses) = (Instant::now(), PAUSES);
+        let began = Instant::now();
+        let mut pauses = PAUSES;
         loop {
-            let (registry, routes) = (self.registry.get(), self.routes.get());
+            let registry = self.registry.get();
+            let routes = self.routes.get();
             let records = targets::records(&registry, space, id, port)?;
             let request = Request {
                 space: space.clone(),

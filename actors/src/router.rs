@@ -95,7 +95,8 @@ impl Actor for Router {
             args.gossip_interval,
             Message::AnnounceDue,
         );
-        let (router, mut members) = (mailbox.clone(), args.members.clone());
+        let router = mailbox.clone();
+        let mut members = args.members.clone();
         members.mark_changed();
         args.tracker
             .spawn(token.clone().run_until_cancelled_owned(async move {
@@ -134,7 +135,9 @@ impl Actor for Router {
 
 fn log_peer_change(route: &PeerRoute, change: Change) {
     let peer = &route.peer;
-    let (name, id, address) = (&peer.name, &peer.id, &peer.address);
+    let name = &peer.name;
+    let id = &peer.id;
+    let address = &peer.address;
     match change {
         Change::Joined => tracing::info!(peer = %name, %id, %address, "peer joined"),
         Change::Restarted => tracing::info!(peer = %name, %id, %address, "peer restarted"),
@@ -184,8 +187,10 @@ impl Incarnation {
             if !self.probing.insert(route.peer.id.clone()) {
                 continue;
             }
-            let (router, client) = (self.mailbox.clone(), Arc::clone(&self.args.client));
-            let (route, timeout) = (Arc::clone(route), self.args.probe_interval);
+            let router = self.mailbox.clone();
+            let client = Arc::clone(&self.args.client);
+            let route = Arc::clone(route);
+            let timeout = self.args.probe_interval;
             let task = async move {
                 let begun = Instant::now();
                 match client.probe(&route.peer, timeout).await {

@@ -142,7 +142,8 @@ impl SecretResolver {
 }
 
 fn failed(function: &Function, secret: &SecretName, why: &str) -> Error {
-    let (space, id) = (&function.space, &function.function_id);
+    let space = &function.space;
+    let id = &function.function_id;
     Error::StartFailed {
         why: format!("secret {secret} of function {id} in space {space} {why}"),
     }

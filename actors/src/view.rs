@@ -185,14 +185,16 @@ impl NodeView {
 
     /// The names of the current functions of which a node may have instances.
     fn function_names(&self, members: &Members) -> BTreeMap<InstanceKey, String> {
-        let (pools, registry) = (self.parts.pools.get(), self.parts.registry.get());
+        let pools = self.parts.pools.get();
+        let registry = self.parts.registry.get();
         let hints = members
             .values()
             .flat_map(|member| member.state.hints.iter());
         let own = pools.active().map(|(key, ..)| key);
         let named = hints.map(|hint| hint.key).chain(own).filter_map(|key| {
             let function = &pools.pools.get(&key)?.1.function;
-            let (space, id) = (&function.space, &function.function_id);
+            let space = &function.space;
+            let id = &function.function_id;
             (registry.function(space, id)?.key == key).then(|| (key, format!("{space}/{id}")))
         });
         named.collect()

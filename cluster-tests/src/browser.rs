@@ -38,7 +38,8 @@ pub async fn printed_by(name: &str, mut command: Command) -> String {
     // Otherwise a thread of Chromium adds this variable. That moves the environment, and crashes a thread that is reading it.
     command.env("FC_FONTATIONS", "1");
     let (ended, end) = oneshot::channel();
-    let (runtime, owned_name) = (Handle::current(), name.to_owned());
+    let runtime = Handle::current();
+    let owned_name = name.to_owned();
     // A filter stays with its thread, and with the processes that the thread starts.
     std::thread::spawn(move || {
         refuse_netlink().expect("install the seccomp filter");

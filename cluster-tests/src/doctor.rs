@@ -12,7 +12,8 @@ pub fn describe(breakage: &str, report: &Findings, check: &str) -> String {
     for finding in report.findings.iter().filter(|it| it.check == check) {
         assert!(!finding.remedy.is_empty(), "{finding:?}");
         let node = finding.node.as_ref().map(|node| format!(" on {node}"));
-        let (severity, node) = (finding.severity.as_str(), node.unwrap_or_default());
+        let severity = finding.severity.as_str();
+        let node = node.unwrap_or_default();
         lines.push(format!("  {severity} [{check}]{node}: {}", finding.problem));
         lines.push(format!("    remedy: {}", finding.remedy));
     }

@@ -434,7 +434,8 @@ mod tests {
             let record = format!("grouped 0 0\ngrouped 0 1\nrun 0 1 9100 9200 succeeded\n{lines}");
             evaluate(&record).broken.iter().map(|it| it.0).collect()
         };
-        let (late, fault) = ("run 0 0 8000 9300 succeeded", "trouble 8500 9000 stopped");
+        let late = "run 0 0 8000 9300 succeeded";
+        let fault = "trouble 8500 9000 stopped";
         let both = format!("{late}\nrun 0 0 9000 9100 succeeded");
         assert_eq!(broken(fault), [Broken::Lost]);
         assert_eq!(broken(&format!("{late}\n{fault}")), [Broken::OutOfOrder]);

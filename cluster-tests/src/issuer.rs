@@ -37,10 +37,8 @@ impl Issuer {
     pub async fn start(host: Ipv4Addr) -> anyhow::Result<Self> {
         let listener = TcpListener::bind((host, 0)).await?;
         let url = format!("https://{}", listener.local_addr()?);
-        let (own, certificate) = (
-            rcgen::generate_simple_self_signed([host.to_string()])?,
-            NamedTempFile::new()?,
-        );
+        let own = rcgen::generate_simple_self_signed([host.to_string()])?;
+        let certificate = NamedTempFile::new()?;
         std::fs::write(&certificate, own.cert.pem())?;
         let config = ServerConfig::builder()
             .with_no_client_auth()

@@ -91,10 +91,13 @@ pub struct Outcome {
 /// Without root, or when the cluster or the first release cannot be set up.
 pub async fn run(plan: Plan, instances: Instances, programs: &Path) -> Outcome {
     let life = Arc::new(Box::pin(Life::start(instances, programs)).await);
-    let (tasks, stop, begun) = (TaskTracker::new(), CancellationToken::new(), Instant::now());
+    let tasks = TaskTracker::new();
+    let stop = CancellationToken::new();
+    let begun = Instant::now();
     let ended = CancellationToken::new();
     let record = tasks.spawn({
-        let (life, ended) = (Arc::clone(&life), ended.clone());
+        let life = Arc::clone(&life);
+        let ended = ended.clone();
         async move { life.application.write_record(ended).await }
     });
     let clients = tasks.spawn(Box::pin(Arc::clone(&life).run_clients(stop.clone())));
@@ -124,7 +127,8 @@ pub async fn run(plan: Plan, instances: Instances, programs: &Path) -> Outcome {
         history.databases.starts.extend(detector.take_starts());
     }
     let record = life.application.read_record();
-    let (mut broken, mut summary) = (history.evaluate(&record), history.summary(&record));
+    let mut broken = history.evaluate(&record);
+    let mut summary = history.summary(&record);
     let runtimes: &[&str] = match instances {
         Instances::Processes => &["process"],
         Instances::Containers => &RUNTIMES,
@@ -176,10 +180,8 @@ impl Life {
             .await
             .expect("start the identity provider");
         let [n1, n2] = site.machines();
-        let (mut engines, mut env) = (
-            None,
-            vec![("SSL_CERT_FILE".to_owned(), issuer.certificate_file())],
-        );
+        let mut engines = None;
+        let mut env = vec![("SSL_CERT_FILE".to_owned(), issuer.certificate_file())];
         if instances == Instances::Containers {
             let Engines { builder, of_n3, .. } =
                 engines.insert(Engines::start(&site, programs).await);

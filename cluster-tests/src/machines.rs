@@ -134,7 +134,8 @@ impl Drop for Site {
         }
         let mut errors = std::io::stderr().lock();
         for node in machines.iter().filter_map(Machine::last_node) {
-            let (name, log) = (node.name(), node.log_tail(60));
+            let name = node.name();
+            let log = node.log_tail(60);
             let _ = writeln!(errors, "--- log of {name}, its end:\n{log}");
         }
         self.dir.disable_cleanup(true);

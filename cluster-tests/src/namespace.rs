@@ -164,13 +164,15 @@ impl Network {
     /// Adds or deletes blackhole routes on both nodes.
     fn route_between(&self, change: &str, one: u8, other: u8) {
         for (from, to) in [(one, other), (other, one)] {
-            let (namespace, to) = (self.namespace(from), self.hub_address(to).to_string());
+            let namespace = self.namespace(from);
+            let to = self.hub_address(to).to_string();
             ip(&["-n", &namespace, "route", change, "blackhole", &to]);
         }
     }
 
     fn add_node(&self, node: u8) {
-        let (hub, namespace) = (self.hub(), self.namespace(node));
+        let hub = self.hub();
+        let namespace = self.namespace(node);
         ip(&["netns", "add", &namespace]);
         ip(&["-n", &namespace, "link", "set", "lo", "up"]);
 
@@ -217,7 +219,8 @@ impl Network {
             "clients",
         ]);
         ip(&["-n", &namespace, "link", "set", "clients", "up"]);
-        let (test, via) = (self.test_address().to_string(), root_address.to_string());
+        let test = self.test_address().to_string();
+        let via = root_address.to_string();
         ip(&["-n", &namespace, "route", "add", &test, "via", &via]);
     }
 

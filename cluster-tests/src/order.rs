@@ -80,7 +80,8 @@ impl Groups {
     ) -> (Counts, Vec<(Violation, String)>) {
         let mut violations = Vec::new();
         for &job in &self.accepted {
-            let (runs, next) = (self.runs_of(job), self.first_run_after(job));
+            let runs = self.runs_of(job);
+            let next = self.first_run_after(job);
             let violation = find_violation(runs, next, &has_fault);
             let violation = violation.filter(|it| *it != Violation::Lost || !may_be_lost(job));
             violations.extend(violation.map(|it| (it, describe(job, runs, next))));

@@ -41,14 +41,17 @@ impl Tap {
     /// # Panics
     /// When a port is taken at [`ADVERTISED`].
     pub(crate) async fn between(ports: &[u16]) -> Self {
-        let (mut ends, mut links) = (Ends::new(), Vec::new());
+        let mut ends = Ends::new();
+        let mut links = Vec::new();
         for &port in ports {
             let end = UdpSocket::bind((ADVERTISED, port)).await;
             ends.insert(port, end.expect("bind an end of the tap"));
             let node = format!("{}:{port}", Ipv4Addr::LOCALHOST);
             links.push(Link::between((ADVERTISED, port).into(), node).await);
         }
-        let (ends, recorded, tasks) = (Arc::new(ends), Arc::default(), TaskTracker::new());
+        let ends = Arc::new(ends);
+        let recorded = Arc::default();
+        let tasks = TaskTracker::new();
         let carry = |&port| tasks.spawn(carry(port, Arc::clone(&ends), Arc::clone(&recorded)));
         Self {
             _carrying: (ports.iter().map(carry).map(AbortOnDropHandle::new)).collect(),

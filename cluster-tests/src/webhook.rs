@@ -67,10 +67,13 @@ impl Webhook {
         let address = listener.local_addr().expect("a listener has an address");
         let got = Arc::new(Mutex::default());
         let does = Arc::new(Mutex::new(does));
-        let (tasks, stored, mode) = (TaskTracker::new(), Arc::clone(&got), Arc::clone(&does));
+        let tasks = TaskTracker::new();
+        let stored = Arc::clone(&got);
+        let mode = Arc::clone(&does);
         let serving = tasks.clone().spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let (stored, does) = (Arc::clone(&stored), *mode.lock());
+                let stored = Arc::clone(&stored);
+                let does = *mode.lock();
                 tasks.spawn(async move {
                     let _ = serve(stream, does, &stored).await;
                 });

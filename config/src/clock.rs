@@ -94,7 +94,8 @@ pub async fn start(
     let own_us = clock::local_offset_us();
     clock::assume(own_us);
     let file = settings.node.data_dir.join(FILE);
-    let (skew_max, saved) = (settings.schedules.clock_skew_max, read(&file).await);
+    let skew_max = settings.schedules.clock_skew_max;
+    let saved = read(&file).await;
     let keeper = Keeper {
         store: Arc::clone(store),
         key: format!("{PREFIX}{node_id}"),
@@ -164,7 +165,8 @@ impl Keeper {
     /// Waits for the clocks of the others, unless a recent record of one shows that this machine's is about right.
     fn on_first_listing(&mut self, listing: &Listing) {
         let others = listing.entries.iter().filter(|entry| entry.key != self.key);
-        let (own_ms, skew_ms) = (clock::local_ms(), duration_ms(self.skew_max));
+        let own_ms = clock::local_ms();
+        let skew_ms = duration_ms(self.skew_max);
         let recent = own_ms.saturating_sub(duration_ms(self.interval) + skew_ms)..=own_ms + skew_ms;
         let mut records = others.clone().filter_map(parse);
         let is_plausible = records.any(|record| recent.contains(&record.clock_ms));
@@ -232,7 +234,8 @@ impl Keeper {
         let intervals = u32::try_from(1 + self.agreement.peers() / PEERS_PER_INTERVAL);
         self.publish_at = Some(Instant::now() + self.interval * intervals.unwrap_or(1));
         let value = serde_json::to_vec(&record).expect("numbers and strings can be serialized");
-        let (store, key) = (Arc::clone(&self.store), self.key.clone());
+        let store = Arc::clone(&self.store);
+        let key = self.key.clone();
         Box::pin(async move {
             let written = store.put(&key, value.into(), None).await;
             let failed = |error: &_| tracing::debug!(%error, "publishing this node's clock failed");
@@ -257,7 +260,8 @@ impl Keeper {
     }
 
     fn update(&mut self) {
-        let (now, own_us) = (Instant::now(), clock::local_offset_us());
+        let now = Instant::now();
+        let own_us = clock::local_offset_us();
         let is_set = |published_us: i64| !self.agreement.is_near(published_us, own_us);
         if self.published_us.is_some_and(is_set) {
             (self.published_us, self.publish_at) = (None, Some(now));

@@ -64,7 +64,8 @@ impl Members {
     /// When there is no endpoint, or a file of the settings is unreadable or invalid.
     pub async fn new(settings: &EtcdSettings) -> Result<Self, Error> {
         let reloader = Box::pin(Reloader::new(settings)).await.map_err(refused)?;
-        let (clients, stop) = (reloader.clients(), CancellationToken::new());
+        let clients = reloader.clients();
+        let stop = CancellationToken::new();
         if reloader.has_files() {
             let reload = Box::pin(reloader.run());
             TaskTracker::new().spawn(stop.clone().run_until_cancelled_owned(reload));

@@ -91,7 +91,8 @@ impl Keyring {
         if settings.secret_file.is_none() {
             return;
         }
-        let (interval, cluster_id) = (settings.secret_reload_interval, settings.id.clone());
+        let interval = settings.secret_reload_interval;
+        let cluster_id = settings.id.clone();
         while stop
             .run_until_cancelled(time::sleep(interval))
             .await

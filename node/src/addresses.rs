@@ -52,7 +52,9 @@ fn read(file: &Path, is_selected: bool) -> LocalSettings {
 
 /// `None` if the system chooses the ports.
 fn local_node(settings: &Settings, is_selected: bool) -> Option<LocalNode> {
-    let (listen, tls, machine) = (&settings.listen, &settings.tls, &settings.machine);
+    let listen = &settings.listen;
+    let tls = &settings.tls;
+    let machine = &settings.machine;
     let listeners = [listen.functions, listen.events, listen.config];
     if listeners.iter().any(|listener| listener.port() == 0) {
         return None;
@@ -90,7 +92,8 @@ fn urls(
 ) -> NodeAddresses {
     let schemes = settings.tls.schemes();
     let urls: [String; 3] = std::array::from_fn(|at| {
-        let (scheme, port) = (schemes[at], listeners[at].port());
+        let scheme = schemes[at];
+        let port = listeners[at].port();
         let host = host(listeners[at].ip());
         match host.parse::<IpAddr>() {
             Ok(ip) => format!("{scheme}://{}", SocketAddr::new(ip, port)),

@@ -86,7 +86,8 @@ impl Queues {
             custom,
             custom_meters,
         } = self;
-        let (settings, lambda) = (&settings.queue, &settings.lambda);
+        let lambda = &settings.lambda;
+        let settings = &settings.queue;
         let system_meters = delivery::Meters::system();
         let limits = Limits {
             len_max: settings.system_len_max,
@@ -98,7 +99,8 @@ impl Queues {
             changes: Counters::none(),
         };
         let system = Arc::new(MemoryQueue::new(limits, system_queue_meters));
-        let (node, queue) = (Arc::new(control.clone()), Arc::clone(&custom));
+        let node = Arc::new(control.clone());
+        let queue = Arc::clone(&custom);
         let emitter = Emitter::new(node, executions, queue, Arc::clone(&system), destinations);
         let emitter = emitter
             .with_aws_account(lambda)

@@ -184,7 +184,8 @@ async fn verify_volumes(
     let password = support::input::read_text(file).map_err(|error| {
         Error::invalid(format!("cannot read {}: {error}", file.display()), remedy)
     })?;
-    let (password, mut notes) = (Secret::new(password.trim()), Vec::new());
+    let password = Secret::new(password.trim());
+    let mut notes = Vec::new();
     for backup in backups {
         let _ = writeln!(std::io::stderr(), "reading {backup}");
         let remedy = "check your copy of the password; `restic check --read-data` examines a damaged repository";

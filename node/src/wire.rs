@@ -351,7 +351,8 @@ impl Backends<'_> {
             tasks: tracker.clone(),
             stop: stop.clone(),
         };
-        let (mut container, mut process) = (None, None);
+        let mut container = None;
+        let mut process = None;
         if self.runs_functions {
             container =
                 containers::open(setup, self.default_engine.clone(), self.user_namespaces).await?;

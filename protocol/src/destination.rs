@@ -325,7 +325,8 @@ mod tests {
 
     #[test]
     fn ended_invocation_goes_to_its_destinations() {
-        let (both, none) = (spec("http://s", "http://f"), DeliverySpec::default());
+        let both = spec("http://s", "http://f");
+        let none = DeliverySpec::default();
         let back = Some("http://c");
         check(
             Status::Succeeded,

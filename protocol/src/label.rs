@@ -67,7 +67,8 @@ mod tests {
 
     #[test]
     fn names_and_values_are_short_and_plain() {
-        let (longest, too_long) = ("a".repeat(63), "a".repeat(64));
+        let longest = "a".repeat(63);
+        let too_long = "a".repeat(64);
         for (name, value, is_valid) in [
             ("example.com/gpu", "A100_80.x-1", true),
             (longest.as_str(), longest.as_str(), true),

@@ -100,7 +100,8 @@ mod tests {
             said: said.to_owned(),
             retry_after_ms: None,
         });
-        let (code, message) = (ErrorCode::StartFailed, "its output has exit code 9");
+        let code = ErrorCode::StartFailed;
+        let message = "its output has exit code 9";
         Failure {
             answered: answered.map(Box::new),
             ..Failure::new(code, Component::Provider, Effect::Refused, message)

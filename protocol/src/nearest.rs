@@ -4,7 +4,8 @@
 pub fn nearest<'a>(name: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     /// Longer texts are not names.
     const CHARS_MAX: usize = 128;
-    let (name, len) = (name.to_ascii_lowercase(), name.chars().count());
+    let len = name.chars().count();
+    let name = name.to_ascii_lowercase();
     if len == 0 || len > CHARS_MAX {
         return None;
     }

@@ -112,7 +112,8 @@ impl Package {
     }
 
     pub(crate) fn check(&self, container: &ContainerProvider) -> Result<(), Invalid> {
-        let (runtime, layers) = (&self.runtime, self.layers.len());
+        let runtime = &self.runtime;
+        let layers = self.layers.len();
         Err(Invalid(if container.contract != Some(Contract::Lambda) {
             "provider.package is set, expected provider.contract to be \"lambda\"".to_owned()
         } else if runtime.is_empty() || !runtime.bytes().all(|byte| byte.is_ascii_graphic()) {

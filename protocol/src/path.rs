@@ -247,7 +247,8 @@ impl<T> PathTree<T> {
                     Some(*child)
                 }
                 (Children::Parameter(name, _), _) => {
-                    let (name, route) = (name.to_string(), route());
+                    let name = name.to_string();
+                    let route = route();
                     return Err(PathConflict::Parameter { name, route });
                 }
                 (Children::Static(_), Segment::Parameter(_)) => {

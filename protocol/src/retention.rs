@@ -198,7 +198,8 @@ mod tests {
     proptest! {
         #[test]
         fn rule_holds_in_any_order_of_changes(changes in vec((0..4_u8, 0..12_u64, 0..60_usize), 0..60)) {
-            let (mut retained, mut all) = (RetentionIndex::default(), BTreeMap::new());
+            let mut retained = RetentionIndex::default();
+            let mut all = BTreeMap::new();
             for (key, (owner, bytes, removed)) in changes.into_iter().enumerate() {
                 retained.insert(&owner, key, key, bytes);
                 all.insert(key, (owner, bytes));

@@ -170,7 +170,8 @@ impl Record for Subscription {
                 SubscriptionId::of(&self.event, method, &self.function_id, &self.path)
             }
             (Some(mode), Some(method)) => {
-                let (event, function) = (&self.event, &self.function_id);
+                let event = &self.event;
+                let function = &self.function_id;
                 SubscriptionId::of_typed(mode, event, function, &self.path, method)
             }
             (Some(_), None) => return false,

@@ -91,7 +91,8 @@ mod tests {
 
     #[test]
     fn text_of_windows_editors_is_read() {
-        let (little, big) = (units(u16::to_le_bytes), units(u16::to_be_bytes));
+        let little = units(u16::to_le_bytes);
+        let big = units(u16::to_be_bytes);
         for bytes in [
             TEXT.as_bytes().to_vec(),
             [&[0xEF, 0xBB, 0xBF], TEXT.as_bytes()].concat(),

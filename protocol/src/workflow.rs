@@ -264,7 +264,8 @@ pub fn release_prefix(release: &ReleaseId) -> String {
 
 /// The prefix of the store's keys for the failed workflows of a release: `<end of retention>/<id>`.
 pub fn resumable_prefix(release: &ReleaseId) -> String {
-    let (space, application) = (&release.space, &release.application);
+    let space = &release.space;
+    let application = &release.application;
     format!(
         "workflows/resumable/{space}/{application}/{}/",
         release.number

@@ -31,9 +31,11 @@ const BURST_GAP_MAX: Seconds = 20.0;
 /// The calls that begin within `length`. A quarter of the functions have timers, 45 % random calls, and the others bursts.
 pub(crate) fn trace(seed: u32, length: Seconds) -> Trace {
     let rng = &mut StdRng::seed_from_u64(u64::from(seed));
-    let (mut calls, mut memory_mb) = (Vec::new(), Vec::new());
+    let mut calls = Vec::new();
+    let mut memory_mb = Vec::new();
     for function in 0..FUNCTIONS {
-        let (gap, median) = (HOUR / draw(&CALLS_PER_HOUR, rng), draw(&DURATIONS, rng));
+        let gap = HOUR / draw(&CALLS_PER_HOUR, rng);
+        let median = draw(&DURATIONS, rng);
         #[expect(clippy::cast_possible_truncation, reason = "it is at most 1024")]
         let memory = draw(&MEMORY_MB, rng).round() as u32;
         memory_mb.push(memory);
@@ -55,7 +57,8 @@ pub(crate) fn trace(seed: u32, length: Seconds) -> Trace {
 }
 
 fn timer_starts(gap: Seconds, length: Seconds, rng: &mut StdRng) -> Vec<Seconds> {
-    let (mut starts, mut due) = (Vec::new(), gap * rng.random::<f64>());
+    let mut starts = Vec::new();
+    let mut due = gap * rng.random::<f64>();
     while due < length {
         starts.push(due + TIMER_JITTER * rng.random::<f64>());
         due += gap;
@@ -65,8 +68,10 @@ fn timer_starts(gap: Seconds, length: Seconds, rng: &mut StdRng) -> Vec<Seconds>
 
 /// A Poisson process at the day's highest rate, thinned to the rate of each moment.
 fn random_starts(gap: Seconds, length: Seconds, rng: &mut StdRng) -> Vec<Seconds> {
-    let (peak_at, peak) = (DAY * rng.random::<f64>(), 1.0 + DAILY_AMPLITUDE);
-    let (mut starts, mut now) = (Vec::new(), exponential(gap / peak, rng));
+    let peak_at = DAY * rng.random::<f64>();
+    let peak = 1.0 + DAILY_AMPLITUDE;
+    let mut starts = Vec::new();
+    let mut now = exponential(gap / peak, rng);
     while now < length {
         let rate = 1.0 + DAILY_AMPLITUDE * ((now - peak_at) / DAY * TAU).cos();
         if rng.random::<f64>() < rate / peak {
@@ -80,7 +85,8 @@ fn random_starts(gap: Seconds, length: Seconds, rng: &mut StdRng) -> Vec<Seconds
 fn burst_starts(gap: Seconds, length: Seconds, rng: &mut StdRng) -> Vec<Seconds> {
     let size = BURST_SIZES[rng.random_range(0..BURST_SIZES.len())];
     let between_bursts = gap * f64::from(size);
-    let (mut starts, mut burst) = (Vec::new(), exponential(between_bursts, rng));
+    let mut starts = Vec::new();
+    let mut burst = exponential(between_bursts, rng);
     while burst < length {
         let mut now = burst;
         for _ in 0..size {
@@ -96,7 +102,8 @@ fn burst_starts(gap: Seconds, length: Seconds, rng: &mut StdRng) -> Vec<Seconds>
 fn draw(quantiles: &Quantiles, rng: &mut StdRng) -> f64 {
     let share = rng.random::<f64>();
     let above = quantiles.partition_point(|(up_to, _)| *up_to <= share);
-    let ((from, low), (to, high)) = (quantiles[above - 1], quantiles[above]);
+    let (from, low) = quantiles[above - 1];
+    let (to, high) = quantiles[above];
     low * (high / low).powf((share - from) / (to - from))
 }
 

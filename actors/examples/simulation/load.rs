@@ -59,7 +59,8 @@ pub(crate) struct Clients {
 
 impl Functions {
     pub(crate) async fn register(count: u32, store: &dyn Store) -> anyhow::Result<Self> {
-        let (mut ids, mut total_weight) = (Vec::new(), 0.0);
+        let mut ids = Vec::new();
+        let mut total_weight = 0.0;
         for (rank, concurrency) in (1..=count).zip(CONCURRENCIES.into_iter().cycle()) {
             let function: Function = serde_json::from_value(json!({
                 "space": "default",
@@ -89,7 +90,8 @@ impl Clients {
         let mean_work = SLICE.as_secs_f64() * f64::from(SLICES_MAX + 1) / 2.0;
         let processors = self.nodes.len() as f64 * f64::from(PROCESSORS);
         let mean_gap = mean_work / (processors * UTILIZATION);
-        let (begun, tasks) = (Instant::now(), TaskTracker::new());
+        let begun = Instant::now();
+        let tasks = TaskTracker::new();
         let mut elapsed = Duration::ZERO;
         loop {
             // Exponential gaps make a Poisson process.
@@ -136,7 +138,8 @@ pub(crate) fn request(function_id: FunctionId, work: Work) -> Request {
 }
 
 async fn call(node: Invoker, request: Request, calls: Arc<Mutex<Calls>>) {
-    let (begun, stopwatch) = (Instant::now(), Stopwatch::start());
+    let begun = Instant::now();
+    let stopwatch = Stopwatch::start();
     let mut call = Box::pin(node.invoke(request));
     // The first poll of a forwarded call chooses the peer, and ends at the delay of the network.
     let first = poll_immediate(&mut call).await;

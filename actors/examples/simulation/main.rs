@@ -53,7 +53,9 @@ fn main() -> anyhow::Result<()> {
 }
 
 fn scenarios(arguments: &[String]) -> anyhow::Result<Vec<Scenario>> {
-    let (mut sizes, mut seed, mut seconds) = (vec![10, 24, 100, 500], 1, 8);
+    let mut sizes = vec![10, 24, 100, 500];
+    let mut seed = 1;
+    let mut seconds = 8;
     for pair in arguments.chunks(2) {
         let [flag, value] = pair else {
             bail!("{} needs a value\n{USAGE}", pair[0]);
@@ -78,7 +80,8 @@ fn scenarios(arguments: &[String]) -> anyhow::Result<Vec<Scenario>> {
 
 fn number(flag: &str, text: &str, range: RangeInclusive<u32>) -> anyhow::Result<u32> {
     let number = text.parse::<u32>().ok();
-    let (min, max) = (range.start(), range.end());
+    let min = range.start();
+    let max = range.end();
     number
         .filter(|number| range.contains(number))
         .with_context(|| format!("{flag} has {text:?}, expected a number from {min} to {max}"))

@@ -53,7 +53,8 @@ impl Processors {
 
 impl CpuMeter for Processors {
     fn sample(&self) -> CpuSample {
-        let (now, used) = (Instant::now(), self.used());
+        let now = Instant::now();
+        let used = self.used();
         let (then, used_then) = std::mem::replace(&mut *self.sampled.lock(), (now, used));
         CpuSample {
             processors: f64::from(PROCESSORS),
@@ -85,7 +86,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn twice_as_many_calls_as_processors_take_twice_as_long() {
-        let (processors, begun) = (Processors::new(), Instant::now());
+        let processors = Processors::new();
+        let begun = Instant::now();
         join_all((0..2 * PROCESSORS).map(|_| processors.compute(10))).await;
         assert_eq!(begun.elapsed(), SLICE * 20);
         assert!(processors.sample().utilization > 0.99);

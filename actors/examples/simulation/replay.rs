@@ -83,7 +83,9 @@ struct Outcomes {
 
 impl Replay {
     pub(crate) fn from_arguments(arguments: &[String]) -> anyhow::Result<Self> {
-        let (mut minutes, mut seed, mut path) = (None, 1, None);
+        let mut minutes = None;
+        let mut seed = 1;
+        let mut path = None;
         for pair in arguments.chunks(2) {
             let [flag, value] = pair else {
                 bail!("{} needs a value\n{USAGE}", pair[0]);
@@ -188,7 +190,9 @@ impl Replay {
             nodes: vec![HashSet::new(); self.trace.memory_mb.len()],
             ..Outcomes::default()
         }));
-        let (share, begun, tasks) = (self.computing_share(), Instant::now(), TaskTracker::new());
+        let share = self.computing_share();
+        let begun = Instant::now();
+        let tasks = TaskTracker::new();
         for call in &self.trace.calls {
             sleep_until(begun + Duration::from_secs_f64(call.start)).await;
             let node = nodes[rng.random_range(0..nodes.len())].invoker.clone();

@@ -90,7 +90,8 @@ impl Scenario {
     async fn simulate(self, dir: &Path) -> anyhow::Result<Figures> {
         let stopwatch = Stopwatch::start();
         let progress = |step: &str| {
-            let (nodes, seconds) = (self.nodes, stopwatch.elapsed().as_secs());
+            let nodes = self.nodes;
+            let seconds = stopwatch.elapsed().as_secs();
             let _ = writeln!(std::io::stderr(), "{nodes} nodes: {step} after {seconds} s");
         };
         let mut rng = StdRng::seed_from_u64(u64::from(self.seed));
@@ -124,7 +125,8 @@ impl Scenario {
         progress("measured");
 
         let victim = nodes.swap_remove(victim_at);
-        let (id, killed) = (victim.peer.id.clone(), Instant::now());
+        let id = victim.peer.id.clone();
+        let killed = Instant::now();
         victim.kill().await;
         let is_dead = |members: &Members| members.get(&id).is_some_and(|member| !member.is_alive);
         wait_for_all(&nodes, "the death", is_dead).await?;
@@ -212,7 +214,8 @@ async fn wait_for_all(
 ) -> anyhow::Result<()> {
     let deadline = Instant::now() + SPREAD_TIMEOUT;
     for node in nodes {
-        let (mut members, name) = (node.membership.members(), &node.peer.name);
+        let mut members = node.membership.members();
+        let name = &node.peer.name;
         timeout_at(deadline, members.wait_for(|members| test(members)))
             .await
             .with_context(|| format!("{name} did not learn of {what} within {SPREAD_TIMEOUT:?}"))?
@@ -223,10 +226,12 @@ async fn wait_for_all(
 
 /// Counts, from now on, the nodes that report a peer other than `victim` as dead.
 fn count_false_deaths(nodes: &[Node], victim: &NodeId) -> Arc<AtomicU32> {
-    let (count, tasks) = (Arc::new(AtomicU32::new(0)), TaskTracker::new());
+    let count = Arc::new(AtomicU32::new(0));
+    let tasks = TaskTracker::new();
     for node in nodes {
         let mut members = node.membership.members();
-        let (count, victim) = (Arc::clone(&count), victim.clone());
+        let count = Arc::clone(&count);
+        let victim = victim.clone();
         tasks.spawn(async move {
             let is_wrong = |members: &Arc<Members>| {
                 let mut members = members.values();

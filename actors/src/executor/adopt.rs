@@ -13,7 +13,8 @@ impl Incarnation {
         let Some(launch) = self.args.launchers.get(kind).cloned() else {
             return;
         };
-        let (actor, function) = (self.mailbox.clone(), state::function_of(registered));
+        let actor = self.mailbox.clone();
+        let function = state::function_of(registered);
         // An instance that has passed before keeps serving: its database may be away, and then no new one would pass.
         let health = HealthRequest::of(&function, &self.args.registry.load())
             .filter(|_| !self.args.journal.was_pooled(&found.id));

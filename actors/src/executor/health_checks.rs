@@ -15,11 +15,9 @@ impl Incarnation {
             return;
         };
         for check in checks {
-            let (request, record, outputs) = (
-                request.clone(),
-                registered.function.clone(),
-                self.args.outputs.clone(),
-            );
+            let request = request.clone();
+            let record = registered.function.clone();
+            let outputs = self.args.outputs.clone();
             self.args.tracker.spawn(async move {
                 let result = request.send(&*check.invoke, Instant::now() + CHECK_TIMEOUT).await;
                 let instance = check.id.clone();
@@ -30,7 +28,8 @@ impl Incarnation {
                     Ok(()) => "the instance is healthy again".to_owned(),
                     Err(unhealthy) => format!("the instance is unhealthy: {}", unhealthy.why),
                 };
-                let (space, function) = (&record.space, &record.function_id);
+                let space = &record.space;
+                let function = &record.function_id;
                 tracing::info!(%space, %function, %instance, health = text, "health of instance changed");
                 outputs.add_notice(&record, Some(&instance), None, &text);
             });

@@ -30,9 +30,11 @@ impl InstancePlacement for Routes<'_> {
     }
 
     fn plan(&self, registered: &RegisteredFunction, pool: &PoolKind, adopting: u32) -> Plan {
-        let (site_reader, function) = (self.site_reader, &registered.function);
+        let site_reader = self.site_reader;
+        let function = &registered.function;
         if function.has_volumes() {
-            let (min, status) = (function.scaling().min.min(1), pool.status());
+            let min = function.scaling().min.min(1);
+            let status = pool.status();
             return Plan {
                 for_min: min.saturating_sub(status.open + status.starting + adopting),
                 kept: min,
@@ -79,7 +81,8 @@ impl InstancePlacement for Routes<'_> {
     }
 
     fn may_have_copy(&self, worker: &Function) -> bool {
-        let (key, peers) = (worker.copies_key(), &self.routes.peers);
+        let key = worker.copies_key();
+        let peers = &self.routes.peers;
         self.is_joining || peers.values().any(|route| route.slots(key).is_some())
     }
 

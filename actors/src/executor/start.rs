@@ -29,15 +29,21 @@ impl Incarnation {
         is_for_min: bool,
         cancel: CancellationToken,
     ) {
-        let (record, start_timeout) = (state::function_of(&registered), self.args.start_timeout);
-        let (client, routes) = (Arc::clone(&self.args.client), self.args.routes.get());
+        let record = state::function_of(&registered);
+        let start_timeout = self.args.start_timeout;
+        let client = Arc::clone(&self.args.client);
+        let routes = self.args.routes.get();
         let launch = self.args.launchers.get(Kind::of(&record)).cloned();
-        let (space, function) = (record.space.clone(), record.function_id.clone());
+        let space = record.space.clone();
+        let function = record.function_id.clone();
         let span = tracing::info_span!("start_instance", %space, %function);
-        let (actor, secret_resolver) = (self.mailbox.clone(), self.args.secrets.clone());
+        let actor = self.mailbox.clone();
+        let secret_resolver = self.args.secrets.clone();
         let condition = self.args.site_reader.condition.clone();
-        let (outputs, registry) = (self.args.outputs.clone(), self.args.registry.clone());
-        let (tracker, volumes) = (self.args.tracker.clone(), self.args.volumes.clone());
+        let outputs = self.args.outputs.clone();
+        let registry = self.args.registry.clone();
+        let tracker = self.args.tracker.clone();
+        let volumes = self.args.volumes.clone();
         let grace = state::short_grace(&self.args.settings);
         let task = async move {
             if record.is_single_worker() && has_copy_on_peer(&*client, &routes, &record).await {
@@ -121,7 +127,8 @@ async fn stop_within(
 async fn has_copy_on_peer(client: &dyn PeerClient, routes: &RouteTable, worker: &Function) -> bool {
     let deadline = Deadline::at((Instant::now() + COPIES_TIMEOUT).into_std());
     let calls = routes.peers.values().map(|route| async move {
-        let (space, id) = (&worker.space, &worker.function_id);
+        let space = &worker.space;
+        let id = &worker.function_id;
         match client.scaling(&route.peer, space, id, deadline).await {
             Ok(report) => report.copies.is_some(),
             Err(error) => {

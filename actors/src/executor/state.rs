@@ -364,7 +364,8 @@ impl State {
             let name = name_of(&entry.registered);
             // A start that was under way when the function was deleted may have written output since.
             if self.clear_history_if_deleted(&entry.registered) {
-                let (name, keeps_logs) = (name.clone(), true);
+                let name = name.clone();
+                let keeps_logs = true;
                 actions.push(Action::Forget { name, keeps_logs });
             }
             if entry.pool.pool().is_some()
@@ -500,7 +501,8 @@ impl State {
 
     fn open(&mut self, registered: &RegisteredFunction) -> PoolKind {
         let limits = registered.function.limits();
-        let (key, waiters_max) = (registered.key, self.dependencies.settings.waiters_max);
+        let key = registered.key;
+        let waiters_max = self.dependencies.settings.waiters_max;
         let pool_checks = self.dependencies.pool_checks.clone();
         if registered.function.is_pooled() {
             let journal = self.dependencies.journal.clone();
@@ -515,10 +517,8 @@ impl State {
                 history.of_version(registered.function.version),
             ))
         } else {
-            let (max, budget) = (
-                registered.function.scaling().max,
-                self.dependencies.budget.clone(),
-            );
+            let max = registered.function.scaling().max;
+            let budget = self.dependencies.budget.clone();
             PoolKind::Runs(Runs::new(
                 key,
                 limits.memory_mb,

@@ -57,7 +57,8 @@ async fn instances_of_earlier_generation_are_adopted_or_removed() {
 #[tokio::test(start_paused = true)]
 async fn instance_that_never_served_is_adopted_only_if_it_passes_its_check() {
     for (passes, expected_starts) in [(true, 0), (false, 1)] {
-        let (provider, fields) = (FakeProvider::new(Generation(2)), json!({"health": "/up"}));
+        let provider = FakeProvider::new(Generation(2));
+        let fields = json!({"health": "/up"});
         provider.add_leftover(found("left", &function("echo", &fields)));
         if !passes {
             provider.fail_next_run(ProviderError::EngineUnavailable {

@@ -75,7 +75,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn digest_is_reused_while_fresh_or_registry_fails() {
-        let (down, missing) = (ErrorCode::EngineUnavailable, ErrorCode::ImageNotFound);
+        let down = ErrorCode::EngineUnavailable;
+        let missing = ErrorCode::ImageNotFound;
         let digests = BaseDigests::default();
         for (step, (pause, answer, expected)) in [
             (Duration::ZERO, Err(down), Err(down)),

@@ -79,7 +79,8 @@ mod tests {
 
     #[test]
     fn uses_are_collected_once_for_each_registry() {
-        let (mut known, registry) = (KnownUses::default(), Arc::<Registry>::default());
+        let mut known = KnownUses::default();
+        let registry = Arc::<Registry>::default();
         let first = known.update(&registry);
         assert!(Arc::ptr_eq(&first, &known.update(&registry)));
         assert!(!Arc::ptr_eq(&first, &known.update(&Arc::default())));

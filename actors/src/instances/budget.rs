@@ -91,10 +91,8 @@ impl Budget {
 
     /// What is reserved, and what a pool must leave free for others.
     pub(crate) fn unavailable_to(&self, key: InstanceKey) -> Used {
-        let (claimed, used) = (
-            claimed_against(&self.shared.claims.lock(), key),
-            self.used(),
-        );
+        let claimed = claimed_against(&self.shared.claims.lock(), key);
+        let used = self.used();
         Used {
             memory_mb: used.memory_mb + claimed.memory_mb,
             instances: used.instances + claimed.instances,
@@ -229,7 +227,8 @@ mod tests {
 
     #[test]
     fn memory_and_instance_limits_hold_and_reservations_are_released() {
-        let (budget, key) = (Budget::new(100, 2), InstanceKey::hash([b"f".as_slice()]));
+        let budget = Budget::new(100, 2);
+        let key = InstanceKey::hash([b"f".as_slice()]);
         let first = budget.reserve_for(key, 60).unwrap();
         assert!(budget.reserve_for(key, 60).is_none(), "memory is the limit");
         let second = budget.reserve_for(key, 10).unwrap();

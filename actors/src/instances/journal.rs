@@ -368,7 +368,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("busy");
         let journal = Journal::open_file(&path).unwrap();
-        let (ended, running) = (journal.open(&id("ended")), journal.open(&id("running")));
+        let ended = journal.open(&id("ended"));
+        let running = journal.open(&id("running"));
         ended.begin();
         running.begin();
         running.begin();

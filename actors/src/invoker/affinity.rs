@@ -76,7 +76,8 @@ impl Invoker {
         id: &InstanceId,
         reply: &mut Reply,
     ) {
-        let (node, instance) = (node_hash(function, &self.parts.node_id), instance_hash(id));
+        let node = node_hash(function, &self.parts.node_id);
+        let instance = instance_hash(id);
         if place_of(function, invocation) == Some(Place { node, instance }) {
             return;
         }
@@ -102,7 +103,8 @@ fn cookie_name(function: &Function) -> String {
 }
 
 fn place_of(function: &Function, invocation: &Invocation) -> Option<Place> {
-    let (headers, name) = (&invocation.call.as_ref()?.headers, cookie_name(function));
+    let headers = &invocation.call.as_ref()?.headers;
+    let name = cookie_name(function);
     let lines = headers.iter().filter(|(header, _)| *header == "cookie");
     let mut cookies = lines.flat_map(|(_, line)| line.split(|byte| *byte == b';'));
     let value = cookies.find_map(|it| {

@@ -89,7 +89,8 @@ impl Invoker {
         attempt: &Attempt,
         detail: Detail,
     ) -> (Local, Vec<Remote>, PickRequest) {
-        let (site_reader, routes) = (&self.parts.site_reader, self.parts.routes.load());
+        let site_reader = &self.parts.site_reader;
+        let routes = self.parts.routes.load();
         let needs = site_reader.needs(&registered.function);
         let mut local = Local {
             site: site_reader.slots_here(pool),
@@ -176,7 +177,8 @@ pub(super) fn shed_at(
 /// The failure for an invocation that no node takes.
 pub(super) fn shed(why: ShedReason, registered: &RegisteredFunction) -> Failure {
     let function = &registered.function;
-    let (id, space) = (&function.function_id, &function.space);
+    let id = &function.function_id;
+    let space = &function.space;
     match why {
         ShedReason::FunctionBusy => {
             let max = function.scaling().max;

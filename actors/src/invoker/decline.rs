@@ -37,7 +37,8 @@ impl Invoker {
 
     /// The refusal of a forwarded invocation, if this node is overloaded with its function.
     pub(super) fn decline(&self, registered: &RegisteredFunction) -> Option<Failure> {
-        let (site_reader, pools) = (&self.parts.site_reader, self.parts.pools.load());
+        let site_reader = &self.parts.site_reader;
+        let pools = self.parts.pools.load();
         let here = site_reader.slots_here(pools.get(registered.key)?);
         is_overloaded(&here, &site_reader.needs(&registered.function)).then(|| {
             let message = "the node has more calls of the function than its processors can serve";

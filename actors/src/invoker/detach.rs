@@ -95,7 +95,8 @@ impl Detach {
     pub(super) fn body(&self, body: Body) -> Body {
         match body {
             Body::Stream(stream) if self.0.reads_stream => {
-                let (length, deadline) = (stream.length(), stream.deadline());
+                let length = stream.length();
+                let deadline = stream.deadline();
                 let stream = DetachableStream {
                     stream: Some(stream),
                     detach: self.clone(),

@@ -148,7 +148,8 @@ impl Invoker {
             is_stored: gate.is_stored(),
             peers_may_ask: true,
         };
-        let (mut started, mut running) = (None, None);
+        let mut started = None;
+        let mut running = None;
         // Ends after the invocation, which has the senders. So a start that is being recorded is never cut off by a failed call.
         let answering = async {
             while let Some(reply) = requests.recv().await {
@@ -163,7 +164,8 @@ impl Invoker {
                 }
             }
         };
-        let (registered, mode) = (registered.map_err(Box::new), Mode::Job(Box::new(job)));
+        let registered = registered.map_err(Box::new);
+        let mode = Mode::Job(Box::new(job));
         let (outcome, ()) = tokio::join!(
             self.invoke_as(request, registered, mode, gate.is_admitted()),
             answering

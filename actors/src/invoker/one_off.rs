@@ -228,7 +228,8 @@ impl Invoker {
         let launch = self.parts.launchers.get(Kind::of(&function)).cloned();
         let launch = launch.ok_or_else(|| shed(ShedReason::NoSite, registered))?;
         let key = InstanceKey::hash([rand::random::<[u8; 16]>().as_slice()]);
-        let (budget, memory_mb) = (&self.parts.site_reader.budget, function.limits().memory_mb);
+        let budget = &self.parts.site_reader.budget;
+        let memory_mb = function.limits().memory_mb;
         let request = OneOffRequest {
             space: function.space.clone(),
             is_check,

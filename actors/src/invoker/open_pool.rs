@@ -33,7 +33,8 @@ impl Invoker {
             return Ok(pool);
         }
         let until = Instant::from_std(deadline.instant()).min(Instant::now() + POOL_OPEN_TIMEOUT);
-        let (mut pools, mut registry) = (self.parts.pools.changes(), self.parts.registry.changes());
+        let mut pools = self.parts.pools.changes();
+        let mut registry = self.parts.registry.changes();
         loop {
             if let Some(pool) = open() {
                 return Ok(pool);

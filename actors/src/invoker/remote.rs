@@ -28,7 +28,8 @@ impl Invoker {
             &invocation.trace,
         );
         let caller_trace = std::mem::replace(&mut invocation.trace, trace);
-        let (function, sent) = (&*registered.function, &*invocation);
+        let function = &*registered.function;
+        let sent = &*invocation;
         let call = if attempt.job.is_some() {
             // The caller of a job replaces this error by the gate's.
             let start = async {

@@ -25,7 +25,8 @@ pub fn close_when_retired(
     grace: Duration,
     is_retired: impl Fn() -> bool + Send + 'static,
 ) -> BodyStream {
-    let (length, deadline) = (stream.length(), stream.deadline());
+    let length = stream.length();
+    let deadline = stream.deadline();
     BodyStream::new(
         length,
         deadline,
@@ -39,7 +40,8 @@ fn cut_when_retired(
     grace: Duration,
     is_retired: impl Fn() -> bool + Send + 'static,
 ) -> BodyStream {
-    let (length, deadline) = (stream.length(), stream.deadline());
+    let length = stream.length();
+    let deadline = stream.deadline();
     let mut pieces = stream.take_until(Box::pin(wait_until_retired(grace, is_retired)));
     let pieces = stream::poll_fn(move |context| {
         let next = ready!(pieces.poll_next_unpin(context));
@@ -96,7 +98,8 @@ impl Invoker {
     }
 
     fn retirement_check(&self, checkout: &Checkout) -> impl Fn() -> bool + Send + use<> {
-        let (invoker, is_instance_retired) = (self.clone(), checkout.retirement_check());
+        let invoker = self.clone();
+        let is_instance_retired = checkout.retirement_check();
         move || {
             is_instance_retired()
                 || invoker.parts.is_draining.load(Ordering::Acquire)
@@ -135,7 +138,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_a_download_that_outlasts_its_grace_ends_with_an_error() {
-        let (begun, piece) = (Instant::now(), || stream::iter([Ok(Bytes::new())]));
+        let begun = Instant::now();
+        let piece = || stream::iter([Ok(Bytes::new())]);
         let deadline = Deadline::at(begun.into_std());
         let results = async |body| {
             let body = cut_when_retired(body, RESPONSE_GRACE, || true);

@@ -107,7 +107,8 @@ impl Invoker {
         if !is_upload(invocation) {
             checkout.note_outcome(run_us, !matches!(&result, Ok(reply) if reply.status < 500));
         }
-        let (start, is_visit) = (checkout.start(), invocation.is_visit());
+        let start = checkout.start();
+        let is_visit = invocation.is_visit();
         match result {
             Ok(mut reply) => {
                 if is_sticky(&registered.function, invocation) {
@@ -122,7 +123,8 @@ impl Invoker {
                     Body::Whole(_) => checkout.finish(true),
                     // The slot is in use until the stream ends or is dropped.
                     Body::Stream(stream) => {
-                        let (invoker, function) = (self.clone(), Arc::clone(&registered.function));
+                        let invoker = self.clone();
+                        let function = Arc::clone(&registered.function);
                         let id = invocation.id.clone();
                         let stream = match reply.status {
                             101 => self.close_with_instance(stream, invocation, &checkout),
@@ -273,7 +275,8 @@ impl Invoker {
     /// Adds a line to the function's output if the instance of a single run did not start.
     fn log_failed_start(&self, function: &Function, id: &InvocationId, error: &ProviderError) {
         if error.effect() == Effect::Refused {
-            let (outputs, registry) = (&self.parts.outputs, self.parts.registry.load());
+            let outputs = &self.parts.outputs;
+            let registry = self.parts.registry.load();
             function_log::add_failed_start(outputs, &registry, function, Some(id), error);
         }
     }
@@ -348,7 +351,8 @@ impl Attempt {
     ) -> AttemptOutcome {
         self.phases.queue = Some(waited_us);
         let function = &registered.function;
-        let (id, space) = (&function.function_id, &function.space);
+        let id = &function.function_id;
+        let space = &function.space;
         match error {
             WaitError::Closed => AttemptOutcome::Retry(transient_failure(
                 "the function was replaced or deleted while the invocation waited",

@@ -44,7 +44,8 @@ impl Invoker {
                 .map_or(Mode::Call, Mode::Detachable),
         };
         if let Mode::Detachable(detach) = &mode {
-            let (invoker, detach) = (self.clone(), detach.clone());
+            let invoker = self.clone();
+            let detach = detach.clone();
             let call = async move { invoker.serve_as(head, payload, mode).await };
             return detach.call(call).await;
         }
@@ -59,7 +60,8 @@ impl Invoker {
             || tracing::info_span!("serve", otel.kind = "server", invocation = %head.invocation),
             &head.trace,
         );
-        let (version, key) = (head.version, head.instance_key);
+        let version = head.version;
+        let key = head.instance_key;
         let invocation = Invocation {
             id: head.invocation,
             space: head.space,
@@ -145,7 +147,8 @@ impl Invoker {
             return Err(refusal(ErrorCode::InvalidRequest, Component::Peer, why));
         }
         // A node of an earlier version names the current record, although the version in service is equal to it.
-        let (space, id) = (&invocation.space, &invocation.function_id);
+        let space = &invocation.space;
+        let id = &invocation.function_id;
         let registry = self.parts.registry.load();
         if let Some(named) = registry.at(space, id, version).filter(|it| it.key == key) {
             return Ok(Arc::clone(named));

@@ -167,7 +167,8 @@ impl Invoker {
         invocation: &mut Invocation,
         attempt: &mut Attempt,
     ) -> Result<AttemptOutcome, Failure> {
-        let (function, begun) = (&target.function, Instant::now());
+        let function = &target.function;
+        let begun = Instant::now();
         if let Err(failure) = self.check_volume_node(function, volume) {
             return Ok(AttemptOutcome::Failed(failure));
         }
@@ -216,7 +217,8 @@ impl Invoker {
     }
 
     fn why_stopped(&self, target: &RegisteredFunction) -> Option<&'static str> {
-        let (registry, function) = (self.parts.registry.load(), &target.function);
+        let registry = self.parts.registry.load();
+        let function = &target.function;
         let active = registry.active_record(&function.space, &function.function_id);
         if active.is_some_and(|it| it.key != target.key) {
             return Some("a release has its volumes");
@@ -248,7 +250,8 @@ fn target_of(
     called: &Function,
     invocation: &Invocation,
 ) -> Option<Arc<RegisteredFunction>> {
-    let (space, id) = (&called.space, &called.function_id);
+    let space = &called.space;
+    let id = &called.function_id;
     if invocation
         .trace
         .chain
@@ -262,12 +265,10 @@ fn target_of(
 }
 
 fn away(function: &Function, volume: &Volume, state: &str) -> Failure {
-    let (id, space, name, node) = (
-        &function.function_id,
-        &function.space,
-        &volume.name,
-        &volume.node_name,
-    );
+    let id = &function.function_id;
+    let space = &function.space;
+    let name = &volume.name;
+    let node = &volume.node_name;
     let message = format!(
         "function {id} in space {space} runs only on node {node}, which has its volume {name} and {state}"
     );
@@ -275,7 +276,8 @@ fn away(function: &Function, volume: &Volume, state: &str) -> Failure {
 }
 
 pub(super) fn unplaced(function: &Function) -> Failure {
-    let (id, space) = (&function.function_id, &function.space);
+    let id = &function.function_id;
+    let space = &function.space;
     let message = format!(
         "the volumes of function {id} in space {space} are missing, or on several nodes: see `hearth volume list`"
     );

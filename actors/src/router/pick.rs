@@ -249,7 +249,8 @@ impl<'a> Nodes<'a> {
 
     /// What instances ask for changes with each call. The first instance ignores it, so that all nodes choose the same home.
     fn fitness(&self, at: usize, is_first: bool) -> Fitness {
-        let (site, needs) = (&self.sites[at], self.needs);
+        let site = &self.sites[at];
+        let needs = self.needs;
         let asked = f64::from(needs.instances_for(site.busy)) * needs.cpus;
         let asked = asked.max(site.asked);
         let is_light = site.memory_load < needs.pack_until;
@@ -276,7 +277,8 @@ impl<'a> Nodes<'a> {
     fn pick_queue(&self) -> Option<Choice> {
         let is_last_resort = |at: &usize| self.sites[*at].is_leaving || self.sites[*at].is_outlier;
         let cost = |at: &usize| {
-            let (site, slots) = (&self.sites[*at], f64::from(self.slots(*at)));
+            let site = &self.sites[*at];
+            let slots = f64::from(self.slots(*at));
             let capacity = match site.is_saturated {
                 true => slots.min(site.processors),
                 false => slots,

@@ -48,7 +48,8 @@ pub fn plan(sites: &[Site], needs: &Needs) -> Plan {
         sites,
         needs,
     };
-    let (here, peers) = (&sites[0], &sites[1..]);
+    let here = &sites[0];
+    let peers = &sites[1..];
     let staying = || peers.iter().filter(|site| !site.is_leaving);
     let ready_on_peers = sum(staying().map(|site| site.instances));
     let may_start = here.is_eligible() && here.has_room;
@@ -153,7 +154,8 @@ impl Cluster<'_> {
 
     /// Nodes that have instances come first: the function is known to start there.
     fn below_min(&self) -> Option<(u32, u32)> {
-        let (here, missing) = (&self.sites[0], self.needs.min.saturating_sub(self.total()));
+        let here = &self.sites[0];
+        let missing = self.needs.min.saturating_sub(self.total());
         let order = |site: &Site| (site.instances > 0, site.rank);
         let earlier =
             || (self.sites.iter()).filter(|site| site.is_eligible() && order(site) > order(here));

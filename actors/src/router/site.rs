@@ -62,7 +62,8 @@ pub struct Needs {
 
 impl Needs {
     pub(crate) fn of(function: &Function, pack_until: f64) -> Self {
-        let (limits, scaling) = (function.limits(), function.scaling());
+        let limits = function.limits();
+        let scaling = function.scaling();
         Self {
             min: scaling.min,
             max: scaling.max,
@@ -124,7 +125,8 @@ pub(super) fn preferred(sites: &[Site], needs: &Needs) -> Vec<usize> {
 )]
 pub(super) fn shares(total: u32, sites: &[Site], needs: &Needs) -> Vec<u32> {
     let mut order = preferred(sites, needs);
-    let (mut shares, mut left) = (vec![0; sites.len()], total);
+    let mut shares = vec![0; sites.len()];
+    let mut left = total;
     for at in &order {
         shares[*at] = left.min((sites[*at].processors / needs.cpus).ceil() as u32);
         left -= shares[*at];

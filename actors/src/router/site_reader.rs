@@ -101,10 +101,8 @@ pub(crate) fn slots_of(
         return site;
     };
     let counts = slots.counts();
-    let (total, unanswered) = (
-        counts.instances.saturating_mul(needs.concurrency),
-        slots.unanswered(),
-    );
+    let total = counts.instances.saturating_mul(needs.concurrency);
+    let unanswered = slots.unanswered();
     let free_slots = match unanswered {
         0 => counts.free,
         _ => counts.free.min(total.saturating_sub(unanswered)),
@@ -123,7 +121,8 @@ pub(crate) fn slots_of(
 
 /// Adds what a start needs to know of a peer.
 pub(crate) fn complete(site: Site, route: &PeerRoute, registered: &RegisteredFunction) -> Site {
-    let (function, state) = (&registered.function, &route.state);
+    let function = &registered.function;
+    let state = &route.state;
     let load = &state.load;
     let memory_mb = load
         .memory_used_mb

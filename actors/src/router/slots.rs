@@ -118,7 +118,8 @@ impl Slots {
 
     /// Notes that a call was sent.
     pub(crate) fn note_sent(&self) -> Sent {
-        let (learned, now_ms) = (&self.learned, self.now_ms());
+        let learned = &self.learned;
+        let now_ms = self.now_ms();
         if !self.is_corrected_at(now_ms) {
             self.correct(self.gossiped, now_ms);
         }

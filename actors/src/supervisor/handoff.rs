@@ -59,7 +59,8 @@ impl Handoff {
     }
 
     fn unreplaced(&self) -> usize {
-        let (pools, routes) = (self.pools.load(), self.routes.load());
+        let pools = self.pools.load();
+        let routes = self.routes.load();
         let waiting = pools.active().filter(|(_, pool, registered)| {
             pool.pool().is_some_and(|pool| pool.status().open > 0)
                 && !registered.function.has_volumes()

@@ -148,10 +148,8 @@ impl Startup {
         let settings = &parts.settings;
         let instances_max = u32::try_from(settings.executor.instances_max).unwrap_or(u32::MAX);
         let budget = Budget::new(parts.memory_max_mb, instances_max);
-        let (pools, routes) = (
-            Publisher::new(Pools::default()),
-            Publisher::new(RouteTable::default()),
-        );
+        let pools = Publisher::new(Pools::default());
+        let routes = Publisher::new(RouteTable::default());
         let condition = Condition::new(Arc::clone(&parts.processors));
         Self {
             volumes: LocalVolumes::new(volumes::Parts {
@@ -210,7 +208,8 @@ impl Startup {
     }
 
     fn announcer(&self) -> Announcer {
-        let (parts, settings) = (&self.parts, &self.parts.settings);
+        let parts = &self.parts;
+        let settings = &self.parts.settings;
         Announcer {
             base: parts.base.clone(),
             hints_max: settings.cluster.hints_max,
@@ -226,7 +225,8 @@ impl Startup {
     }
 
     fn supervisor_args(&self, announcer: &Announcer) -> Args {
-        let (parts, settings) = (&self.parts, &self.parts.settings);
+        let parts = &self.parts;
+        let settings = &self.parts.settings;
         Args {
             registry_cache: registry_cache::Args {
                 source: Source {
@@ -284,13 +284,15 @@ impl Startup {
     /// Starts the supervisor, which starts the other actors.
     async fn spawn_supervisor(&self, announcer: &Announcer) -> Result<Handle, StartError> {
         let args = self.supervisor_args(announcer);
-        let (actor_table, broken) = (self.actor_table.clone(), args.broken.clone());
+        let actor_table = self.actor_table.clone();
+        let broken = args.broken.clone();
         let (supervisor, supervised) = Actor::spawn(None, Supervisor, args)
             .await
             .map_err(|error| StartError(error.to_string()))?;
         actor_table.set(Name::Supervisor, supervisor.get_cell());
         // Nothing restarts the supervisor, so the node ends with it.
-        let (actors, node_failure) = (actor_table.clone(), broken.clone());
+        let actors = actor_table.clone();
+        let node_failure = broken.clone();
         self.parts.tracker.spawn(async move {
             if let Err(error) = supervised.await {
                 tracing::error!(%error, "supervisor task failed");
@@ -310,8 +312,10 @@ impl Startup {
         handle: Handle,
         relay: Arc<Relay>,
     ) -> RunningControlPlane {
-        let (parts, settings) = (&self.parts, &self.parts.settings);
-        let (routes, client) = (&self.routes, &parts.client);
+        let parts = &self.parts;
+        let settings = &self.parts.settings;
+        let routes = &self.routes;
+        let client = &parts.client;
         let invoker = self.invoker();
         let images = Images::new(
             parts.launchers.clone(),
@@ -380,7 +384,8 @@ impl Startup {
     }
 
     fn invoker(&self) -> Invoker {
-        let (parts, settings) = (&self.parts, &self.parts.settings);
+        let parts = &self.parts;
+        let settings = &self.parts.settings;
         Invoker::new(invoker::InvokerArgs {
             node_id: parts.node_id.clone(),
             node_name: Arc::clone(&self.node_name),
@@ -417,7 +422,8 @@ impl Startup {
     }
 
     fn catalog(&self, images: &Images) -> Catalog {
-        let (parts, settings) = (&self.parts, &self.parts.settings);
+        let parts = &self.parts;
+        let settings = &self.parts.settings;
         Catalog::new(
             (Arc::clone(&parts.store), parts.vault.clone()),
             self.registry.reader(),
@@ -433,7 +439,8 @@ impl Startup {
     }
 
     fn view(&self, invoker: &Invoker, announcer: Announcer) -> NodeView {
-        let (parts, settings) = (&self.parts, &self.parts.settings);
+        let parts = &self.parts;
+        let settings = &self.parts.settings;
         NodeView::new(view::Parts {
             cluster_id: settings.cluster.id.clone(),
             node_name: Arc::clone(&self.node_name),

@@ -27,7 +27,8 @@ impl LocalVolumes {
         id: &FunctionId,
         reason: &'static str,
     ) -> Result<VolumeHold, Failure> {
-        let (mut holds, function) = (self.holds.lock(), (space.clone(), id.clone()));
+        let mut holds = self.holds.lock();
+        let function = (space.clone(), id.clone());
         if let Some(other) = holds.get(&function) {
             let message =
                 format!("the volumes of function {id} in space {space} are in use: {other}");
@@ -61,7 +62,8 @@ impl VolumeHold {
     }
 
     fn has_instance(&self) -> bool {
-        let (pools, (space, id)) = (self.volumes.parts.pools.load(), &self.function);
+        let pools = self.volumes.parts.pools.load();
+        let (space, id) = &self.function;
         pools.active().any(|(_, pool, registered)| {
             let function = &registered.function;
             function.has_volumes()

@@ -34,7 +34,8 @@ pub struct DiskReport {
 impl LocalVolumes {
     /// The reports of the nodes that answer in time, this one included.
     pub async fn reports(&self) -> Vec<DiskReport> {
-        let (routes, until) = (self.parts.routes.get(), Instant::now() + TIMEOUT);
+        let routes = self.parts.routes.get();
+        let until = Instant::now() + TIMEOUT;
         let deadline = Deadline::at(until.into_std());
         let calls = routes
             .peers

@@ -133,7 +133,8 @@ impl Limit {
 async fn work_off(limit: Limit) -> anyhow::Result<(f64, f64)> {
     let (ended, mut calls) = mpsc::unbounded_channel::<Duration>();
     let webhook = Webhook::start(move || {
-        let (ended, begun) = (ended.clone(), Instant::now());
+        let ended = ended.clone();
+        let begun = Instant::now();
         async move {
             sleep(CALL).await;
             // Fails only after the run has ended.

@@ -197,7 +197,8 @@ impl Loads<'_> {
 
 impl Reference {
     async fn start(machines: &[Cgroup]) -> anyhow::Result<Self> {
-        let (dir, ports) = (tempfile::tempdir()?, Ports::reserve());
+        let dir = tempfile::tempdir()?;
+        let ports = Ports::reserve();
         let mut servers = Vec::new();
         for machine in machines {
             let mut command = machine.command(&function::program()?);

@@ -71,7 +71,8 @@ pub(super) async fn measure(
 
 async fn measure_token(selection: &Selection, cores: &Cores) -> anyhow::Result<Row> {
     Cores::pin(cores.servers)?;
-    let (open, locked) = (Server::open().await?, Server::locked().await?);
+    let open = Server::open().await?;
+    let locked = Server::locked().await?;
     let plain = open.function(OPEN_SPACE, None).await?;
     let (user, token) = create_user(&locked.sandbox).await?;
     let checked = locked.function(&format!("u-{user}"), Some(token)).await?;
@@ -168,7 +169,8 @@ impl Server {
             record.limit(field, value.clone())
         });
         let path = format!("/v1/spaces/{space}/functions/{FUNCTION}");
-        let (node, record) = (self.sandbox.node(0), self.sandbox.record(&record));
+        let node = self.sandbox.node(0);
+        let record = self.sandbox.record(&record);
         let answer = node.config(Method::PUT, &path, Some(&record)).await;
         ensure!(answer.status == 200, "the limits are not set: {answer:?}");
         Ok(())

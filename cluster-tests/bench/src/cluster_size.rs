@@ -134,7 +134,8 @@ async fn real_nodes(simulated: &Simulated) -> anyhow::Result<[Row; 2]> {
         victim.restart();
         sandbox.wait_settled().await;
     }
-    let (idle_gossip, death) = (simulated.idle_gossip_kb_s, simulated.death_known_s);
+    let idle_gossip = simulated.idle_gossip_kb_s;
+    let death = simulated.death_known_s;
     Ok([
         Row::compared(REAL_GOSSIP, gossip, idle_gossip, "kB/s", None, 1),
         Row::compared(REAL_DEATH, median(deaths), death, "s", None, REAL_RUNS),

@@ -101,7 +101,9 @@ async fn measure_starts(spares: usize) -> anyhow::Result<[Vec<f64>; 3]> {
     // The first container has no sandbox, so copies of it are connected to the bridge.
     invoke(&node, FUNCTION, "cold").await?;
     let bodies = api.bodies(sandbox.id()).await?;
-    let (mut ours, mut same, mut plain) = (Vec::new(), Vec::new(), Vec::new());
+    let mut ours = Vec::new();
+    let mut same = Vec::new();
+    let mut plain = Vec::new();
     for run in 0..RUNS {
         // The first start warms the engine's caches for the next, so the order rotates.
         for step in 0..3 {
@@ -165,7 +167,8 @@ impl Api {
         let id = id.context("the node has no instance")?;
         let path = format!("/containers/{id}/json");
         let inspected = self.call(Method::GET, &path, None).await?;
-        let (config, host) = (&inspected["Config"], &inspected["HostConfig"]);
+        let config = &inspected["Config"];
+        let host = &inspected["HostConfig"];
         // Without labels: the node would remove a container with its labels as a stray one.
         let same = json!({ "Image": config["Image"], "Env": config["Env"], "Cmd": config["Cmd"], "HostConfig": host });
         let network = json!({ "NetworkMode": host["NetworkMode"] });

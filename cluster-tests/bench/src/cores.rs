@@ -22,7 +22,8 @@ impl Cores {
     pub(super) fn of_this_process() -> anyhow::Result<Self> {
         let all = sched_getaffinity(current()).context("read which cores this process may use")?;
         let mut usable = (0..CpuSet::count()).filter(|core| all.is_set(*core).unwrap_or(false));
-        let (generator, servers) = (usable.next(), usable.next());
+        let generator = usable.next();
+        let servers = usable.next();
         let (Some(generator), Some(servers)) = (generator, servers) else {
             anyhow::bail!(
                 "the load generator and the servers need a core each, and there is one core only"

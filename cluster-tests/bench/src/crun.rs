@@ -44,7 +44,8 @@ const TRY_EVERY: Duration = Duration::from_micros(200);
 
 impl Bundle {
     pub(super) fn create(parent: &Path) -> anyhow::Result<Self> {
-        let (dir, name) = (parent.join("crun"), format!("bench-{}", std::process::id()));
+        let dir = parent.join("crun");
+        let name = format!("bench-{}", std::process::id());
         fs::create_dir_all(dir.join("lower"))?;
         fs::copy(example("hello"), dir.join("lower/hello"))?;
         fs::write(dir.join("config.json"), config(&name)?.to_string())?;

@@ -63,7 +63,8 @@ pub(super) async fn measure(
         sample.p99_us <= PACED_P99_US_MAX,
         "the node did not keep the pace: {sample:?}"
     );
-    let (calls, listed) = (sample.taken, count_paced_calls(node).await?);
+    let calls = sample.taken;
+    let listed = count_paced_calls(node).await?;
     let dropped = dropped_records(node).await;
     let counts = format!("{calls} calls, {listed} listed, {dropped} records dropped");
     ensure!(
@@ -89,7 +90,8 @@ pub(super) async fn dropped_records(node: &Node) -> f64 {
 
 /// Counts the listed calls of the paced load. Pages overlap, since calls share their millisecond.
 async fn count_paced_calls(node: &Node) -> anyhow::Result<usize> {
-    let (mut ids, mut period) = (HashSet::new(), String::new());
+    let mut ids = HashSet::new();
+    let mut period = String::new();
     loop {
         let page = list_calls(node, &format!("search={PACED_PATH}&limit=1000{period}")).await?;
         if let Some(oldest) = page.last() {

@@ -101,7 +101,8 @@ async fn fan_out(selection: &Selection, cores: &Cores, report: &mut Report) -> a
         sandbox.register(&record).await;
     }
     let subject = subscribed(&sandbox, "bench.ten", ids).await;
-    let (mut rates, mut expected) = (Vec::new(), 0);
+    let mut rates = Vec::new();
+    let mut expected = 0;
     for _ in 0..selection.rounds {
         let begun = Instant::now();
         let shape = Shape::Closed(CALLERS);

@@ -46,7 +46,8 @@ async fn idle(selection: &Selection, report: &mut Report) -> anyhow::Result<()> 
     progress("three idle nodes for 10 s");
     let sandbox = nodes(3).start().await;
     outage(IDLE_FOR).await;
-    let (mut memory, mut binary) = (Vec::new(), Vec::new());
+    let mut memory = Vec::new();
+    let mut binary = Vec::new();
     for node in sandbox.nodes() {
         let id = node.process_id();
         let bytes = resident_bytes(id).with_context(|| format!("{} has ended", node.name()))?;

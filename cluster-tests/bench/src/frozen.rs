@@ -58,7 +58,8 @@ async fn measure_calls(sandbox: &Sandbox, is_reclaimed: bool) -> anyhow::Result<
         invoke(node, record.id(), "cold").await?;
     }
     sandbox.register(&record("other").idle_seconds(1)).await;
-    let (mut frozen, mut warm) = (Vec::new(), Vec::new());
+    let mut frozen = Vec::new();
+    let mut warm = Vec::new();
     for _ in 0..RUNS {
         wait_for_field(node, "state", json!("frozen")).await;
         if is_reclaimed {

@@ -127,7 +127,8 @@ pub(super) async fn discard_body(
             String::from_utf8_lossy(&body).into_owned(),
         ));
     }
-    let (mut body, mut len) = (response.into_body(), 0);
+    let mut body = response.into_body();
+    let mut len = 0;
     while let Some(frame) = body.frame().await {
         len += frame?.data_ref().map_or(0, Bytes::len);
     }

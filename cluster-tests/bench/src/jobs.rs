@@ -136,7 +136,8 @@ pub(super) async fn measure(selection: &Selection, report: &mut Report) -> anyho
         return Ok(());
     }
     progress("jobs that post to a webhook, beside BullMQ");
-    let (logs, ports) = (tempfile::tempdir()?, Ports::reserve());
+    let logs = tempfile::tempdir()?;
+    let ports = Ports::reserve();
     let workload = Workload {
         jobs: u32::try_from(selection.length.as_millis())? * JOBS_PER_MILLISECOND,
         webhook: Upstream::start(logs.path(), &ports).await?,
@@ -166,7 +167,8 @@ pub(super) async fn measure(selection: &Selection, report: &mut Report) -> anyho
 /// The series that the selected rows compare.
 fn select(selection: &Selection) -> Vec<Series> {
     let mut candidates = Vec::new();
-    let (mut wants_single, mut wants_batches) = (false, false);
+    let mut wants_single = false;
+    let mut wants_batches = false;
     for store in &STORES {
         let single = selection.wants_any(&[store.rate, store.processor_time, store.commits]);
         let batches = selection.wants(store.batch_rate);
@@ -200,7 +202,8 @@ impl Store {
             series.map(|series| series.samples.as_slice())
         };
         let own = Some(self.is_etcd);
-        let (single, bullmq) = (find(own, Mode::Single), find(None, Mode::Single));
+        let single = find(own, Mode::Single);
+        let bullmq = find(None, Mode::Single);
         let batches = find(own, Mode::Batches).zip(find(None, Mode::Batches));
         let groups = find(own, Mode::Groups).zip(single);
         let mut rows = Vec::new();
@@ -234,7 +237,8 @@ fn figures(samples: &[Sample], figure: fn(&Sample) -> f64) -> Vec<f64> {
 
 impl Workload {
     async fn run_hearth(&self, store: &Store, mode: Mode) -> anyhow::Result<Sample> {
-        let (directory, ports) = (data_directory()?, Ports::reserve());
+        let directory = data_directory()?;
+        let ports = Ports::reserve();
         let etcd = if store.is_etcd {
             Some(Etcd::start(directory.path(), "127.0.0.1", ports.take(), ports.take()).await)
         } else {
@@ -275,7 +279,8 @@ impl Workload {
     }
 
     async fn run_bullmq(&self, mode: Mode) -> anyhow::Result<Sample> {
-        let (directory, ports) = (data_directory()?, Ports::reserve());
+        let directory = data_directory()?;
+        let ports = Ports::reserve();
         let port = ports.take();
         let mut redis = Command::new("redis-server");
         redis

@@ -105,7 +105,8 @@ pub(super) async fn run(
     shape: Shape,
     length: Duration,
 ) -> anyhow::Result<Sample> {
-    let (core, subject) = (cores.generator, subject.clone());
+    let core = cores.generator;
+    let subject = subject.clone();
     let used = processor_time::of_servers();
     let generator = move || {
         Cores::pin(core)?;
@@ -113,7 +114,8 @@ pub(super) async fn run(
             .enable_all()
             .build()?;
         runtime.block_on(async {
-            let (mut generator, mut calls) = (Generator::new(&subject, shape), Calls::default());
+            let mut generator = Generator::new(&subject, shape);
+            let mut calls = Calls::default();
             generator.connect(&mut calls).await?;
             generator.run(WARM_UP, length, &mut calls).await?;
             Ok(calls)
@@ -172,8 +174,10 @@ impl<'a> Generator<'a> {
         length: Duration,
         calls: &mut Calls,
     ) -> anyhow::Result<()> {
-        let (started, used) = (Instant::now(), processor_time::of_this_thread());
-        let (begin, end) = (started + warm_up, started + warm_up + length);
+        let started = Instant::now();
+        let used = processor_time::of_this_thread();
+        let begin = started + warm_up;
+        let end = started + warm_up + length;
         let load = async {
             match self.shape {
                 Shape::Closed(_) => self.closed(begin, end, calls).await,
@@ -225,7 +229,8 @@ impl<'a> Generator<'a> {
         end: Instant,
         calls: &mut Calls,
     ) -> anyhow::Result<()> {
-        let (subject, idle) = (self.subject, &mut self.callers);
+        let subject = self.subject;
+        let idle = &mut self.callers;
         let call = |mut client: Caller, due: Instant| async move {
             let is_taken = client.call(subject).await?;
             Ok::<_, anyhow::Error>((client, is_taken, due, due.elapsed()))

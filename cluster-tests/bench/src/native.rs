@@ -107,7 +107,8 @@ async fn measure_first_calls(sandbox: &Sandbox) -> anyhow::Result<(Vec<f64>, Vec
     let bundle = Bundle::create(sandbox.dir())?;
     // Fills the caches, as the node's first start did.
     bundle.measure().await?;
-    let (mut ours, mut crun) = (Vec::new(), Vec::new());
+    let mut ours = Vec::new();
+    let mut crun = Vec::new();
     for run in 0..RUNS {
         let record = Record::container(&format!("first-{run}"), "hello").idle_seconds(600);
         sandbox.register(&record).await;

@@ -74,7 +74,8 @@ impl Nginx {
     ) -> anyhow::Result<Self> {
         let [single, tls, chain] =
             [(); 3].map(|()| SocketAddr::from((Ipv4Addr::LOCALHOST, ports.take())));
-        let (back_dir, front_dir) = (dir.join("nginx-back"), dir.join("nginx-front"));
+        let back_dir = dir.join("nginx-back");
+        let front_dir = dir.join("nginx-front");
         std::fs::create_dir_all(&back_dir)?;
         std::fs::create_dir_all(&front_dir)?;
         Certificate::write(&back_dir)?;

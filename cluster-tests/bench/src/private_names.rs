@@ -72,10 +72,8 @@ pub(super) async fn measure(selection: &Selection, report: &mut Report) -> anyho
         "-h db.internal".to_owned(),
         format!("-h {gateway} -p {PROXY_PORT}"),
     ];
-    let (turns, seconds) = (
-        selection.rounds * TURNS,
-        selection.length.as_secs().max(TURN_SECONDS_MIN),
-    );
+    let turns = selection.rounds * TURNS;
+    let seconds = selection.length.as_secs().max(TURN_SECONDS_MIN);
     for (name, options) in NAMES
         .into_iter()
         .zip(OPTIONS)
@@ -111,10 +109,8 @@ pub(super) async fn measure(selection: &Selection, report: &mut Report) -> anyho
 
 /// Like the nodes, they have a thread for each core and verify each other's certificate.
 async fn start_proxies(site: &Site, database: &str) -> anyhow::Result<Vec<Process>> {
-    let (own, file) = (
-        rcgen::generate_simple_self_signed(["localhost".to_owned()])?,
-        site.dir().join("haproxy.pem"),
-    );
+    let own = rcgen::generate_simple_self_signed(["localhost".to_owned()])?;
+    let file = site.dir().join("haproxy.pem");
     std::fs::write(&file, own.cert.pem() + &own.signing_key.serialize_pem())?;
     let tls = format!("ssl crt {0} ca-file {0} verify required", file.display());
     let mut proxies = Vec::new();

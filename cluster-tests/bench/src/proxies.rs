@@ -93,7 +93,8 @@ listen bench
         function: SocketAddr,
     ) -> anyhow::Result<Self> {
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, ports.take()));
-        let (ip, port) = (address.ip(), address.port());
+        let ip = address.ip();
+        let port = address.port();
         // Rolling would compress the log, also during the turns of the other servers.
         let configuration = format!(
             "{{

@@ -112,7 +112,8 @@ async fn enqueue(
     progress(&format!("deliveries, by {program}"));
     let ports = Ports::reserve();
     let path = directory.path();
-    let (mut etcd, mut nats) = (None, None);
+    let mut etcd = None;
+    let mut nats = None;
     let argument = match program {
         "enqueue_etcd" => {
             let started = Etcd::start(path, "127.0.0.1", ports.take(), ports.take()).await;

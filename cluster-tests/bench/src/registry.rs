@@ -77,7 +77,9 @@ async fn registry(selection: &Selection, report: &mut Report) -> anyhow::Result<
         node.metric("gateway_subscriptions_total", "default").await >= COUNT as f64
     })
     .await;
-    let (mut rebuilds, mut changes, mut memory) = (Vec::new(), Vec::new(), Vec::new());
+    let mut rebuilds = Vec::new();
+    let mut changes = Vec::new();
+    let mut memory = Vec::new();
     for run in 0..RUNS {
         node.kill9();
         node.restart();
@@ -124,7 +126,8 @@ async fn seconds(node: &Node) -> (f64, f64) {
 
 /// Typical routes of an API with 100 resources, with parameters and wildcards.
 fn path(at: usize) -> String {
-    let (resource, action) = (at % 100, at / 100);
+    let resource = at % 100;
+    let action = at / 100;
     match at % 5 {
         0..3 => format!("/v1/resource-{resource}/action-{action}"),
         3 => format!("/v1/resource-{resource}/of/action-{action}/:id"),

@@ -51,7 +51,8 @@ impl Selection {
     /// # Errors
     /// When one is unknown, or has no valid value.
     pub fn parse(arguments: impl IntoIterator<Item = String>) -> anyhow::Result<Self> {
-        let (mut selection, mut against) = (Self::default(), None);
+        let mut selection = Self::default();
+        let mut against = None;
         let mut arguments = arguments.into_iter();
         while let Some(flag) = arguments.next() {
             let value = arguments

@@ -52,7 +52,8 @@ impl Site {
         binary: Option<&Path>,
         cores: &Cores,
     ) -> anyhow::Result<Self> {
-        let (dir, ports) = (tempfile::tempdir()?, Ports::reserve());
+        let dir = tempfile::tempdir()?;
+        let ports = Ports::reserve();
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, ports.take()));
         let options = NodeOptions {
             binary: binary.map(Path::to_owned),
@@ -165,7 +166,8 @@ async fn create_domain(sandbox: &Sandbox, record: Record) -> anyhow::Result<()> 
     sandbox
         .register(&record.event_format("raw").concurrency(SLOTS))
         .await;
-    let (node, function) = (sandbox.node(0), function_path(FUNCTION));
+    let node = sandbox.node(0);
+    let function = function_path(FUNCTION);
     let alias = json!({ "version": 1 });
     let domain = json!({ "name": HOST, "functionId": FUNCTION, "alias": "live" });
     let domains = "/v1/spaces/default/domains".to_owned();

@@ -79,7 +79,8 @@ pub(super) async fn measure(
                 )
                 .await?;
         }
-        let (ours, nginx) = (rounds.added(1, 0, figure), rounds.added(3, 2, figure));
+        let ours = rounds.added(1, 0, figure);
+        let nginx = rounds.added(3, 2, figure);
         report.row(Row::paired(name, &ours, &nginx, "us", target));
         for (side, label) in SIDES.into_iter().enumerate() {
             report.detail_of_rounds(name, label, &rounds.samples(side));

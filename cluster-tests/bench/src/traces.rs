@@ -38,13 +38,15 @@ pub(super) async fn measure(selection: &Selection, report: &mut Report) -> anyho
     }
     progress(&format!("a simulation of {MINUTES} minutes of a trace"));
     let comparison: Comparison = run_simulation(&["--replay", MINUTES], report).await?;
-    let (ours, reference) = (comparison.by_load, comparison.home_only);
+    let ours = comparison.by_load;
+    let reference = comparison.home_only;
     // A failed call is not counted as a cold start.
     let failed = ours.failed_calls + reference.failed_calls;
     ensure!(failed == 0, "{failed} calls of the trace failed");
     let spread = reference.spread_functions;
     ensure!(spread == 0, "the reference spread {spread} functions");
-    let (cold, reference_cold) = (ours.cold_starts, reference.cold_starts);
+    let cold = ours.cold_starts;
+    let reference_cold = reference.cold_starts;
     let target = Some(Target::RatioAtMost(1.05));
     [
         Row::compared(COLD_STARTS, cold, reference_cold, "calls", target, 1),

@@ -100,7 +100,8 @@ impl Case {
     }
 
     fn name(&self, variant: &str) -> String {
-        let (prefix, callers) = (self.comparison.prefix, self.callers);
+        let prefix = self.comparison.prefix;
+        let callers = self.callers;
         let figure = if callers == 1 { "added" } else { "rps" };
         format!("{prefix}_{variant}_c{callers}_{figure}")
     }
@@ -114,7 +115,8 @@ impl Variant {
         selection: &Selection,
         cores: &Cores,
     ) -> anyhow::Result<Vec<Rounds>> {
-        let (dir, ports) = (tempfile::tempdir()?, Ports::reserve());
+        let dir = tempfile::tempdir()?;
+        let ports = Ports::reserve();
         let function = Upstream::start(dir.path(), &ports).await?;
         let direct = Side::new(
             Subject::new(function.address(), "/", Payload::Small.bytes()),
@@ -196,10 +198,8 @@ async fn log_in(nodes: &mut Nodes) -> anyhow::Result<()> {
         );
     }
     let (user, token) = checks::create_user(&nodes.sandbox).await?;
-    let (node, path) = (
-        nodes.sandbox.node(0),
-        format!("/v1/spaces/default/members/{user}"),
-    );
+    let node = nodes.sandbox.node(0);
+    let path = format!("/v1/spaces/default/members/{user}");
     let answer = node.config(Method::PUT, &path, Some(&json!({}))).await;
     ensure!(answer.is_ok(), "the user is no member: {answer:?}");
     nodes.authorization = Some(token);

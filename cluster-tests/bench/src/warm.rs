@@ -51,7 +51,8 @@ pub(super) async fn measure(
     if cells.is_empty() {
         return Ok(());
     }
-    let (prefix, against) = (comparison.prefix, selection.against.as_deref());
+    let prefix = comparison.prefix;
+    let against = selection.against.as_deref();
     progress(&format!("{prefix}: {} rounds", selection.short_rounds));
     if comparison.ours == Way::Https {
         site::import_image().await?;

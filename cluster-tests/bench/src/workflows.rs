@@ -37,7 +37,8 @@ async fn start_cluster() -> anyhow::Result<Sandbox> {
 async fn register(sandbox: &Sandbox, record: Record) -> anyhow::Result<()> {
     let mut body = sandbox.record(&record.lambda());
     body["durable"] = json!(true);
-    let (node, path) = (sandbox.node(0), "/v1/spaces/default/functions");
+    let node = sandbox.node(0);
+    let path = "/v1/spaces/default/functions";
     let answer = node.config(Method::POST, path, Some(&body)).await;
     ensure!(answer.status == 201, "register {body}: {answer:?}");
     sandbox.wait_known(FUNCTION).await;

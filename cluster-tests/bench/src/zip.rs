@@ -46,7 +46,8 @@ pub(super) async fn measure(selection: &Selection, report: &mut Report) -> anyho
 
 /// The milliseconds of cold and of warm calls in each run, each of the archive and of the image.
 async fn measure_calls(sandbox: &Sandbox) -> anyhow::Result<[[Vec<f64>; 2]; 2]> {
-    let (node, mut requests) = (sandbox.node(0), build(sandbox).await?);
+    let node = sandbox.node(0);
+    let mut requests = build(sandbox).await?;
     let [mut cold, mut warm]: [[Vec<f64>; 2]; 2] = Default::default();
     for run in 0..=RUNS {
         let names = [format!("zip-{run}"), format!("img-{run}")];

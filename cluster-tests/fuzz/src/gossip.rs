@@ -143,7 +143,8 @@ impl Network {
         let Some((to, datagram)) = self.wire.get(index) else {
             return;
         };
-        let (to, from) = (*to, address([b'1', b'0'][*to]));
+        let to = *to;
+        let from = address([b'1', b'0'][to]);
         let (message, answers) = self.ends[to].receive(from, datagram);
         if let Some(message) = message {
             assert!(self.sent[to].contains(&message), "nobody sent this message");

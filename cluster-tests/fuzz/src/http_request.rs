@@ -88,7 +88,8 @@ fn compare(
     head_bytes_max: usize,
 ) -> (Vec<Received>, Vec<Received>) {
     block_on(async {
-        let (server, whole_len) = (Server::Ours { head_bytes_max }, bytes.len().max(1));
+        let server = Server::Ours { head_bytes_max };
+        let whole_len = bytes.len().max(1);
         let mut ours = receive(bytes, piece_len, server).await;
         assert_eq!(ours, receive(bytes, whole_len, server).await, "split");
         for len in [piece_len, whole_len] {

@@ -67,7 +67,8 @@ fn check(input: &[u8]) -> bool {
 
 /// The answer with all of its body, and how many bytes follow it.
 fn read(bytes: &[u8], piece_len: usize, options: AnswerOptions) -> Option<(Answer, usize)> {
-    let (mut parser, mut buffer) = (Parser::new(options), BytesMut::new());
+    let mut parser = Parser::new(options);
+    let mut buffer = BytesMut::new();
     let mut pieces = bytes.chunks(piece_len);
     let mut answer = loop {
         let Some(piece) = pieces.next() else {

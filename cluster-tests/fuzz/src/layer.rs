@@ -88,7 +88,8 @@ fn check(input: &[u8]) -> bool {
     with_directory(|root| {
         seccompiler::apply_filter(&ROOT_CALLS).expect("the kernel has seccomp");
         let result = unpack_layer(&blob, root, BYTES_MAX);
-        let (mut bytes, mut inodes) = (0, HashSet::new());
+        let mut bytes = 0;
+        let mut inodes = HashSet::new();
         for (path, file) in list_files(root) {
             let kind = file.file_type();
             assert!(file.rdev() == 0 && !kind.is_block_device(), "{path:?}");

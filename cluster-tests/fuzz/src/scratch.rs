@@ -45,7 +45,8 @@ pub(crate) fn with_directory<T: Send>(unpack: impl FnOnce(&Path) -> T + Send) ->
 
 /// All files below a directory, without following links. Makes the directories accessible, so that they can be removed.
 pub(crate) fn list_files(root: &Path) -> Vec<(PathBuf, Metadata)> {
-    let (mut files, mut directories) = (Vec::new(), vec![root.to_owned()]);
+    let mut files = Vec::new();
+    let mut directories = vec![root.to_owned()];
     while let Some(directory) = directories.pop() {
         fs::set_permissions(&directory, Permissions::from_mode(0o755)).expect("it is ours");
         for entry in fs::read_dir(directory).expect("it is accessible") {

@@ -76,7 +76,8 @@ fn check_signed(signed: &Parts) {
     for name in ["host", "x-amz-added"] {
         check_refused(&|parts| _ = parts.headers.append(name, HeaderValue::from_static("a")));
     }
-    let (path, query) = (signed.uri.path(), signed.uri.query().unwrap_or_default());
+    let path = signed.uri.path();
+    let query = signed.uri.query().unwrap_or_default();
     let mut targets = vec![format!("{path}/a?{query}"), format!("{path}?{query}&a")];
     let escaped = query.replace('%', "%25");
     if pairs(&escaped) != pairs(query) {

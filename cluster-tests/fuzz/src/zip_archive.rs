@@ -67,7 +67,8 @@ fn check(input: &[u8]) -> bool {
         return false;
     }
     with_directory(|root| {
-        let (mut bytes_max, mut files_max) = (0, 0);
+        let mut bytes_max = 0;
+        let mut files_max = 0;
         for archive in checked {
             let bytes = archive.archive().unpacked_size;
             assert!(bytes <= BYTES_MAX);
@@ -80,7 +81,8 @@ fn check(input: &[u8]) -> bool {
 }
 
 fn check_tree(root: &Path, bytes_max: u64, files_max: usize) {
-    let (files, mut bytes) = (list_files(root), 0);
+    let files = list_files(root);
+    let mut bytes = 0;
     for (_, file) in &files {
         if !file.is_symlink() {
             let mode = file.mode();

@@ -25,8 +25,11 @@ fn serve(mut stream: TcpStream) -> io::Result<()> {
             return Ok(());
         }
         let mut words = line.split(' ');
-        let (method, target) = (words.next().unwrap_or(""), words.next().unwrap_or(""));
-        let (mut host, mut custom_header, mut length) = (String::new(), String::new(), 0);
+        let method = words.next().unwrap_or("");
+        let target = words.next().unwrap_or("");
+        let mut host = String::new();
+        let mut custom_header = String::new();
+        let mut length = 0;
         loop {
             let mut field = String::new();
             reader.read_line(&mut field)?;

@@ -37,7 +37,8 @@ fn main() -> io::Result<()> {
     let listener = TcpListener::bind(("0.0.0.0", port))?;
     thread::scope(|scope| {
         loop {
-            let ((stream, _), page) = (listener.accept()?, &page);
+            let (stream, _) = listener.accept()?;
+            let page = &page;
             scope.spawn(move || serve(&stream, page));
         }
     })
@@ -46,7 +47,8 @@ fn main() -> io::Result<()> {
 fn serve(mut stream: &TcpStream, page: &str) -> io::Result<()> {
     let mut reader = BufReader::new(stream);
     loop {
-        let (mut length, mut line) = (0, String::new());
+        let mut length = 0;
+        let mut line = String::new();
         while line != "\r\n" {
             line.clear();
             if reader.read_line(&mut line)? == 0 {
@@ -95,7 +97,9 @@ fn run_grouped_job(body: &Value) -> io::Result<bool> {
     thread::sleep(GROUPED_JOB_TIME);
     let is_success = begun_ms >= u128::from(body["failsUntilMs"].as_u64().unwrap_or(0));
     let result = if is_success { "succeeded" } else { "failed" };
-    let (group, number, ended_ms) = (&body["group"], &body["number"], now_ms()?);
+    let group = &body["group"];
+    let number = &body["number"];
+    let ended_ms = now_ms()?;
     record(
         "run",
         &format!("{group} {number} {begun_ms} {ended_ms} {result}"),

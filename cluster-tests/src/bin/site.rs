@@ -75,7 +75,8 @@ impl Site {
     fn serve(&self, mut stream: &TcpStream) -> io::Result<()> {
         let mut reader = BufReader::new(stream);
         loop {
-            let (mut head, mut body) = (String::new(), Vec::new());
+            let mut head = String::new();
+            let mut body = Vec::new();
             while !head.ends_with("\r\n\r\n") {
                 if reader.read_line(&mut head)? == 0 {
                     return Ok(());
@@ -172,7 +173,8 @@ impl Site {
 
 /// Calls the function `api` without a qualifier. Returns its release, or the node's error.
 fn release_of_api() -> io::Result<Value> {
-    let (url, token) = (variable("HEARTH_URL")?, variable("HEARTH_TOKEN")?);
+    let url = variable("HEARTH_URL")?;
+    let token = variable("HEARTH_TOKEN")?;
     let address = url.trim_start_matches("http://").trim_end_matches('/');
     let body = r#"{"function_name":"api","payload":{}}"#;
     let request = format!(
@@ -180,7 +182,8 @@ fn release_of_api() -> io::Result<Value> {
          content-type: application/json\r\ncontent-length: {}\r\n\r\n{body}",
         body.len()
     );
-    let (mut stream, mut answer) = (TcpStream::connect(address)?, String::new());
+    let mut stream = TcpStream::connect(address)?;
+    let mut answer = String::new();
     stream.write_all(request.as_bytes())?;
     stream.read_to_string(&mut answer)?;
     let (_, body) = answer.split_once("\r\n\r\n").unwrap_or_default();

@@ -152,7 +152,8 @@ impl Filled {
             "limits": {"rate": {"perSecond": 500, "burst": 1000}, "concurrent": 50, "functions": 20, "queued": 10000},
         });
         self.config(Method::PATCH, "/v1/spaces/shop", shop).await;
-        let (email, password) = ("ada@example.com", "password123");
+        let email = "ada@example.com";
+        let password = "password123";
         let ada = json!({"email": email, "password": password, "role": "member"});
         let ada = self.config(Method::POST, "/v1/users", ada).await.json();
         let id = text(&ada, "id");

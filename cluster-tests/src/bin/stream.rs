@@ -17,7 +17,8 @@ fn main() -> io::Result<()> {
     let signs = env::var("SIGNS").map_err(io::Error::other)?;
     let signs = PathBuf::from(signs);
     for stream in TcpListener::bind(("127.0.0.1", port))?.incoming() {
-        let (stream, signs) = (stream?, signs.clone());
+        let stream = stream?;
+        let signs = signs.clone();
         thread::spawn(move || serve(stream, &signs));
     }
     Ok(())

@@ -11,10 +11,8 @@ use tokio_util::task::TaskTracker;
 async fn main() -> io::Result<()> {
     let port = env::var("PORT").ok().and_then(|port| port.parse().ok());
     let port: u16 = port.ok_or_else(|| io::Error::other("PORT is not a number"))?;
-    let (listener, tasks) = (
-        TcpListener::bind(("127.0.0.1", port)).await?,
-        TaskTracker::new(),
-    );
+    let listener = TcpListener::bind(("127.0.0.1", port)).await?;
+    let tasks = TaskTracker::new();
     loop {
         let (stream, _) = listener.accept().await?;
         tasks.spawn(serve(stream));
@@ -25,7 +23,8 @@ async fn serve(mut stream: TcpStream) -> io::Result<()> {
     let (reader, mut writer) = stream.split();
     let mut reader = BufReader::new(reader);
     loop {
-        let (mut length, mut is_upgrade) = (0, false);
+        let mut length = 0;
+        let mut is_upgrade = false;
         loop {
             let mut line = String::new();
             if reader.read_line(&mut line).await? == 0 {
@@ -46,7 +45,8 @@ async fn serve(mut stream: TcpStream) -> io::Result<()> {
             tokio::io::copy_buf(&mut reader, &mut writer).await?;
             return Ok(());
         }
-        let (mut body, mut sink) = ((&mut reader).take(length), tokio::io::sink());
+        let mut body = (&mut reader).take(length);
+        let mut sink = tokio::io::sink();
         let count = tokio::io::copy_buf(&mut body, &mut sink).await?.to_string();
         let response = format!(
             "HTTP/1.1 200 x\r\ncontent-type: text/plain\r\ncontent-length: {}\r\n\r\n{count}",

@@ -110,7 +110,8 @@ impl Availability {
     /// How many calls other nodes forwarded to a node shortly before a time, and how many they received.
     fn share(&self, node: &str, until_ms: u64) -> (usize, usize) {
         let period = until_ms.saturating_sub(COMPARED_MS)..until_ms;
-        let (mut forwarded, mut all) = (0, 0);
+        let mut forwarded = 0;
+        let mut all = 0;
         for call in &self.invocations {
             if period.contains(&call.begun_ms) && call.entry != node {
                 forwarded += usize::from(call.is_forwarded_to(node));
@@ -187,7 +188,8 @@ mod tests {
             let mut lines = vec!["fault 10000 20000 20000 slow n2".to_owned()];
             for (begun, forwarded) in [(9_000, 16), (19_000, forwarded_at_end)] {
                 for number in 0..30 {
-                    let (at, node) = (begun + number, if number < forwarded { 2 } else { 3 });
+                    let at = begun + number;
+                    let node = if number < forwarded { 2 } else { 3 };
                     lines.push(format!("invoke {at} {at} n1 ok n{node}"));
                     lines.push(format!("invoke {at} {at} n2 ok n2"));
                 }

@@ -58,7 +58,8 @@ struct Shared {
 impl Callers {
     pub(super) fn start(nodes: Vec<Node>, ledger: Arc<Ledger>) -> Self {
         // The pool of the sandbox's client has connections that run on other threads.
-        let (client, thread) = (client(), ClientThread::start());
+        let client = client();
+        let thread = ClientThread::start();
         let nodes = nodes
             .into_iter()
             .map(|node| (node.with_client(client.clone()), AtomicBool::new(true)));
@@ -84,7 +85,8 @@ impl Callers {
 
     /// Makes one further call, through the node at `place` if that is ready.
     pub(super) async fn call(&self, place: usize, function: &str) {
-        let (shared, function) = (Arc::clone(&self.shared), function.to_owned());
+        let shared = Arc::clone(&self.shared);
+        let function = function.to_owned();
         let call = async move { shared.call(place, &function).await };
         let call = self.tasks.spawn_on(call, self.thread.handle());
         call.await.expect("a call records its result");
@@ -159,8 +161,10 @@ impl Shared {
 
     /// Calls the first node that accepts a connection, and records the result.
     async fn call(&self, first: usize, function: &str) -> Invocation {
-        let (begun_ms, deadline) = (now_ms(), Instant::now() + RESPONSE_TIMEOUT);
-        let (mut entry, mut result) = ("-", Err(NO_NODE.to_owned()));
+        let begun_ms = now_ms();
+        let deadline = Instant::now() + RESPONSE_TIMEOUT;
+        let mut entry = "-";
+        let mut result = Err(NO_NODE.to_owned());
         for (node, is_ready) in self.rotation(first) {
             let call = node.try_invoke(function, json!({ "ms": 5 }));
             result = match timeout_at(deadline, call).await {

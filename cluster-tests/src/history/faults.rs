@@ -219,7 +219,8 @@ impl Scene {
     async fn cut(&self, place: usize, is_between: bool, rng: &mut Rng) {
         let network = self.network();
         let count = self.sandbox.nodes().len();
-        let (one, other) = (place_of(place), place_of((place + 1) % count));
+        let one = place_of(place);
+        let other = place_of((place + 1) % count);
         let from_ms = now_ms();
         if is_between {
             network.cut_between(one, other);

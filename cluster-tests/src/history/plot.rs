@@ -65,8 +65,12 @@ impl fmt::Display for Plot<'_> {
 
 fn write_panel(f: &mut fmt::Formatter<'_>, name: &str, availability: &Availability) -> fmt::Result {
     let series = Series::count(availability);
-    let (rate_max, seconds) = (series.rate_max, series.steps * series.step_seconds);
-    let (beside, below, right, top) = (LEFT - 4, BOTTOM + 14, LEFT + WIDTH, TOP + 8);
+    let rate_max = series.rate_max;
+    let seconds = series.steps * series.step_seconds;
+    let beside = LEFT - 4;
+    let below = BOTTOM + 14;
+    let right = LEFT + WIDTH;
+    let top = TOP + 8;
     writeln!(
         f,
         r#"<text x="{LEFT}" y="18" font-weight="bold">{name}</text>
@@ -92,7 +96,8 @@ fn write_panel(f: &mut fmt::Formatter<'_>, name: &str, availability: &Availabili
     writeln!(f, r#""/>"#)?;
     for (step, count) in &series.failed {
         // A single failure stays visible.
-        let (x, y) = (series.middle(*step), series.y(*count).min(BOTTOM - 10));
+        let x = series.middle(*step);
+        let y = series.y(*count).min(BOTTOM - 10);
         writeln!(
             f,
             r#"<path d="M{x} {BOTTOM}V{y}" stroke="{RED}" stroke-width="3"/>"#

@@ -148,7 +148,8 @@ impl Run {
         } else if scenario.backend == Backend::JetStream {
             builder = builder.nats();
         }
-        let (mut network, mut host) = (None, Ipv4Addr::LOCALHOST);
+        let mut network = None;
+        let mut host = Ipv4Addr::LOCALHOST;
         if matches!(
             scenario.fault,
             Fault::Cut | Fault::OneWay | Fault::LostMachine
@@ -249,7 +250,8 @@ impl Run {
         let nodes = self.remaining_nodes();
         let drifts = nodes.iter().map(async |node| {
             let done = || node.metric("hearth_queue_audits_total", "done");
-            let (before, give_up) = (done().await, Instant::now() + AUDITED);
+            let before = done().await;
+            let give_up = Instant::now() + AUDITED;
             loop {
                 let is_late = Instant::now() > give_up;
                 // Two audits, as the first may have started before the last delivery ended.
@@ -343,7 +345,8 @@ async fn dead_letters(nodes: &[Node], backend: Backend) -> Vec<Line> {
     };
     let letters = join_all(nodes_to_list.iter().map(Node::dead_letters)).await;
     let lines = letters.iter().flatten().map(|letter| {
-        let (subscriber, id) = (text(letter, "functionId"), text(letter, "eventId"));
+        let subscriber = text(letter, "functionId");
+        let id = text(letter, "eventId");
         if subscriber == Mood::Once.name() {
             let code = text(letter, "code");
             return Line::Failed { id, code };

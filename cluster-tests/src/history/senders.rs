@@ -42,10 +42,8 @@ pub(super) async fn send_jobs(writers: &Writers, jobs: usize) {
 }
 
 async fn send_until_accepted(nodes: &[Node], job: Job) {
-    let (what, mut turn) = (
-        format!("{} is accepted", job.name()),
-        job.group + job.number,
-    );
+    let what = format!("{} is accepted", job.name());
+    let mut turn = job.group + job.number;
     eventually(&what, ACCEPTED, || {
         turn += 1;
         send_once(&nodes[turn % nodes.len()], job)

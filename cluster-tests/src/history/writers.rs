@@ -120,10 +120,8 @@ impl Writers {
                 continue;
             }
             let number = self.emitted.fetch_add(1, Ordering::Relaxed);
-            let (id, node) = (
-                format!("e-{number}"),
-                &self.nodes[number % self.nodes.len()],
-            );
+            let id = format!("e-{number}");
+            let node = &self.nodes[number % self.nodes.len()];
             let is_dropped = self.drops_next.swap(false, Ordering::Relaxed);
             let event_type = if is_dropped { "unsubscribed" } else { "tick" };
             let result = match timeout(RESPONSE_TIMEOUT, emit(node, event_type, &id)).await {

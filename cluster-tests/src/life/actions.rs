@@ -73,7 +73,8 @@ impl Life {
         if !self.application.supports(step.action.feature()) {
             return;
         }
-        let (machine, name) = (&self.machines[step.machine], step.at.as_millis());
+        let machine = &self.machines[step.machine];
+        let name = step.at.as_millis();
         match step.action {
             Action::Deploy | Action::DeployBroken | Action::DeployReshaped => {
                 self.deploy(step).await;
@@ -124,10 +125,8 @@ impl Life {
     }
 
     async fn deploy(&self, step: Step) {
-        let (machine, mut has_report) = (
-            &self.machines[step.machine],
-            self.locks.release.lock().await,
-        );
+        let machine = &self.machines[step.machine];
+        let mut has_report = self.locks.release.lock().await;
         let is_broken = step.action == Action::DeployBroken;
         let release = if is_broken {
             "broken".to_owned()
@@ -162,7 +161,8 @@ impl Life {
         let _one = self.locks.release.lock().await;
         let listed = self.command(machine, &["releases", "--json"]).await;
         let before = self.visit(machine).await;
-        let (begun_ms, outcome) = (now_ms(), self.command(machine, &["rollback"]).await);
+        let begun_ms = now_ms();
+        let outcome = self.command(machine, &["rollback"]).await;
         if let (true, Ok(before)) = (outcome.is_ok(), before) {
             let release = before.split_inclusive(' ').next().unwrap_or_default();
             self.expect_page("a rollback", |page| !page.starts_with(release))
@@ -174,11 +174,10 @@ impl Life {
     }
 
     async fn change_secret(&self, step: Step) {
-        let (machine, _one) = (
-            &self.machines[step.machine],
-            self.locks.release.lock().await,
-        );
-        let (begun_ms, is_broken) = (now_ms(), step.action == Action::SecretBroken);
+        let machine = &self.machines[step.machine];
+        let _one = self.locks.release.lock().await;
+        let begun_ms = now_ms();
+        let is_broken = step.action == Action::SecretBroken;
         if is_broken {
             let outcome = self.set_secret(machine, "broken").await;
             if outcome.is_ok() {
@@ -225,10 +224,8 @@ impl Life {
 
     async fn operate(&self, step: Step) {
         let _one = self.locks.operator.lock().await;
-        let (machine, other) = (
-            &self.machines[step.machine],
-            &self.machines[(step.machine + 1) % 3],
-        );
+        let machine = &self.machines[step.machine];
+        let other = &self.machines[(step.machine + 1) % 3];
         let words: &[&str] = match step.action {
             Action::Replace => return self.replace(step.machine, other).await,
             Action::Restore => return self.restore(step.machine).await,
@@ -238,7 +235,8 @@ impl Life {
             Action::RotateKeys => &["rotate-keys", "--yes"],
             _ => &["backup", "now"],
         };
-        let (begun_ms, outcome) = (now_ms(), other.cluster(words).await);
+        let begun_ms = now_ms();
+        let outcome = other.cluster(words).await;
         if !outcome.is_ok() {
             self.note_failure(begun_ms, &outcome);
         }
@@ -259,7 +257,8 @@ impl Life {
             self.locks.fault.lock().await,
             self.locks.nodes[index].lock().await,
         );
-        let (machine, begun_ms) = (&self.machines[index], now_ms());
+        let machine = &self.machines[index];
+        let begun_ms = now_ms();
         eventually("the machine is removed", WAIT_MAX, || async {
             let outcome = other.cluster(&["remove", machine.name()]).await;
             let is_gone = outcome.is_ok() || outcome.to_string().contains("has no machine");
@@ -288,7 +287,8 @@ impl Life {
             self.locks.fault.lock().await,
             self.locks.clock.lock().await,
         );
-        let (machine, begun_ms) = (&self.machines[index], now_ms());
+        let machine = &self.machines[index];
+        let begun_ms = now_ms();
         retry("a backup is taken", || machine.cluster(&["backup", "now"])).await;
         self.machines.iter().for_each(Machine::kill9);
         machine
@@ -310,7 +310,8 @@ impl Life {
             self.locks.fault.lock().await,
             self.locks.nodes[step.machine].lock().await,
         );
-        let (machine, begun_ms) = (&self.machines[step.machine], now_ms());
+        let machine = &self.machines[step.machine];
+        let begun_ms = now_ms();
         let link = u8::try_from(step.machine).expect("there are three machines");
         match step.action {
             Action::Kill | Action::Crash => {

@@ -105,7 +105,8 @@ impl Application {
     }
 
     pub(super) fn write_manifest(&self, release: &str, has_report: bool) {
-        let (dir, programs) = (self.dir.display(), self.programs.display());
+        let dir = self.dir.display();
+        let programs = self.programs.display();
         let record = self.record_address();
         let jwt = format!(
             r#"jwt = {{ issuer = "{}", audience = "{AUDIENCE}" }}"#,
@@ -140,7 +141,8 @@ impl Application {
         } else {
             String::new()
         };
-        let (web, worker) = (shop("web"), shop("worker"));
+        let web = shop("web");
+        let worker = shop("worker");
         let manifest = format!(
             r#"app = "shop"
 

@@ -264,12 +264,11 @@ impl History {
             .iter()
             .filter(|visit| visit.page.is_err())
             .count();
-        let (visits, work) = (self.visits.len(), self.work.len());
-        let (order, pauses, resumed) = (
-            self.check_groups(record).0,
-            self.pauses.len(),
-            self.resumed.len(),
-        );
+        let visits = self.visits.len();
+        let work = self.work.len();
+        let order = self.check_groups(record).0;
+        let pauses = self.pauses.len();
+        let resumed = self.resumed.len();
         format!(
             "{visits} visits, of which {failed} failed; {work} jobs and workflows; {order}; {pauses} pauses of functions; {resumed} resumed workflows{}",
             self.databases.summary()
@@ -287,7 +286,8 @@ impl History {
     }
 
     fn check_groups(&self, record: &str) -> (Counts, Vec<(Check, String)>) {
-        let (mut groups, mut restored) = (Groups::default(), Vec::new());
+        let mut groups = Groups::default();
+        let mut restored = Vec::new();
         for &(job, accepted_ms) in &self.grouped {
             groups.add_accepted(job);
             restored.extend(self.may_be_undone(accepted_ms).then_some(job));
@@ -364,7 +364,8 @@ impl History {
         &self,
         slots: impl Iterator<Item = (&'a str, &'a [u64])>,
     ) -> Vec<(Check, String)> {
-        let (mut faults, mut times_ms) = (Vec::new(), Vec::new());
+        let mut faults = Vec::new();
+        let mut times_ms = Vec::new();
         for (slot, runs) in slots {
             let slot_ms = unix_ms(humantime::parse_rfc3339(slot).expect("a slot is a time"));
             if runs[0] < slot_ms || self.is_repeated(runs) {

@@ -46,7 +46,8 @@ pub(super) fn workflow(wait_seconds: u32) -> Value {
 
 impl Life {
     pub(super) async fn run_clients(self: Arc<Self>, stop: CancellationToken) {
-        let (life, stop) = (&*self, &stop);
+        let life = &*self;
+        let stop = &stop;
         let clients = (0..self.machines.len()).map(|machine| async move {
             let visits = async {
                 while !stop.is_cancelled() {
@@ -99,7 +100,8 @@ impl Life {
     async fn send_group(&self, group: usize, stop: &CancellationToken) {
         for number in (0_usize..).take_while(|_| !stop.is_cancelled()) {
             let job = Job { group, number };
-            let (name, mut body) = (job.name(), job.request("worker:live"));
+            let name = job.name();
+            let mut body = job.request("worker:live");
             if number.is_multiple_of(GROUPED_JOBS_PER_FAILURE) {
                 body["payload"]["failsUntilMs"] = json!(now_ms() + FAILING_MS);
             }
@@ -116,7 +118,8 @@ impl Life {
 
     /// The page of the application, or why there is none.
     pub(super) async fn visit(&self, machine: &Machine) -> Result<String, String> {
-        let (node, deadline) = (machine.node(), Instant::now() + REQUEST_TIMEOUT);
+        let node = machine.node();
+        let deadline = Instant::now() + REQUEST_TIMEOUT;
         let answer = loop {
             let request = node
                 .client()
@@ -148,7 +151,8 @@ impl Life {
     ) -> Option<String> {
         body["async"] = json!(true);
         let sent_ms = now_ms();
-        let (deadline, mut turn) = (Instant::now() + WAIT_MAX, first);
+        let deadline = Instant::now() + WAIT_MAX;
+        let mut turn = first;
         loop {
             let node = self.machines[turn % self.machines.len()].node();
             let request = node.request(Method::POST, &node.functions_url("/invoke"));
@@ -192,7 +196,8 @@ impl Life {
 
     /// Reads the status of all work, until each has the expected one or has ended.
     pub(super) async fn read_ends(&self) {
-        let (node, deadline) = (self.machines[0].node(), Instant::now() + SETTLED);
+        let node = self.machines[0].node();
+        let deadline = Instant::now() + SETTLED;
         let mut all = std::mem::take(&mut self.history.lock().work);
         for work in &mut all {
             loop {

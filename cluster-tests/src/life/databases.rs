@@ -31,7 +31,8 @@ impl Life {
             return;
         };
         Image::Ledger.load(&engines.builder.engine()).await;
-        let (first, dir) = (&self.machines[0], &ledger.dir);
+        let first = &self.machines[0];
+        let dir = &ledger.dir;
         ledger.write_manifest(["first"; 3]);
         // `hearth up` would compress the image first, which is slow in a test build.
         let built = first.hearth_in(dir, &["build"]).await.assert_ok();
@@ -76,7 +77,8 @@ impl Life {
         stop: &CancellationToken,
     ) {
         for number in (0_usize..).take_while(|_| !stop.is_cancelled()) {
-            let (begun_ms, path) = (now_ms(), format!("/n{}-{number}", machine + 1));
+            let begun_ms = now_ms();
+            let path = format!("/n{}-{number}", machine + 1);
             let row = request(&self.machines[machine], Method::POST, database, &path).await;
             let span = begun_ms..now_ms();
             self.history.lock().databases.writes.push(Write {
@@ -100,12 +102,11 @@ impl Life {
             releases[step.machine] = "broken";
         }
         ledger.write_manifest(releases);
-        let (machine, begun_ms) = (&self.machines[step.machine], now_ms());
+        let machine = &self.machines[step.machine];
+        let begun_ms = now_ms();
         self.repeat(|| async {
-            let (begun_ms, outcome) = (
-                now_ms(),
-                machine.hearth_in(&ledger.dir, &["up", "--wait"]).await,
-            );
+            let begun_ms = now_ms();
+            let outcome = machine.hearth_in(&ledger.dir, &["up", "--wait"]).await;
             let mut history = self.history.lock();
             if is_broken && outcome.is_ok() {
                 history
@@ -193,7 +194,8 @@ impl Life {
     }
 
     async fn move_volume(&self, name: &str, target: &Machine) {
-        let (begun_ms, words) = (now_ms(), ["volume", "move", name, target.name()]);
+        let begun_ms = now_ms();
+        let words = ["volume", "move", name, target.name()];
         self.repeat(|| async {
             let failure = self.try_volume_command(target, &words).await?;
             // A move goes on without its command.
@@ -207,7 +209,8 @@ impl Life {
 
     /// Runs a command. If it fails, notes that and returns why.
     async fn try_volume_command(&self, machine: &Machine, words: &[&str]) -> Option<String> {
-        let (begun_ms, outcome) = (now_ms(), self.command(machine, words).await);
+        let begun_ms = now_ms();
+        let outcome = self.command(machine, words).await;
         let databases = &mut self.history.lock().databases;
         if outcome.is_ok() {
             databases.operations.push(words[1..].join(" "));

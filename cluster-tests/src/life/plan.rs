@@ -108,7 +108,9 @@ impl Plan {
             .iter()
             .flat_map(|&(action, _, weight)| vec![action; weight]);
         let weighted: Vec<_> = weighted.collect();
-        let (mut rng, mut steps, mut at) = (Rng::new(seed), Vec::<Step>::new(), GAPS.0);
+        let mut rng = Rng::new(seed);
+        let mut steps = Vec::<Step>::new();
+        let mut at = GAPS.0;
         while at < length {
             let action = weighted[rng.below(weighted.len())];
             let earlier = steps.iter().filter(|step| step.action.replaces_authority());
@@ -128,7 +130,8 @@ impl Plan {
 
     /// Like [`Plan::draw`], with a drain and each action for databases once in two minutes, and at least once.
     pub fn draw_with_databases(seed: u64, length: Duration) -> Self {
-        let (Self(mut steps), mut rng) = (Self::draw(seed, length), Rng::new(!seed));
+        let Self(mut steps) = Self::draw(seed, length);
+        let mut rng = Rng::new(!seed);
         for _ in 0..length.as_secs().div_ceil(120) {
             let actions = ACTIONS.iter().filter(|it| it.2 == 0).map(|it| it.0);
             steps.extend(actions.chain([Action::Drain]).map(|action| Step {
@@ -169,7 +172,8 @@ impl fmt::Display for Step {
             .iter()
             .find(|it| it.0 == self.action)
             .map_or("", |it| it.1);
-        let (at, length) = (self.at.as_secs_f64(), self.length.as_secs_f64());
+        let at = self.at.as_secs_f64();
+        let length = self.length.as_secs_f64();
         write!(f, "{at:.3} {name} n{} {length:.3}", self.machine + 1)
     }
 }

@@ -24,7 +24,8 @@ impl Life {
         let machine = &self.machines[step.machine];
         join_all(PAUSED_FUNCTIONS.map(|id| self.change_function(machine, "pause", id))).await;
         outage(PAUSE_KNOWN).await;
-        let (begun_ms, name) = (now_ms(), format!("held-{}", step.at.as_millis()));
+        let begun_ms = now_ms();
+        let name = format!("held-{}", step.at.as_millis());
         tokio::join!(
             self.submit(step.machine, &name, job(&name, 0), "succeeded"),
             outage(step.length.saturating_sub(PAUSE_KNOWN))
@@ -92,7 +93,8 @@ impl Life {
 
     /// Runs a command. If it fails, notes that and returns why.
     async fn try_command(&self, machine: &Machine, words: &[&str]) -> Option<String> {
-        let (begun_ms, outcome) = (now_ms(), self.command(machine, words).await);
+        let begun_ms = now_ms();
+        let outcome = self.command(machine, words).await;
         if outcome.is_ok() {
             return None;
         }

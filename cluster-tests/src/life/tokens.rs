@@ -42,7 +42,8 @@ impl Life {
         let is_running =
             |_: &_| self.application.supports(Some(Feature::Oidc)) && !stop.is_cancelled();
         for machine in self.machines.iter().cycle().take_while(is_running) {
-            let (node, begun_ms) = (machine.node(), now_ms());
+            let node = machine.node();
+            let begun_ms = now_ms();
             if let Err(why) = self.run_job(&node).await {
                 self.history
                     .lock()

@@ -42,10 +42,8 @@ impl WriterDetector {
         let listener = TcpListener::bind((address, 0))
             .await
             .expect("listen for instances");
-        let (marker, stop) = (
-            format!("{}/{function}/", dir.display()),
-            CancellationToken::new(),
-        );
+        let marker = format!("{}/{function}/", dir.display());
+        let stop = CancellationToken::new();
         let starts = Arc::<Mutex<Vec<Start>>>::default();
         let detector = Self {
             function,
@@ -72,7 +70,8 @@ impl WriterDetector {
 
     /// The shell command that an instance must pass first.
     pub(super) fn announcement(&self) -> String {
-        let (host, port) = (self.address.ip(), self.address.port());
+        let host = self.address.ip();
+        let port = self.address.port();
         format!("nc {host} {port} </dev/null | grep -q counted")
     }
 

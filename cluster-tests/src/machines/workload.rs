@@ -106,7 +106,8 @@ impl Traffic {
             refused: 0,
             accepted_at: Instant::now(),
         }));
-        let (clients, stop) = (TaskTracker::new(), CancellationToken::new());
+        let clients = TaskTracker::new();
+        let stop = CancellationToken::new();
         for machine in machines {
             let client = run_client(machine.node(), Arc::clone(&report));
             clients.spawn(stop.clone().run_until_cancelled_owned(client));

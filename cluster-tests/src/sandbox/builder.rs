@@ -148,7 +148,8 @@ impl Builder {
                 settings.map(|(name, value)| (format!("HEARTH_QUEUE__{name}"), value.to_owned()));
             self.env.extend(settings);
         };
-        let (mut nats, mut trio) = (None, None);
+        let mut nats = None;
+        let mut trio = None;
         if self.has_nats {
             let server = Nats::start_on(dir.path(), host, ports.take()).await;
             use_nats(server.url(), "1");

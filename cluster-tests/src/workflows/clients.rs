@@ -161,7 +161,8 @@ impl Clients {
     async fn follow(&self, name: &str) {
         self.note(&format!("submitted {name} - -"));
         let execution = self.start(name).await;
-        let (mut pause, mut is_completed) = (PAUSE_MAX, false);
+        let mut pause = PAUSE_MAX;
+        let mut is_completed = false;
         let mut next_read = Instant::now() + pause;
         loop {
             sleep(PAUSE_MIN).await;
@@ -262,7 +263,8 @@ impl Callbacks {
         let read = self.record.read_to_string(&mut self.unread);
         read.expect("read the record");
         for line in lines(&self.unread).filter(|line| line.what == "awaits") {
-            let (workflow, id) = (line.workflow.to_owned(), line.subject.to_owned());
+            let workflow = line.workflow.to_owned();
+            let id = line.subject.to_owned();
             self.ids.insert(workflow, id);
         }
         let complete = self.unread.rfind('\n').map_or(0, |end| end + 1);

@@ -82,7 +82,8 @@ pub async fn run(program: &str, count: usize, seed: u64) -> Outcome {
     let begun = Instant::now();
     let mut cluster = Box::pin(Cluster::start()).await;
     let clients = Clients::register(&cluster.sandbox, program).await;
-    let (mut rng, mut faults) = (Rng::new(seed), BTreeMap::new());
+    let mut rng = Rng::new(seed);
+    let mut faults = BTreeMap::new();
     let is_done = AtomicBool::new(false);
     let work = async {
         clients.run(count, PACE, ENDED).await;

@@ -41,7 +41,8 @@ fn faults_that_keep_the_guarantees_are_counted() {
         let found = (it.repeated, it.acknowledgements_lost, it.superseded_starts);
         assert_eq!(found, counts, "{script}");
     };
-    let (ab, bb) = (["a", "b"], ["b", "b"]);
+    let ab = ["a", "b"];
+    let bb = ["b", "b"];
     check("a:invoked a:do0 a:do1", ["a", "a"], (0, 0, 0));
     check("a:invoked a:do0 a:run1 b:invoked b:do1", ab, (1, 0, 0));
     check("a:invoked a:run0 a:send0 b:invoked b:do1", ab, (0, 1, 0));
@@ -60,7 +61,9 @@ fn each_violation_is_detected() {
     let check = |script: &str, result, expected: &[Broken]| {
         assert_eq!(kinds(&evaluate(script, result)), expected, "{script}");
     };
-    let (aa, ab, wrong) = (["a", "a"], ["a", "b"], [Broken::WrongResult]);
+    let aa = ["a", "a"];
+    let ab = ["a", "b"];
+    let wrong = [Broken::WrongResult];
     check("a:invoked a:do0 a:do1", ab, &wrong);
     check("a:invoked a:do0 a:run1", aa, &wrong);
     check("a:invoked a:do0 a:run1 a:send1 b:invoked b:do1", aa, &wrong);

@@ -37,7 +37,8 @@ impl Site {
             builder = builder.embedded();
         }
         let sandbox = Box::pin(builder.start()).await;
-        let (node, state) = (sandbox.node(0), sandbox.dir().join("state"));
+        let node = sandbox.node(0);
+        let state = sandbox.dir().join("state");
         fs::create_dir(&state).expect("make the directory of the state");
         Self {
             sandbox,

@@ -260,7 +260,8 @@ fn only_node_enables_backend_features() {
                 .filter(|on| backends.contains(&on.as_str()))
                 .collect();
             if dependency.uses_default_features || !on.is_empty() {
-                let (from, to) = (&package.name, &dependency.name);
+                let from = &package.name;
+                let to = &dependency.name;
                 wrong.push(format!("{from} -> {to} with {on:?}"));
             }
         }

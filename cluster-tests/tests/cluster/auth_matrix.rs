@@ -214,7 +214,8 @@ async fn every_operation_refuses_invalid_credentials() {
         .auth_required()
         .start()
         .await;
-    let (first, last) = (sandbox.node(0), sandbox.node(2));
+    let first = sandbox.node(0);
+    let last = sandbox.node(2);
     let at = |node| Person {
         client: sandbox.client(),
         node,

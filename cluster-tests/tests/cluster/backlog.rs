@@ -218,7 +218,8 @@ async fn check(backend: &str, builder: Builder, size: Size, cost: Cost) {
         Function::start(&sandbox, "fewer", Does::Hang).await,
     ];
     let fails = Function::start(&sandbox, "fails", Does::Fail).await;
-    let (many, some) = (events / 100 * 90, events / 100 * 4);
+    let many = events / 100 * 90;
+    let some = events / 100 * 4;
     let node = sandbox.node(0);
     let waits = || node.metric("gateway_events_backlog", "");
     let before = resident_bytes(node.process_id()).unwrap();
@@ -259,7 +260,8 @@ async fn check(backend: &str, builder: Builder, size: Size, cost: Cost) {
         few.iter().all(|function| function.took() == some)
     })
     .await;
-    let (few_came, of_flood) = (began.elapsed(), flood.took());
+    let few_came = began.elapsed();
+    let of_flood = flood.took();
     fails.now(Does::Take);
     let sum = || flood.took() + fails.took() + few.iter().map(Function::took).sum::<usize>();
     eventually("all of them came", drained_within, || async {

@@ -123,7 +123,8 @@ async fn configuration_is_exported_and_imported_into_empty_cluster() {
         .env("HEARTH_OUTBOUND__ALLOW", "[\"127.0.0.1\"]")
         .start()
         .await;
-    let (first, last) = (into.node(0), into.node(2));
+    let first = into.node(0);
+    let last = into.node(2);
     let imported = done(&into, &first, &["import", text(&file)]);
     assert_eq!(imported, "imported 5 records\n");
     until("the last node has it all", WAIT_MAX, || async {
@@ -176,7 +177,8 @@ async fn configuration_is_exported_and_imported_into_empty_cluster() {
 async fn admin_is_recovered_on_a_running_node_with_either_store() {
     for builder in [Sandbox::builder(), Sandbox::builder().embedded()] {
         let sandbox = builder.auth_required().start().await;
-        let (data_dir, file) = (sandbox.dir().join("data"), sandbox.dir().join("password"));
+        let data_dir = sandbox.dir().join("data");
+        let file = sandbox.dir().join("password");
         let node = sandbox.add_node(NodeOptions {
             data_dir: Some(data_dir.clone()),
             ..NodeOptions::default()
@@ -200,7 +202,8 @@ async fn admin_is_recovered_on_a_running_node_with_either_store() {
         until("she logs in and lists the users", WAIT_MAX, || async {
             let login = node.functions_url("/api/v1/users/login");
             let (_, session) = call(&sandbox, Method::POST, login, "", user.clone()).await;
-            let (token, users) = (session["token"].as_str(), node.config_url("/v1/users"));
+            let token = session["token"].as_str();
+            let users = node.config_url("/v1/users");
             let token = token.unwrap_or_default();
             call(&sandbox, Method::GET, users, token, Value::Null)
                 .await

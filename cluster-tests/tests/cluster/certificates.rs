@@ -99,7 +99,8 @@ impl Cluster {
 
         let site = Webhook::start(Does::Answer("shop")).await;
         sandbox.register(&Record::http("web", site.url())).await;
-        let (node, domain) = (sandbox.node(0), json!({"name": HOST, "functionId": "web"}));
+        let node = sandbox.node(0);
+        let domain = json!({"name": HOST, "functionId": "web"});
         let path = "/v1/spaces/default/domains";
         let created = node.config(Method::POST, path, Some(&domain)).await;
         assert_eq!(created.status, 201, "{}", created.summary());
@@ -156,10 +157,8 @@ impl Cluster {
                 .build()
                 .expect("build a client")
         };
-        let (url, node) = (
-            format!("https://{HOST}:{}/", self.https_port),
-            self.sandbox.node(place),
-        );
+        let url = format!("https://{HOST}:{}/", self.https_port);
+        let node = self.sandbox.node(place);
         let what = format!("{} serves a new certificate", node.name());
         eventually(&what, BOUND, || async {
             let response = match new_client().get(&url).send().await {

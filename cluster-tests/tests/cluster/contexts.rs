@@ -32,11 +32,9 @@ async fn run(credentials: &Path, env: &[(&str, &str)], line: &str) -> String {
 }
 
 fn add(name: &str, node: &Node) -> String {
-    let (api, functions, events) = (
-        node.config_url(""),
-        node.functions_url(""),
-        node.events_url(""),
-    );
+    let api = node.config_url("");
+    let functions = node.functions_url("");
+    let events = node.events_url("");
     format!("context add {name} --api {api} --functions-api {functions} --events-api {events}")
 }
 
@@ -49,10 +47,8 @@ async fn flag_overrides_variable_and_variable_overrides_context() {
     run(&[], &add("production", &production.node(0))).await;
     run(&[], "context use staging").await;
 
-    let (first, second) = (
-        staging.node(0).config_url(""),
-        production.node(0).config_url(""),
-    );
+    let first = staging.node(0).config_url("");
+    let second = production.node(0).config_url("");
     let by_name = ("HEARTH_CONTEXT", "production");
     let by_address = ("HEARTH_API", first.as_str());
     let with_flag = format!("list --api {second}");
@@ -83,7 +79,8 @@ async fn member_with_one_address_works_on_after_that_node_is_killed() {
     let password = sandbox.dir().join("password");
     std::fs::write(&password, "password123").expect("write a file");
     let user = format!("ada@example.com --password-file {}", password.display());
-    let (first, second) = (sandbox.node(0), sandbox.node(1));
+    let first = sandbox.node(0);
+    let second = sandbox.node(1);
 
     run(&format!(
         "--api {} user sign-up {user}",

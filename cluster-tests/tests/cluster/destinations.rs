@@ -97,7 +97,9 @@ async fn kill_nodes_during_callbacks(sandbox: Sandbox) {
     let body = json!({ "function_name": "work", "payload": 1, "callback": back.url() });
     let submitting = stream::iter(0..450)
         .map(|number| {
-            let (nodes, body, accepted) = (&nodes, &body, &accepted);
+            let nodes = &nodes;
+            let body = &body;
+            let accepted = &accepted;
             async move {
                 let id = submit(nodes, number, body).await;
                 accepted.lock().push(id);
@@ -163,7 +165,8 @@ async fn every_dead_letter_reaches_destination_while_nodes_are_killed() {
     let accepted = Mutex::new(Vec::new());
     let emitting = stream::iter(0..300)
         .map(|number| {
-            let (node, accepted) = (&node, &accepted);
+            let node = &node;
+            let accepted = &accepted;
             async move {
                 let id = eventually("the node accepts it", WAIT_MAX, || async {
                     match node.try_emit("tick", &json!(number)).await {

@@ -155,7 +155,8 @@ async fn doctor_finds_ending_certificate_full_disk_closed_port_and_stopped_node(
         .tapped()
         .start()
         .await;
-    let (first, second) = (sandbox.node(0), sandbox.node(1));
+    let first = sandbox.node(0);
+    let second = sandbox.node(1);
     let report = expect_errors(&first, &["certificates n2", "disk n2"]).await;
     for (breakage, check) in [
         ("a certificate of n2 ends in a day", "certificates"),
@@ -192,7 +193,8 @@ async fn long_doctor_finds_full_etcd_and_its_remedy_restores_writes() {
         .env("HEARTH_CONTAINERS__DISK_RESERVE", "1MiB")
         .start()
         .await;
-    let (node, secret) = (sandbox.node(0), json!({"value": "written"}));
+    let node = sandbox.node(0);
+    let secret = json!({"value": "written"});
     let write = || {
         node.config(
             Method::PUT,

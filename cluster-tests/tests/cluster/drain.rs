@@ -231,7 +231,8 @@ async fn subscribed(sandbox: &Sandbox) -> Webhook {
 async fn event_accepted_while_draining_is_kept_on_disk() {
     let sandbox = Sandbox::builder().nodes(1).embedded().start().await;
     let hook = subscribed(&sandbox).await;
-    let (node, emitted) = (sandbox.node(0), Emitted::default());
+    let node = sandbox.node(0);
+    let emitted = Emitted::default();
     let first = emitted.emit_while_draining(&node).await;
     let late = emitted.accepted().range(first..).count();
     assert!(late > 0, "it accepts until node.drain_delay is over");
@@ -246,7 +247,8 @@ async fn event_accepted_while_draining_is_kept_on_disk() {
 async fn event_accepted_while_draining_is_delivered_by_others() {
     let sandbox = Sandbox::processes(3).await;
     let hook = subscribed(&sandbox).await;
-    let (nodes, emitted) = (sandbox.nodes(), Emitted::default());
+    let nodes = sandbox.nodes();
+    let emitted = Emitted::default();
     let first = emitted.emit_while_draining(&nodes[0]).await;
     let late = emitted.accepted().range(first..).count();
     assert!(late > 0, "it accepts until node.drain_delay is over");

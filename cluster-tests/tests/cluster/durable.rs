@@ -349,7 +349,8 @@ async fn dead_letter_can_be_read_redriven_and_purged() {
     let next = first["next"].as_u64().unwrap();
     let rest = dead_letters(&node, &format!("?after={next}")).await;
     assert!(rest["next"].is_null());
-    let (first, second) = (&first["deadLetters"][0], &rest["deadLetters"][0]);
+    let first = &first["deadLetters"][0];
+    let second = &rest["deadLetters"][0];
     assert_eq!(
         (&first["code"], &first["status"], &first["answer"]),
         (

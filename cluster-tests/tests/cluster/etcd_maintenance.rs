@@ -74,7 +74,8 @@ async fn long_scheduled_defragmentation_shrinks_each_member_without_losing_event
         }
     })
     .await;
-    let (after, report) = (both.map(file_bytes), traffic.finish(&hook).await);
+    let after = both.map(file_bytes);
+    let report = traffic.finish(&hook).await;
     println!("files of etcd: {before:?} bytes before, {after:?} after; {report}");
     assert!(report.failed_calls.is_empty(), "{:#?}", report.failed_calls);
     wait_healthy(&both).await;

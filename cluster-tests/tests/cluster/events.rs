@@ -216,7 +216,8 @@ async fn only_status_500_of_webhook_is_failure() {
     .enumerate()
     {
         let hook = Webhook::start(does).await;
-        let (id, path) = (format!("hook{number}"), format!("/{number}"));
+        let id = format!("hook{number}");
+        let path = format!("/{number}");
         sandbox.register(&Record::http(&id, hook.url())).await;
         let subscription =
             json!({"event": "http", "method": "GET", "path": path, "functionId": id});

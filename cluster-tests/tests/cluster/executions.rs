@@ -96,7 +96,8 @@ async fn equal_keys_across_nodes_run_one_execution() {
 async fn idempotency_key_survives_kill_9_of_accepting_node() {
     let sandbox = Sandbox::processes(3).await;
     let seen = register(&sandbox, "f", "true").await;
-    let (first, second) = (sandbox.node(0), sandbox.node(1));
+    let first = sandbox.node(0);
+    let second = sandbox.node(1);
     let later = json!({ "function_name": "f", "payload": 1, "delay_seconds": 3 });
     let id = submit(&first, Some("told"), &later).await;
     // The node is killed during these calls, so their clients get no response.
@@ -129,12 +130,14 @@ async fn idempotency_key_survives_kill_9_of_accepting_node() {
 async fn node_stopped_while_accepting_runs_nothing_twice() {
     let sandbox = Sandbox::processes(3).await;
     let seen = register(&sandbox, "f", "true").await;
-    let (first, second) = (sandbox.node(0), sandbox.node(1));
+    let first = sandbox.node(0);
+    let second = sandbox.node(1);
     let later = json!({ "function_name": "f", "payload": 1, "delay_seconds": 6 });
     let keys: Vec<String> = (0..30).map(|key| format!("k{key}")).collect();
     let mut calls = tokio::task::JoinSet::new();
     for key in keys.clone() {
-        let (first, later) = (first.clone(), later.clone());
+        let first = first.clone();
+        let later = later.clone();
         calls.spawn(async move { (try_submit(&first, Some(&key), &later).await, key) });
     }
     let mut answers = vec![calls.join_next().await.unwrap().unwrap()];
@@ -164,7 +167,8 @@ async fn node_stopped_while_accepting_runs_nothing_twice() {
 async fn result_is_readable_after_executing_node_was_killed() {
     let sandbox = Sandbox::processes(3).await;
     register(&sandbox, "f", "true").await;
-    let (first, second) = (sandbox.node(0), sandbox.node(1));
+    let first = sandbox.node(0);
+    let second = sandbox.node(1);
     let body = json!({ "function_name": "f", "payload": { "n": 1 } });
     let id = submit(&first, None, &body).await;
     reaches(&second, &id, "succeeded").await;
@@ -182,7 +186,8 @@ async fn result_is_readable_after_executing_node_was_killed() {
 async fn execution_of_killed_node_is_restarted() {
     let sandbox = Sandbox::processes(3).await;
     let seen = register(&sandbox, "f", "sleep 600").await;
-    let (first, second) = (sandbox.node(0), sandbox.node(1));
+    let first = sandbox.node(0);
+    let second = sandbox.node(1);
     let body = json!({ "function_name": "f", "payload": 5 });
     let id = submit(&first, None, &body).await;
     reaches(&second, &id, "running").await;
@@ -201,7 +206,8 @@ async fn execution_of_killed_node_is_restarted() {
 async fn running_execution_can_be_cancelled_from_another_node() {
     let sandbox = Sandbox::processes(3).await;
     let seen = register(&sandbox, "f", "sleep 600").await;
-    let (first, second) = (sandbox.node(0), sandbox.node(1));
+    let first = sandbox.node(0);
+    let second = sandbox.node(1);
     let body = json!({ "function_name": "f" });
     let id = submit(&first, None, &body).await;
     until("it runs", WAIT_MAX, || async { !runs(&seen).is_empty() }).await;
@@ -239,7 +245,8 @@ async fn result_from_store_outage_is_recorded_afterwards() {
     let go = sandbox.dir().join("go");
     let wait = format!("until [ -e {} ]; do sleep 0.1; done", go.display());
     let seen = register(&sandbox, "f", &wait).await;
-    let (first, second) = (sandbox.node(0), sandbox.node(1));
+    let first = sandbox.node(0);
+    let second = sandbox.node(1);
     let body = json!({ "function_name": "f", "payload": 3 });
     let id = submit(&first, None, &body).await;
     reaches(&second, &id, "running").await;

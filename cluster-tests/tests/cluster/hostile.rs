@@ -107,13 +107,13 @@ async fn hostile_clients_are_disconnected_and_memory_stays_bounded() {
     sandbox.register_warm(&hello, json!({})).await;
     let before = peak_bytes(node.process_id()).expect("it runs");
 
-    let (is_over, answered) = (
-        Arc::new(AtomicBool::new(false)),
-        Arc::new(AtomicUsize::new(0)),
-    );
+    let is_over = Arc::new(AtomicBool::new(false));
+    let answered = Arc::new(AtomicUsize::new(0));
     let mut honest = JoinSet::new();
     for _ in 0..2 {
-        let (node, is_over, answered) = (node.clone(), Arc::clone(&is_over), Arc::clone(&answered));
+        let node = node.clone();
+        let is_over = Arc::clone(&is_over);
+        let answered = Arc::clone(&answered);
         honest.spawn(async move {
             while !is_over.load(Ordering::Relaxed) {
                 let answer = node.invoke("hello", json!({})).await;
@@ -122,7 +122,8 @@ async fn hostile_clients_are_disconnected_and_memory_stays_bounded() {
             }
         });
     }
-    let (mut hostile, begun) = (JoinSet::new(), Instant::now());
+    let mut hostile = JoinSet::new();
+    let begun = Instant::now();
     for kind in KINDS {
         for _ in 0..CLIENTS {
             let attack = timeout(ENDED_WITHIN, kind.attack(address(&node)));

@@ -21,7 +21,8 @@ struct Worker {
 
 impl Worker {
     async fn register(sandbox: &Sandbox) -> Self {
-        let (runs, gate) = (sandbox.dir().join("runs"), sandbox.dir().join("gate"));
+        let runs = sandbox.dir().join("runs");
+        let gate = sandbox.dir().join("gate");
         let script = format!(
             "echo \"$(cat)\" >> {}; until [ -e {} ]; do sleep 0.05; done",
             runs.display(),
@@ -79,7 +80,8 @@ async fn dead_letters(node: &Node) -> Vec<Value> {
 
 /// Kills the node twice: while an execution runs, and while an event does. Other jobs wait each time.
 async fn only_running_jobs_are_interrupted(sandbox: Sandbox) {
-    let (worker, node) = (Worker::register(&sandbox).await, sandbox.node(0));
+    let worker = Worker::register(&sandbox).await;
+    let node = sandbox.node(0);
     let restart = async || {
         node.kill9();
         node.restart();
@@ -135,7 +137,8 @@ async fn kill_interrupts_only_running_jobs_in_nats() {
 
 /// The paused node holds the job in its queue, and runs it.
 async fn job_outlasts_a_pause_of_four_seconds(sandbox: Sandbox) {
-    let (worker, paused) = (Worker::register(&sandbox).await, sandbox.node(0));
+    let worker = Worker::register(&sandbox).await;
+    let paused = sandbox.node(0);
     let other = sandbox.add_node(NodeOptions {
         is_process_denied: true,
         ..NodeOptions::default()
@@ -226,7 +229,8 @@ async fn drain_waits_for_a_forwarded_job_and_starts_no_other() {
 }
 
 async fn peer_runs_the_jobs_that_a_stopping_node_accepts(sandbox: Sandbox) {
-    let (worker, stopping) = (Worker::register(&sandbox).await, sandbox.node(0));
+    let worker = Worker::register(&sandbox).await;
+    let stopping = sandbox.node(0);
     let webhook = Webhook::start(Does::Answer("")).await;
     for name in ["a", "b"] {
         sandbox.register(&Record::http(name, webhook.url())).await;
@@ -281,7 +285,9 @@ async fn failed_execution_shows_its_payload_and_is_retried_once() {
     sandbox
         .register(&record.delivery("attempts", json!(1)))
         .await;
-    let (node, other, payload) = (sandbox.node(0), sandbox.node(1), "x".repeat(900_000));
+    let node = sandbox.node(0);
+    let other = sandbox.node(1);
+    let payload = "x".repeat(900_000);
     let id = submit(
         &node,
         None,

@@ -165,12 +165,14 @@ impl Busy {
     async fn start(takes: Duration) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let url = format!("http://{}/", listener.local_addr().expect("an address"));
-        let (now, most) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
+        let now = Arc::new(AtomicUsize::new(0));
+        let most = Arc::new(AtomicUsize::new(0));
         let counts = (Arc::clone(&now), Arc::clone(&most));
         let tasks = TaskTracker::new();
         let serving = tasks.clone().spawn(async move {
             while let Ok((mut stream, _)) = listener.accept().await {
-                let (now, most) = (Arc::clone(&counts.0), Arc::clone(&counts.1));
+                let now = Arc::clone(&counts.0);
+                let most = Arc::clone(&counts.1);
                 tasks.spawn(async move {
                     let mut head = [0; 4096];
                     let read = stream.read(&mut head).await;
@@ -260,7 +262,8 @@ async fn concurrency_permits_of_killed_node_are_released() {
     sandbox
         .register(&webhook(&busy.url, "concurrent", json!(4)))
         .await;
-    let (first, last) = (sandbox.node(0), sandbox.node(2));
+    let first = sandbox.node(0);
+    let last = sandbox.node(2);
     let calls: Vec<_> = (0..4)
         .map(|_| {
             let first = first.clone();
@@ -306,7 +309,8 @@ async fn subscription_quota_applies_to_each_kind() {
                 json!({ "method": "GET", "path": format!("/{name}") }),
             ),
         ] {
-            let (node, path) = (sandbox.node(0), format!("/v1/spaces/default/{kind}"));
+            let node = sandbox.node(0);
+            let path = format!("/v1/spaces/default/{kind}");
             let answer = node.config(Method::POST, &path, Some(&record)).await;
             assert_eq!(answer.status, status, "{answer:?}");
             let names_setting = answer.body.contains("quotas.space_subscriptions");
@@ -325,7 +329,8 @@ async fn default_function_quota_names_its_setting() {
     sandbox
         .register(&Record::command("first", ["cat"]).stdio())
         .await;
-    let (second, node) = (Record::command("second", ["cat"]).stdio(), sandbox.node(0));
+    let second = Record::command("second", ["cat"]).stdio();
+    let node = sandbox.node(0);
     let path = "/v1/spaces/default/functions";
     let refused = node.config(Method::POST, path, Some(second.json())).await;
     assert!(
@@ -399,7 +404,8 @@ async fn queue_quota_of_space_holds_across_nodes() {
         .env("HEARTH_QUEUE__PERMITS", "2")
         .start()
         .await;
-    let (all, hook) = (sandbox.nodes(), Webhook::start(Does::Hang).await);
+    let all = sandbox.nodes();
+    let hook = Webhook::start(Does::Hang).await;
     let later = Record::http("later", hook.url()).timeout_ms(300_000);
     sandbox.register(&later).await;
     // A function gets one of two permits, and a job hangs on that, so all further ones wait. The free one prevents a handover.
@@ -469,7 +475,8 @@ async fn user(client: &Client, node: &Node, email: &str) -> (String, String) {
 #[tokio::test(flavor = "multi_thread")]
 async fn rate_limit_of_user_does_not_affect_others() {
     let sandbox = Sandbox::builder().nodes(3).auth_required().start().await;
-    let (all, client) = (sandbox.nodes(), sandbox.client());
+    let all = sandbox.nodes();
+    let client = sandbox.client();
     let (token, id) = user(client, &all[0], "ada@example.com").await;
     let (other, _) = user(client, &all[0], "grace@example.com").await;
     let set = json!({ "limits": { "rate": { "perSecond": 2, "burst": 10 } } });
@@ -483,7 +490,9 @@ async fn rate_limit_of_user_does_not_affect_others() {
         answers.iter().all(limited)
     })
     .await;
-    let (begun, mut served, mut refused) = (Instant::now(), 0, 0);
+    let begun = Instant::now();
+    let mut served = 0;
+    let mut refused = 0;
     for node in all.iter().cycle().take(60) {
         let answer = me(client, node, &token).await;
         let field = |name: &str| {
@@ -514,7 +523,8 @@ async fn rate_limit_of_user_does_not_affect_others() {
 #[tokio::test(flavor = "multi_thread")]
 async fn each_item_of_a_batch_counts_against_the_rate_of_its_user() {
     let sandbox = Sandbox::builder().nodes(1).auth_required().start().await;
-    let (node, client) = (sandbox.node(0), sandbox.client());
+    let node = sandbox.node(0);
+    let client = sandbox.client();
     let hook = Webhook::start(Does::Answer("{}")).await;
     sandbox.register(&Record::http("job", hook.url())).await;
     let (token, id) = user(client, &node, "ada@example.com").await;

@@ -25,7 +25,8 @@ async fn failed_call_and_its_output_are_found_after_a_restart() {
     let script = "echo KeyError: currency >&2; exit 1";
     let record = Record::command("nightly", ["/bin/sh", "-c", script]).stdio();
     sandbox.register(&record).await;
-    let (node, peer) = (sandbox.node(0), sandbox.node(1));
+    let node = sandbox.node(0);
+    let peer = sandbox.node(1);
     let id = node.invoke("nightly", json!({})).await.invocation.unwrap();
     until("the line is found", WAIT_MAX, || async {
         read(&peer, "logs?search=keyerror").await.contains(&id)

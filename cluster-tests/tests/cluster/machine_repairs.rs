@@ -57,7 +57,8 @@ async fn copy_of_a_running_machine_is_refused() {
     let site = Site::loopback();
     let [original, copy] = site.machines();
     set_up(&site, &[&original]).await;
-    let (from, to) = (original.file(""), copy.file(""));
+    let from = original.file("");
+    let to = copy.file("");
     // The files of etcd and of the logs may change meanwhile.
     Command::new("cp")
         .arg("-a")

@@ -32,7 +32,8 @@ async fn lost_machine_is_replaced_and_locked_out_without_losing_events() {
     assert_answers(&[&first, &second, &third]).await;
     assert_only_admins_manage_machines(&second.node()).await;
 
-    let (old_authority, saved) = (first.read("ca.pem"), site.dir());
+    let old_authority = first.read("ca.pem");
+    let saved = site.dir();
     for name in ["node.pem", "node.key"] {
         fs::copy(first.file("data/cluster").join(name), saved.join(name)).unwrap();
     }
@@ -152,7 +153,8 @@ async fn presented_certificate(machine: &Machine, authority: &str) -> Vec<u8> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_input_changes_neither_machine_nor_cluster() {
-    let (site, elsewhere) = (Site::loopback(), Site::loopback());
+    let site = Site::loopback();
+    let elsewhere = Site::loopback();
     let [first, second, third] = site.machines();
     let [stopped, stranger] = elsewhere.machines();
     // The nodes of these two clusters never run. The token of the second names the address of the first machine.
@@ -288,7 +290,8 @@ async fn bad_options_are_refused(new: &Machine, token: &str, stopped_token: &str
     assert_refused(new, "recover", &[], 64, "is in no cluster").await;
 
     // With the token of a cluster that does not run, nobody connects to this address even if the check fails.
-    let (foreign, text) = ("192.0.2.1", "expected an address of this machine");
+    let foreign = "192.0.2.1";
+    let text = "expected an address of this machine";
     assert_refused(new, "init", &["--advertise", foreign], 64, text).await;
     assert_refused(
         new,

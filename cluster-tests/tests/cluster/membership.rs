@@ -83,7 +83,8 @@ async fn a_late_node_joins_through_one_seed_and_serves() {
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_without_seeds_find_each_other() {
     let mut sandbox = Sandbox::builder().nodes(3).without_seeds().start().await;
-    let (nodes, bound) = (sandbox.nodes(), Duration::from_secs(10));
+    let nodes = sandbox.nodes();
+    let bound = Duration::from_secs(10);
     let file = |node: &Node| node.data_dir().join("peers.json");
     until("each node remembers a peer", bound, || async {
         nodes.iter().all(|node| file(node).exists())

@@ -66,7 +66,8 @@ impl Single {
             hook.has(&event) && node.dead_letters().await.len() == 1
         })
         .await;
-        let (lists, dead_letter) = (read_lists(&node).await, only_dead_letter(&node).await);
+        let lists = read_lists(&node).await;
+        let dead_letter = only_dead_letter(&node).await;
         node.term();
         assert!(node.exited(WAIT_MAX).await.success());
         std::fs::write(node.data_dir().join("move-to-etcd"), "").expect("write the marker");

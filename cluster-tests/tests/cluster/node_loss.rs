@@ -148,7 +148,8 @@ async fn cold_start_on_killed_node_fails_promptly() {
     sandbox
         .register(&Record::process("slow", "sleep").env("SLEEP_START_MS", "10000"))
         .await;
-    let (home, caller) = (sandbox.node(0), sandbox.node(1));
+    let home = sandbox.node(0);
+    let caller = sandbox.node(1);
 
     let (answer, killed) = join(caller.invoke("slow", json!({ "ms": 1 })), kill_busy(&home)).await;
 
@@ -164,7 +165,8 @@ async fn cold_start_on_killed_node_fails_promptly() {
 #[tokio::test(flavor = "multi_thread")]
 async fn restarted_node_keeps_id_with_new_generation() {
     let sandbox = Sandbox::processes(2).await;
-    let (witness, node) = (sandbox.node(0), sandbox.node(1));
+    let witness = sandbox.node(0);
+    let node = sandbox.node(1);
     let seen = async || -> Result<(String, u64), String> {
         let cluster = witness.cluster().await?;
         let node = cluster

@@ -34,7 +34,8 @@ fn failing_proxy() -> (String, Arc<Mutex<String>>) {
     let received = Arc::clone(&heads);
     std::thread::spawn(move || {
         for connection in listener.incoming() {
-            let (mut reader, mut head) = (BufReader::new(connection.unwrap()), String::new());
+            let mut reader = BufReader::new(connection.unwrap());
+            let mut head = String::new();
             while reader.read_line(&mut head).unwrap_or(0) > 2 {}
             received.lock().push_str(&head);
             let _ = reader.get_mut().write_all(b"HTTP/1.0 502 \r\n\r\n");
@@ -45,7 +46,8 @@ fn failing_proxy() -> (String, Arc<Mutex<String>>) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn acme_and_traces_pass_the_proxy_and_webhooks_do_not() {
-    let (ports, (proxy, heads)) = (Ports::reserve(), failing_proxy());
+    let ports = Ports::reserve();
+    let (proxy, heads) = failing_proxy();
     let [authority, collector] = [(); 2].map(|()| format!("0.0.0.0:{}", ports.take()));
     let [http, https] = [(); 2].map(|()| format!("127.0.0.1:{}", ports.take()));
     let mut builder = Sandbox::builder()
@@ -62,7 +64,8 @@ async fn acme_and_traces_pass_the_proxy_and_webhooks_do_not() {
         builder = builder.env(name, &value);
     }
     let sandbox = builder.start().await;
-    let (node, site) = (sandbox.node(0), Webhook::start(Does::Answer("1")).await);
+    let node = sandbox.node(0);
+    let site = Webhook::start(Does::Answer("1")).await;
     // A URL with a password is called by the same client as one with TLS.
     let url = site.url().replace("127.0.0.1", "a:b@0.0.0.0");
     sandbox.register(&Record::http("web", &url)).await;
@@ -101,7 +104,8 @@ async fn acme_and_traces_pass_the_proxy_and_webhooks_do_not() {
 #[test]
 fn commands_name_a_failing_proxy_without_its_credentials() {
     let ports = Ports::reserve();
-    let (dead, api_port) = (format!("127.0.0.1:{}", ports.take()), ports.take());
+    let dead = format!("127.0.0.1:{}", ports.take());
+    let api_port = ports.take();
     for (scheme, proxy) in [("https", dead), ("http", failing_proxy().0)] {
         for name in ["list", "ready", "doctor"] {
             let mut command = hearth();

@@ -191,7 +191,8 @@ async fn queue_audit_reports_deliveries_deleted_from_etcd() {
     sandbox.register(&record).await;
     let subscription = json!({ "event": "tick", "functionId": "hangs" });
     sandbox.subscribe(&subscription).await;
-    let (node, other) = (sandbox.node(0), sandbox.node(1));
+    let node = sandbox.node(0);
+    let other = sandbox.node(1);
     for number in 0..3 {
         let answer = node.try_emit("tick", &json!(number)).await;
         assert_eq!(answer.expect("an answer").status, 202);

@@ -66,7 +66,8 @@ async fn start(sandbox: &Sandbox, dir: &Path) -> Node {
 #[tokio::test(flavor = "multi_thread")]
 async fn running_single_node_is_restored_with_secrets_code_and_waiting_events() {
     let original = builder().nodes(1).start().await;
-    let (node, hook) = (original.node(0), Webhook::start(Does::Fail).await);
+    let node = original.node(0);
+    let hook = Webhook::start(Does::Fail).await;
     archive::deploy(&node).await;
     let waits = Record::http("waits", hook.url()).idempotent();
     original
@@ -99,7 +100,8 @@ async fn running_single_node_is_restored_with_secrets_code_and_waiting_events() 
         .delivery("concurrentPerGroup", json!(1));
     original.register(&ordered).await;
     submit(&node, 0).await;
-    let (second, delayed) = (submit(&node, 0).await, submit(&node, 86_400).await);
+    let second = submit(&node, 0).await;
+    let delayed = submit(&node, 86_400).await;
     let backups = original.dir().join("backups").display().to_string();
     back_up(&node, &["schedule", &backups]);
     back_up(&node, &["now"]);

@@ -23,7 +23,8 @@ async fn calls_succeed_while_store_is_down() {
     let record = Record::process("hello", "hello").concurrency(8);
     let (_, home) = sandbox.register_warm(&record, json!({})).await;
     let others = sandbox.others(home.name());
-    let (caller, restarted) = (others[0].clone(), others[1].clone());
+    let caller = others[0].clone();
+    let restarted = others[1].clone();
 
     let load = Load::start(
         Targets::Each(vec![home.clone(), caller.clone()]),
@@ -98,7 +99,8 @@ async fn events_are_delivered_while_store_is_down() {
     let tick = json!({"event": "tick", "functionId": "hook"});
     sandbox.subscribe(&tick).await;
     let others = sandbox.others(home.name());
-    let (steady, restarted) = ([home, others[0].clone()], others[1].clone());
+    let steady = [home, others[0].clone()];
+    let restarted = others[1].clone();
 
     let is_over = Cell::new(false);
     let flow = async |node: &Node| {

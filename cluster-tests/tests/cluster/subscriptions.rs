@@ -34,9 +34,11 @@ async fn sandbox() -> Sandbox {
 #[tokio::test(flavor = "multi_thread")]
 async fn one_of_two_conflicting_paths_wins_on_all_nodes() {
     let sandbox = sandbox().await;
-    let (one, other) = (sandbox.node(0), sandbox.node(1));
+    let one = sandbox.node(0);
+    let other = sandbox.node(1);
     for round in 0..20 {
-        let (a, b) = (format!("/{round}/:a"), format!("/{round}/:b"));
+        let a = format!("/{round}/:a");
+        let b = format!("/{round}/:b");
         let (first, second) = tokio::join!(create(&one, &a), create(&other, &b));
         let mut statuses = [first.status, second.status];
         statuses.sort_unstable();
@@ -61,7 +63,8 @@ async fn one_of_two_conflicting_paths_wins_on_all_nodes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_subscribe_and_function_delete_exclude_each_other() {
     let sandbox = sandbox().await;
-    let (one, other) = (sandbox.node(0), sandbox.node(1));
+    let one = sandbox.node(0);
+    let other = sandbox.node(1);
     let function = "/v1/spaces/default/functions/hook";
     for round in 0..20 {
         let (created, deleted) = tokio::join!(
@@ -86,7 +89,8 @@ async fn concurrent_subscribe_and_function_delete_exclude_each_other() {
 #[tokio::test(flavor = "multi_thread")]
 async fn one_of_two_concurrent_creates_succeeds() {
     let sandbox = sandbox().await;
-    let (one, other) = (sandbox.node(0), sandbox.node(1));
+    let one = sandbox.node(0);
+    let other = sandbox.node(1);
     for round in 0..20 {
         let function = Record::http(&format!("f{round}"), "http://127.0.0.1:1/");
         let custom = json!({"event": format!("e{round}"), "functionId": "hook"});
@@ -221,7 +225,8 @@ async fn under_traffic(
     path: &str,
     scenario: impl Future<Output = ()>,
 ) -> BTreeSet<(u16, String)> {
-    let (is_over, seen) = (Cell::new(false), RefCell::new(BTreeSet::new()));
+    let is_over = Cell::new(false);
+    let seen = RefCell::new(BTreeSet::new());
     let client = async |node: &Node| {
         while !is_over.get() {
             let answer = node.http_event(Method::GET, path).await;

@@ -154,15 +154,15 @@ async fn certificate_is_replaced_without_losing_requests() {
     let sandbox = sandbox(&authority).await;
     let node = sandbox.node(0);
     let url = secure(&node.functions_url("/"));
-    let (calls, is_over) = (
-        Arc::new(AtomicUsize::new(0)),
-        Arc::new(AtomicBool::new(false)),
-    );
+    let calls = Arc::new(AtomicUsize::new(0));
+    let is_over = Arc::new(AtomicBool::new(false));
     let clients = TaskTracker::new();
     let load: Vec<_> = (0..4)
         .map(|_| {
-            let (client, url) = (authority.client(), url.clone());
-            let (calls, is_over) = (Arc::clone(&calls), Arc::clone(&is_over));
+            let client = authority.client();
+            let url = url.clone();
+            let calls = Arc::clone(&calls);
+            let is_over = Arc::clone(&is_over);
             clients.spawn(async move {
                 while !is_over.load(Ordering::Relaxed) {
                     let answer = client.get(&url).send().await.expect("no request is lost");

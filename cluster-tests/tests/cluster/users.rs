@@ -437,7 +437,8 @@ fn command(node: &Node, home: &Path, line: &str, input: &str) -> Output {
 #[tokio::test(flavor = "multi_thread")]
 async fn command_line_manages_account() {
     let sandbox = Sandbox::builder().nodes(3).auth_required().start().await;
-    let (node, home) = (sandbox.node(1), sandbox.dir().join("home"));
+    let node = sandbox.node(1);
+    let home = sandbox.dir().join("home");
     let check = |line: &str, code: i32, expected: &str| {
         let output = command(&node, &home, line, "password123\n");
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();

@@ -65,10 +65,8 @@ async fn wait_for(nodes: &[Node], function: &str, version: &str) {
 
 /// Starts two webhooks that return their version, and publishes each as a version of one function.
 async fn two_hooks(sandbox: &Sandbox) -> (Webhook, Webhook) {
-    let (one, two) = (
-        Webhook::start(Does::Answer("1")).await,
-        Webhook::start(Does::Answer("2")).await,
-    );
+    let one = Webhook::start(Does::Answer("1")).await;
+    let two = Webhook::start(Does::Answer("2")).await;
     let nodes = sandbox.nodes();
     sandbox.register(&Record::http("hook", one.url())).await;
     assert_eq!(publish(&nodes[1], "hook").await, 1);
@@ -355,7 +353,8 @@ async fn alias_changes_survive_kill_of_node() {
     two_processes(&sandbox, "hello").await;
     alias(&nodes[0], "hello", &json!({"version": 1})).await;
     wait_for(&nodes, "hello:prod", "1").await;
-    let (killed, left) = (&nodes[0], &nodes[1..]);
+    let killed = &nodes[0];
+    let left = &nodes[1..];
     let load = Load::start(Targets::Each(left.to_vec()), 4, "hello:prod", |_| json!({}));
     load.more_successes(40, CALLS).await;
     alias(

@@ -31,7 +31,8 @@ async fn long_backup_in_s3_is_uploaded_in_parts_and_restores_etcd() {
         .env("AWS_ACCESS_KEY_ID", "test")
         .env("AWS_SECRET_ACCESS_KEY", "test");
     let mut sandbox = builder.nodes(1).start().await;
-    let (node, client) = (sandbox.node(0), sandbox.client().clone());
+    let node = sandbox.node(0);
+    let client = sandbox.client().clone();
     let s3 = async |method: Method, path: &str| {
         let request = client.request(method, format!("{}/{path}", moto.url()));
         let response = request.header("authorization", AUTHORIZATION).send().await;
@@ -61,7 +62,8 @@ async fn long_backup_in_s3_is_uploaded_in_parts_and_restores_etcd() {
 
     let location = report["status"]["location"].as_str().unwrap();
     let key = format!("{}/etcd.db", location.strip_prefix("s3://").unwrap());
-    let (snapshot, file) = (s3(Method::GET, &key).await, dir.path().join("etcd.db"));
+    let snapshot = s3(Method::GET, &key).await;
+    let file = dir.path().join("etcd.db");
     assert!(snapshot.len() > 8 << 20, "{} bytes", snapshot.len());
     std::fs::write(&file, snapshot).unwrap();
     node.kill9();

@@ -60,10 +60,8 @@ async fn start(builder: cluster_tests::Builder, clock: &Clock, hook: &Webhook) -
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_wrong_clock_of_three_ends_starts_and_deletes_nothing() {
-    let (dir, hook) = (
-        tempfile::tempdir().unwrap(),
-        Webhook::start(Does::Answer("")).await,
-    );
+    let dir = tempfile::tempdir().unwrap();
+    let hook = Webhook::start(Does::Answer("")).await;
     let clock = Clock::new(dir.path().join("clock"));
     let sandbox = start(Sandbox::builder().nodes(2), &clock, &hook).await;
     let wrong = sandbox.node(2);
@@ -71,10 +69,8 @@ async fn one_wrong_clock_of_three_ends_starts_and_deletes_nothing() {
         finish(&wrong, job(0)).await,
         finish(&wrong, workflow(0)).await,
     ];
-    let (waiting, delayed) = (
-        submit(&wrong, workflow(3600)).await,
-        submit(&wrong, job(3600)).await,
-    );
+    let waiting = submit(&wrong, workflow(3600)).await;
+    let delayed = submit(&wrong, job(3600)).await;
 
     for (offset, is_restarted) in [(30 * DAY, false), (-DAY, false), (30 * DAY, true)] {
         clock.set(offset);
@@ -100,10 +96,8 @@ async fn one_wrong_clock_of_three_ends_starts_and_deletes_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn single_node_deletes_nothing_after_a_jump_and_goes_on_after_the_correction() {
-    let (dir, hook) = (
-        tempfile::tempdir().unwrap(),
-        Webhook::start(Does::Answer("")).await,
-    );
+    let dir = tempfile::tempdir().unwrap();
+    let hook = Webhook::start(Does::Answer("")).await;
     let clock = Clock::new(dir.path().join("clock"));
     let sandbox = start(Sandbox::builder().embedded(), &clock, &hook).await;
     let node = sandbox.node(0);

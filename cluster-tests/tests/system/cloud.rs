@@ -145,7 +145,8 @@ async fn aws_refusal_is_reported_with_its_message() {
         .await;
     let (moto, made) = Moto::start(sandbox.dir()).await;
     let node = sandbox.node(0);
-    let (key, stream) = (&made["key"], json!("stream"));
+    let key = &made["key"];
+    let stream = json!("stream");
     let mut wrong = key.clone();
     wrong["awsSecretAccessKey"] = json!("another-secret");
     let cases = [
@@ -243,13 +244,15 @@ async fn aws_refusal_is_reported_with_its_message() {
 async fn google_azure_and_openwhisk_functions_are_called() {
     let sandbox = Sandbox::processes(2).await;
     let platforms = Platforms::start(sandbox.dir()).await;
-    let (url, keys) = (platforms.url(), platforms.keys());
+    let url = platforms.url();
+    let keys = platforms.keys();
     let google =
         |key: &Value| json!({"url": format!("{url}/gcloud/function"), "serviceAccountKey": key});
     let azure = |key: &str| json!({"url": format!("{url}/azure/api/function"), "functionKey": key});
     let whisk = |action: &str, key: &str| json!({"apiHost": url, "namespace": "guest", "action": action, "key": key});
     let text = |name: &str| keys[name].as_str().expect("a text").to_owned();
-    let (azure_key, whisk_key) = (text("azure"), text("openwhisk"));
+    let azure_key = text("azure");
+    let whisk_key = text("openwhisk");
     let mut unknown = keys["account"].clone();
     unknown["client_email"] = json!("nobody@project.iam.gserviceaccount.com");
     let mut elsewhere = google(&keys["account"]);

@@ -132,10 +132,12 @@ command = ["redis-cli", "-h", "db.internal", "get", "releases"]
 
 #[tokio::test(flavor = "multi_thread")]
 async fn dev_has_private_names_and_keeps_volumes() {
-    let (engine, ports) = (Engine::suite(), Ports::reserve());
+    let engine = Engine::suite();
+    let ports = Ports::reserve();
     Image::Redis.load(&engine).await;
     let work = tempfile::tempdir().expect("make a directory");
-    let (dir, cluster) = (work.path(), cluster_id(&ports));
+    let dir = work.path();
+    let cluster = cluster_id(&ports);
     std::fs::write(dir.join("hearth.toml"), COUNTER).expect("write a file");
     let stop = async |dev: Dev, signal| {
         dev.process.signal(signal);

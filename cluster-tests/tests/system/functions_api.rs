@@ -501,7 +501,8 @@ async fn known_functions_run_unrecorded_during_store_outage() {
     let user = User::new(&sandbox, "ada@example.com").await;
     user.register_process("f", "echo here", 20_000).await;
     user.run("f").await.ran("ok", Some("0"), "here\n");
-    let (token, id) = (user.token, user.id);
+    let token = user.token;
+    let id = user.id;
     sandbox.etcd().kill9();
     for _ in 0..3 {
         User::known(&sandbox, &token, &id)

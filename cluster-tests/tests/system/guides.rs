@@ -150,10 +150,8 @@ fn commands_that_set_up_a_cluster_run_as_they_stand() {
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/operate/cluster.md");
     let blocks = blocks(&std::fs::read_to_string(page).expect("read the page"));
     let with_dir = blocks.iter().find(|block| block.text.contains("--dir one"));
-    let (first, with_dir) = (
-        &blocks[0].text,
-        &with_dir.expect("the page shows --dir").text,
-    );
+    let first = &blocks[0].text;
+    let with_dir = &with_dir.expect("the page shows --dir").text;
     let output = run(&format!(
         "{BEGIN}{MACHINES}{first}{with_dir}hearth cluster machines"
     ));
@@ -248,7 +246,8 @@ fn run(script: &str) -> String {
 }
 
 fn blocks(page: &str) -> Vec<Block> {
-    let (mut blocks, mut section) = (Vec::new(), String::new());
+    let mut blocks = Vec::new();
+    let mut section = String::new();
     let mut open: Option<Block> = None;
     for line in page.lines() {
         match (&mut open, line.strip_prefix("```")) {

@@ -72,7 +72,8 @@ async fn long_calls_avoid_slow_nodes_and_full_disks() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn long_workflows_survive_faults_of_nodes_and_etcd() {
-    let (seed, count) = (seed(), workflows::scenario::WORKFLOWS);
+    let seed = seed();
+    let count = workflows::scenario::WORKFLOWS;
     let program = env!("CARGO_BIN_EXE_workflow");
     let outcome = Box::pin(workflows::scenario::run(program, count, seed)).await;
     println!("{outcome}");

@@ -169,7 +169,8 @@ async fn instance_token_is_refused_from_other_addresses() {
         .await;
     let container = CallerEnvironment::parse(env.lines());
     // A process that writes its environment to a file, and runs until the file `end` exists.
-    let (dump, end) = (sandbox.dir().join("dump"), sandbox.dir().join("end"));
+    let dump = sandbox.dir().join("dump");
+    let end = sandbox.dir().join("end");
     let script = format!(
         "env > {0}.new; mv {0}.new {0}; while [ ! -e {1} ]; do sleep 0.05; done",
         dump.display(),

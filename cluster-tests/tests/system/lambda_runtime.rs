@@ -332,7 +332,8 @@ async fn streamed_lambda_answer_is_forwarded_chunk_by_chunk() {
         assert_eq!(response.status(), 200);
         let kind = &response.headers()["content-type"];
         assert_eq!(kind, "application/vnd.awslambda.http-integration-response");
-        let (mut body, mut pieces) = (Vec::new(), 0);
+        let mut body = Vec::new();
+        let mut pieces = 0;
         while let Some(piece) = response.chunk().await.unwrap() {
             body.extend_from_slice(&piece);
             pieces += 1;
@@ -355,7 +356,8 @@ async fn failing_javascript_stream_is_cut_off() {
         let mut response = listen(&sandbox.node(0), "/pieces", &payload).await;
         assert_eq!(response.status(), 200);
         assert_eq!(response.headers()["content-type"], "text/plain");
-        let (mut body, mut count) = (Vec::new(), 0);
+        let mut body = Vec::new();
+        let mut count = 0;
         let end = loop {
             match response.chunk().await {
                 Ok(Some(piece)) => {
@@ -448,7 +450,8 @@ async fn killed_node_leaves_no_lambda_processes() {
             .await;
         let entry = sandbox.others(home.name()).remove(0);
         let calling = {
-            let (entry, id) = (entry.clone(), id.clone());
+            let entry = entry.clone();
+            let id = id.clone();
             async move { entry.invoke(&id, json!({"ms": 40_000})).await }
         };
         let killing = async {

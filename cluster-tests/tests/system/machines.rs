@@ -49,7 +49,8 @@ async fn deploy_container(site: &Site, machine: &Machine) -> Webhook {
         "config": {},
         "rootfs": {"type": "layers", "diff_ids": [format_digest(digest(&packed.stdout))]},
     });
-    let (node, config) = (machine.node(), config.to_string().into_bytes());
+    let node = machine.node();
+    let config = config.to_string().into_bytes();
     let image = json!({"digest": format_digest(digest(&config))});
     for blob in [packed.stdout, config] {
         let url = node.config_url(&format!("/v1/spaces/default/blobs/{}", digest(&blob)));
@@ -123,7 +124,8 @@ async fn long_cluster_outlasts_the_loss_of_one_two_and_all_machines() {
         .join(&second.cluster(&["token"]).await.assert_ok())
         .await;
     wait_healthy(&[&second, &third, &fourth]).await;
-    let (took, report) = (begun.elapsed(), traffic.finish(&hook).await);
+    let took = begun.elapsed();
+    let report = traffic.finish(&hook).await;
     println!("one machine lost: three healthy voters after {took:.1?}; {report}");
     assert_answers(&[&second, &third, &fourth]).await;
 
@@ -236,7 +238,8 @@ async fn long_killed_join_command_can_be_repeated() {
     let mut interrupted = 0;
     for &(delay, file) in &moments {
         let [machine] = site.machines();
-        let (begun, command) = (Instant::now(), machine.spawn_join(&token));
+        let begun = Instant::now();
+        let command = machine.spawn_join(&token);
         let is_due =
             || begun.elapsed() >= delay && (file.is_empty() || machine.file(file).exists());
         // The steps are closer together than the probes of `until`.
@@ -358,7 +361,8 @@ async fn long_fourth_machine_takes_the_place_of_a_removed_voter() {
     let rest = [&second, &third, &fourth];
     assert_answers(&rest).await;
 
-    let (traffic, begun) = (Traffic::start(&rest), Instant::now());
+    let traffic = Traffic::start(&rest);
+    let begun = Instant::now();
     fourth.cluster(&["remove", "n1"]).await.assert_ok();
     let took = begun.elapsed();
     assert_eq!(fourth.role_of(&fourth).await, Some(EtcdRole::Voter));

@@ -4,10 +4,8 @@ use cluster_tests::ports::Ports;
 use cluster_tests::{Sandbox, browser, node};
 
 async fn run(name: &str) -> String {
-    let (ports, secret) = (
-        Ports::reserve(),
-        tempfile::NamedTempFile::new().expect("create a file"),
-    );
+    let ports = Ports::reserve();
+    let secret = tempfile::NamedTempFile::new().expect("create a file");
     std::fs::write(&secret, "client-secret\n").expect("write the secret");
     let issuer = format!("http://127.0.0.1:{}", ports.take());
     let redirect_url = format!("http://127.0.0.1:{}/api/v1/oidc/callback", ports.take());

@@ -61,7 +61,8 @@ async fn wait_slots(hook: &Webhook, id: &str, count: usize) {
 
 /// Checks that each second has exactly one slot.
 fn once_a_second(slots: &BTreeMap<i64, usize>) {
-    let (first, last) = (slots.keys().next().unwrap(), slots.keys().last().unwrap());
+    let first = slots.keys().next().unwrap();
+    let last = slots.keys().last().unwrap();
     let expected: BTreeMap<i64, usize> = (*first..=*last)
         .step_by(1000)
         .map(|slot| (slot, 1))

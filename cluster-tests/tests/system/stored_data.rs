@@ -77,7 +77,8 @@ async fn long_single_node_grows_to_three_machines_whole() {
     first.start().await;
     tokio::join!(second.join(&token), third.join(&token));
     wait_healthy(&[&first, &second, &third]).await;
-    let (node, mut expected) = (third.node(), expected_after_move(fixture));
+    let node = third.node();
+    let mut expected = expected_after_move(fixture);
     for (path, answer) in &mut expected.answers {
         if path == "/v1/dead-letters" {
             answer["node"] = node.name().into();

@@ -188,10 +188,8 @@ async fn functions_share_a_built_image_beside_a_ready_one() {
 
     let said = up().await;
     assert_eq!(said.matches("built hearth/inputs-").count(), 2, "{said}");
-    let (first, second) = (
-        sandbox.stored("first").await,
-        sandbox.stored("second").await,
-    );
+    let first = sandbox.stored("first").await;
+    let second = sandbox.stored("second").await;
     assert_eq!(first["provider"]["image"], second["provider"]["image"]);
     let image = first["provider"]["image"]
         .as_str()

@@ -75,7 +75,8 @@ async fn differences(server: &str) -> Vec<String> {
     let script = format!(r#"cd "$APPS" && exec {server}"#);
 
     let ports = Ports::reserve();
-    let (front, upstream) = (ports.take(), ports.take());
+    let front = ports.take();
+    let upstream = ports.take();
     let mut command = Command::new("sh");
     command.args(["-c", &script]).envs(variables.clone());
     command.env("PORT", upstream.to_string());
@@ -89,7 +90,8 @@ async fn differences(server: &str) -> Vec<String> {
     let record = record.event_format("raw").concurrency(32).max(1);
     sandbox.register(&record).await;
     let domain = json!({"name": "web.localhost", "functionId": "web"});
-    let (node, domains) = (sandbox.node(0), "/v1/spaces/default/domains");
+    let node = sandbox.node(0);
+    let domains = "/v1/spaces/default/domains";
     let added = node.config(Method::POST, domains, Some(&domain)).await;
     assert_eq!(added.status, 201, "{added:?}");
     for method in METHODS {

@@ -89,7 +89,8 @@ impl<'a> Attempts<'a> {
     pub async fn next(&mut self) -> Option<Attempt> {
         self.follow_reload();
         let count = self.clients.all.len();
-        let (round, position) = (self.tried / count, self.tried % count);
+        let round = self.tried / count;
+        let position = self.tried % count;
         if position == 0 && round > 0 {
             let pause = ROUND_BACKOFF.pause_at(u32::try_from(round - 1).unwrap_or(u32::MAX));
             sleep_until((Instant::now() + pause).min(self.deadline)).await;

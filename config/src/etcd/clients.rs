@@ -82,7 +82,8 @@ impl Reloader {
 
     /// Reloads until dropped.
     pub(super) async fn run(mut self) {
-        let (mut last_error, mut is_logged) = (None, false);
+        let mut last_error = None;
+        let mut is_logged = false;
         loop {
             sleep(RELOAD_INTERVAL).await;
             let error = self.reload().await.err();

@@ -104,7 +104,8 @@ mod tests {
     #[test]
     fn large_etcd_is_compacted_rarely_while_its_size_is_steady() {
         let compactions_in_an_hour = |mebibytes: fn(u64) -> u64, is_full| {
-            let (start, mut schedule) = (Instant::now(), CompactionSchedule::default());
+            let start = Instant::now();
+            let mut schedule = CompactionSchedule::default();
             let due = (0..=3_600).step_by(5).filter_map(|second| {
                 let now = start + Duration::from_secs(second);
                 schedule.record_size(now, mebibytes(second) << 20, is_full);
@@ -120,7 +121,8 @@ mod tests {
 
     #[test]
     fn only_old_revisions_of_the_current_history_are_compacted() {
-        let (start, mut schedule) = (Instant::now(), CompactionSchedule::default());
+        let start = Instant::now();
+        let mut schedule = CompactionSchedule::default();
         for (second, revision, expected) in [
             (0, 10, None),
             (10, 20, None),

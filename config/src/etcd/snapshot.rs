@@ -40,7 +40,8 @@ async fn save(member: &Member, path: &Path) -> Result<(), String> {
     let mut file = tokio::fs::File::from_std(new.file().try_clone().map_err(unwritable)?);
     let mut client = receive(Box::pin(member.maintenance())).await?;
     let mut stream = receive(Box::pin(client.snapshot())).await?;
-    let (mut hasher, mut tail) = (Sha256::new(), Vec::<u8>::new());
+    let mut hasher = Sha256::new();
+    let mut tail = Vec::<u8>::new();
     while let Some(message) = receive(stream.message()).await? {
         file.write_all(message.blob()).await.map_err(unwritable)?;
         tail.extend_from_slice(message.blob());

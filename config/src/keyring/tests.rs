@@ -31,7 +31,8 @@ fn settings(file: &std::path::Path) -> ClusterSettings {
 async fn changed_secret_file_is_reloaded_unless_broken() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("secret");
-    let (old, new) = ("o".repeat(32), "n".repeat(32));
+    let old = "o".repeat(32);
+    let new = "n".repeat(32);
     std::fs::write(&file, &old).unwrap();
     let settings = settings(&file);
     let sender = watch::Sender::new(Keyring::read(&settings, dir.path()).unwrap());
@@ -64,7 +65,8 @@ async fn changed_secret_file_is_reloaded_unless_broken() {
 fn node_without_secret_file_keeps_its_own() {
     let settings = ClusterSettings::default();
     let read = |dir: &tempfile::TempDir| Keyring::read(&settings, dir.path()).unwrap();
-    let (one, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let one = tempfile::tempdir().unwrap();
+    let other = tempfile::tempdir().unwrap();
     assert_eq!(read(&one), read(&one));
     assert_ne!(read(&one), read(&other));
     let mode = std::os::unix::fs::PermissionsExt::mode(

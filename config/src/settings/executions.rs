@@ -109,7 +109,8 @@ mod tests {
         }
         for quota in ["1GiB", "2GiB", "8GiB", "16GiB"] {
             let settings = parse(&format!("{etcd}\nqueue.storage_max = '{quota}'"));
-            let (queue, sizes) = (&settings.queue, &settings.executions);
+            let queue = &settings.queue;
+            let sizes = &settings.executions;
             let workflows = settings.workflows.bytes_max_for(&settings.store, queue);
             let bytes = workflows.0 + sizes.delayed_bytes_max.0 + sizes.grouped_bytes_max.0;
             assert!(2 * bytes < queue.storage_max.0 / 2, "{quota}");

@@ -107,11 +107,9 @@ impl JetStreamSettings {
         for (one, has_one, other, has_other) in pairs {
             if has_one != has_other {
                 let missing = if has_one { other } else { one };
-                let (key, one, other) = (
-                    format!("queue.jetstream.{missing}"),
-                    format!("queue.jetstream.{one}"),
-                    format!("queue.jetstream.{other}"),
-                );
+                let key = format!("queue.jetstream.{missing}");
+                let one = format!("queue.jetstream.{one}");
+                let other = format!("queue.jetstream.{other}");
                 let both = format!("both of {one} and {other}, or neither");
                 return Err(Error::new(key, NOT_SET, both));
             }

@@ -48,7 +48,8 @@ section! {
 impl QuotasSettings {
     pub(super) fn check(&self) -> Result<(), Error> {
         above_zero!("quotas", self: settle_interval, waiting_max, limits_max);
-        let (interval, lost_after) = (self.settle_interval, self.lost_after);
+        let interval = self.settle_interval;
+        let lost_after = self.lost_after;
         require(
             lost_after >= interval * 8,
             "quotas.lost_after",

@@ -54,7 +54,8 @@ pub fn table() -> String {
         "\n## Tuning\n\nThe other settings adjust limits and timeouts, or set up optional features.\n",
     );
     for section in sections {
-        let (name, mut rows) = (section.name, Rows::default());
+        let name = section.name;
+        let mut rows = Rows::default();
         add_rows(&mut rows, name, &section.kind, defaults.get(name));
         let _ = writeln!(tuning, "\n### [{name}]\n\n{}", section.doc.trim());
         if !rows.common.is_empty() {

@@ -64,7 +64,8 @@ mod tests {
             (format!("{etcd}\nworkflows.bytes_max = '1GiB'"), 1024),
         ] {
             let settings: Settings = toml::from_str(&text).unwrap();
-            let (store, queue) = (&settings.store, &settings.queue);
+            let store = &settings.store;
+            let queue = &settings.queue;
             let bytes_max = settings.workflows.bytes_max_for(store, queue);
             assert_eq!(bytes_max.0 >> 20, expected_mib, "{text}");
         }

@@ -396,7 +396,8 @@ pub async fn one_of_racing_writers_wins<S: Store>(store: Arc<S>) {
         let key = format!("race/{round}");
         let race = async |precondition: Precondition| {
             let writers = (0..8).map(|writer| {
-                let (store, key) = (Arc::clone(&store), key.clone());
+                let store = Arc::clone(&store);
+                let key = key.clone();
                 async move {
                     store
                         .put(

@@ -101,7 +101,8 @@ impl Store for EmbeddedStore {
     async fn commit(&self, transaction: Transaction) -> Result<Revision, Error> {
         let (ticket, answer) = self.queue.add(transaction);
         let writer = self.records.writer();
-        let (file, queue) = (Arc::clone(&self.file), Arc::clone(&self.queue));
+        let file = Arc::clone(&self.file);
+        let queue = Arc::clone(&self.queue);
         // One blocking task, which completes even when the caller is dropped, so that memory and disk never differ.
         let writing = self.records.tasks().spawn_blocking(move || {
             let mut file = file.lock();

@@ -76,7 +76,8 @@ impl Source {
     }
 
     async fn list_and_watch(&self) -> (Listing, Watch) {
-        let (prefix, mut backoff) = (self.prefix, OUTAGE_BACKOFF);
+        let prefix = self.prefix;
+        let mut backoff = OUTAGE_BACKOFF;
         let mut failures = FailureLog::default();
         loop {
             match self.store.list(prefix).await {

@@ -107,7 +107,8 @@ impl GroupCommit {
         let operations_max = self.store.operations_max();
         let mut state = self.state.lock();
         state.waiting.retain(|pending| !pending.reply.is_closed());
-        let (mut keys, mut lens) = (HashSet::new(), Vec::<usize>::new());
+        let mut keys = HashSet::new();
+        let mut lens = Vec::<usize>::new();
         let mut size = Size::default();
         for pending in &state.waiting {
             if pending.keys().any(|key| keys.contains(key)) {

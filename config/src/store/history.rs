@@ -152,14 +152,16 @@ impl History {
     pub async fn adopt(&self, store: &dyn Store) -> Result<(), Error> {
         self.0.known.lock().await.checkpoint = None;
         self.verify(store).await?;
-        let (mut saved, mut failures) = (Saved::default(), FailureLog::default());
+        let mut saved = Saved::default();
+        let mut failures = FailureLog::default();
         self.save(&mut saved, &mut failures).await;
         Ok(())
     }
 
     /// Compares with the store regularly and saves the result, for the last time at `stop`.
     pub async fn run(self, store: Arc<dyn Store>, stop: CancellationToken) {
-        let (mut saved, mut failures) = (Saved::default(), FailureLog::default());
+        let mut saved = Saved::default();
+        let mut failures = FailureLog::default();
         // The watches report a store that does not answer.
         let verify_and_pause = async {
             loop {
@@ -261,10 +263,12 @@ impl Comparison {
     pub(super) fn new(known: Option<&Checkpoint>, current: Checkpoint) -> Self {
         let difference = known.and_then(|known| {
             if known.store_id != current.store_id {
-                let (before, now) = (known.store_id, current.store_id);
+                let before = known.store_id;
+                let now = current.store_id;
                 return Some(format!("its id is {now:x}, and was {before:x}"));
             }
-            let (before, now) = (known.revision.0, current.revision.0);
+            let before = known.revision.0;
+            let now = current.revision.0;
             (now < before).then(|| format!("its revision is {now}, and was {before}"))
         });
         Self {

@@ -484,10 +484,8 @@ mod tests {
     #[tokio::test]
     async fn watch_ends_with_receiver_or_store() {
         let records = LocalRecords::new(Records::default());
-        let (first, mut second) = (
-            records.watch("", Revision(0)),
-            records.watch("", Revision(0)),
-        );
+        let first = records.watch("", Revision(0));
+        let mut second = records.watch("", Revision(0));
         drop(first);
         while records.tasks.len() > 1 {
             tokio::task::yield_now().await;

@@ -91,7 +91,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn pauses_begin_after_the_second_conflict_and_grow() {
-        let (start, mut times) = (Instant::now(), Vec::new());
+        let start = Instant::now();
+        let mut times = Vec::new();
         change(10, Ok(()), &mut times).await.unwrap();
         assert_eq!((times.len(), times[1]), (11, start));
         assert!((1..=2).contains(&(times[2] - times[1]).as_millis()));
@@ -110,7 +111,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn interrupted_write_is_not_repeated() {
-        let (why, effect, mut times) = (String::new(), Effect::Interrupted, Vec::new());
+        let why = String::new();
+        let effect = Effect::Interrupted;
+        let mut times = Vec::new();
         let outcome = change(1, Err(Error::Unavailable { why, effect }), &mut times).await;
         assert!(outcome.unwrap_err().is::<Error>());
         assert_eq!(times.len(), 2);

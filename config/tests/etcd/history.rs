@@ -25,7 +25,8 @@ async fn compact(etcd: &Etcd) {
 
 /// Starts and stops a node, and returns whether it has ever found another history.
 async fn run_node(etcd: &Etcd, data_dir: &Path) -> bool {
-    let (history, stop) = (History::open(data_dir).await, CancellationToken::new());
+    let history = History::open(data_dir).await;
+    let stop = CancellationToken::new();
     let settings = settings([etcd.url()]);
     let store = EtcdStore::connect_with_history(&settings, "test", history.clone());
     let store = Arc::new(store.await.unwrap());
@@ -114,7 +115,8 @@ async fn watch_of_a_quiet_etcd_stays_fresh() {
     let store = connect(&slow).await;
     let revision = store.put("k", "1".into(), None).await.unwrap();
     let mut watch = store.watch("", revision);
-    let (mut answers, mut staleness) = (0, Duration::ZERO);
+    let mut answers = 0;
+    let mut staleness = Duration::ZERO;
     until("etcd reports progress again and again", async || {
         let before = std::mem::replace(&mut staleness, store.staleness());
         answers += u32::from(staleness < before);

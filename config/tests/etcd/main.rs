@@ -213,7 +213,8 @@ async fn a_stopped_server_is_noticed() {
         operation_timeout: Duration::from_secs(1),
         ..usual.clone()
     };
-    let (writer, store) = (connect(&usual).await, connect(&short).await);
+    let writer = connect(&usual).await;
+    let store = connect(&short).await;
     writer.put("a", "1".into(), None).await.unwrap();
     let mut watched = empty(&writer).await;
     let mut watch = store.watch("", watched.revision);

@@ -8,16 +8,12 @@ use super::*;
 
 #[tokio::test]
 async fn operations_and_watches_follow_changed_files() {
-    let (trusted, other) = (
-        CertificateAuthority::new("trusted"),
-        CertificateAuthority::new("other"),
-    );
+    let trusted = CertificateAuthority::new("trusted");
+    let other = CertificateAuthority::new("other");
     let (server, server_key) = trusted.issue("server");
     let etcd = Etcd::temporary_with_tls(&trusted.ca_file, &server, &server_key);
-    let (first, second) = (
-        Link::to(etcd.address()).await,
-        Link::to(etcd.address()).await,
-    );
+    let first = Link::to(etcd.address()).await;
+    let second = Link::to(etcd.address()).await;
     let url = |link: &Link| format!("https://{}", link.address());
     let endpoints = other.ca_file.with_file_name("endpoints");
     fs::write(&endpoints, url(&first)).unwrap();

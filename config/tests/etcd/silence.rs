@@ -12,7 +12,8 @@ async fn optional_read_fails_fast_while_etcd_hangs() {
     let get = async || store.get_within("a/1", READ_TIMEOUT).await;
     let list = async || store.list_within("a/", READ_TIMEOUT).await;
     let both_answer = async || {
-        let (found, listed) = (get().await, list().await);
+        let found = get().await;
+        let listed = list().await;
         found.is_ok_and(|found| found.is_some())
             && listed.is_ok_and(|listed| listed.entries.len() == 1)
     };

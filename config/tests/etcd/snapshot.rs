@@ -8,8 +8,10 @@ use super::*;
 
 #[tokio::test]
 async fn etcdctl_restores_a_snapshot_that_a_failed_one_did_not_replace() {
-    let (mut etcd, dir) = (Etcd::temporary().await, tempfile::tempdir().unwrap());
-    let (settings, file) = (settings([etcd.url()]), dir.path().join("etcd.db"));
+    let mut etcd = Etcd::temporary().await;
+    let dir = tempfile::tempdir().unwrap();
+    let settings = settings([etcd.url()]);
+    let file = dir.path().join("etcd.db");
     let store = connect(&settings).await;
     store.put("k", "saved".into(), None).await.unwrap();
     let mut attempts = store.etcd().unwrap().attempts();

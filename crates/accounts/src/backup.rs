@@ -140,7 +140,8 @@ impl AccountReplacement {
         let Some((id, _, restored)) = other.and_then(|id| user_with(records, id)) else {
             return Ok(None);
         };
-        let (email, key) = (current.email, id.record_key());
+        let email = current.email;
+        let key = id.record_key();
         if (restored.role, restored.state) != (Role::Admin, UserState::Active) {
             return Err(EmailConflict::NotAdmin { email, key });
         }

@@ -121,7 +121,9 @@ impl Accounts {
         on_verified: impl Fn(&Caller),
     ) -> Result<CiToken, Error> {
         let claims = oidc::unverified_claims(token.expose())?;
-        let (claims, mut invalid, mut refused) = (JobClaims(&claims), None, None);
+        let claims = JobClaims(&claims);
+        let mut invalid = None;
+        let mut refused = None;
         for (space, rule) in self.rules_concerning(claims, space) {
             match verifier
                 .verify(token.expose().as_bytes(), &rule.issuer, &rule.audience)

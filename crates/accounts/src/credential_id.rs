@@ -30,7 +30,8 @@ impl Accounts {
 fn without_permissions(credential_id: &str) -> Option<Caller> {
     let (kind, rest) = credential_id.split_once('/')?;
     let (user, id) = rest.split_once('/')?;
-    let (user, id): (UserId, _) = (user.parse().ok()?, id.to_owned());
+    let user: UserId = user.parse().ok()?;
+    let id = id.to_owned();
     let credential = match kind {
         "session" => Credential::Session(id),
         "key" => Credential::Key {

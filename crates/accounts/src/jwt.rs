@@ -81,7 +81,9 @@ pub(crate) fn read(token: &[u8]) -> Option<UnverifiedToken<'_>> {
         return None;
     }
     let mut parts = token.split(|byte| *byte == b'.');
-    let (head, claims, signature) = (parts.next()?, parts.next()?, parts.next()?);
+    let head = parts.next()?;
+    let claims = parts.next()?;
+    let signature = parts.next()?;
     if parts.next().is_some() {
         return None;
     }
@@ -150,7 +152,8 @@ mod tests {
 
     #[test]
     fn signed_token_returns_its_claims() {
-        let (pair, claims) = (pair(1), claims());
+        let pair = pair(1);
+        let claims = claims();
         let token = sign(&claims, 7, &pair).unwrap();
         let read = read(token.as_bytes()).unwrap();
         assert_eq!((read.key, &read.claims), (7, &claims));

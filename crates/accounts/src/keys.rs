@@ -122,7 +122,8 @@ impl Accounts {
     ) -> Result<Secret, vault::Error> {
         // AWS secret access keys have 40 characters, too.
         let text = |derived: &[u8]| Some(Secret::new(STANDARD.encode(derived.get(..30)?)));
-        let (vault, record) = (&self.inner.vault, key::record_key(user, id));
+        let vault = &self.inner.vault;
+        let record = key::record_key(user, id);
         let secret = match sealed {
             Some(sealed) => {
                 let sealed = jwt::decode(sealed).unwrap_or_default();

@@ -297,7 +297,8 @@ impl Accounts {
     }
 
     fn check_throttled(&self, subjects: &LoginSubjects) -> Result<(), Error> {
-        let (replica, now) = (self.replica(), now_ms());
+        let replica = self.replica();
+        let now = now_ms();
         let records = subjects
             .0
             .iter()
@@ -331,7 +332,8 @@ impl Accounts {
     async fn record_subject_failure(&self, subject: &str) -> Result<(), Error> {
         let key = login::record_key(subject);
         retry_on_conflict!("the count of failed logins", {
-            let (now, entry) = (now_ms(), self.read(&key).await?);
+            let now = now_ms();
+            let entry = self.read(&key).await?;
             let before = match &entry {
                 Some(entry) => parse::<login::Record>(entry)?,
                 None => login::Record::default(),

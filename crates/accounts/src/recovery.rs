@@ -45,7 +45,8 @@ impl Accounts {
         email: &str,
         password: &Secret,
     ) -> Result<(User, Recovery), Error> {
-        let (path, token) = (self.inner.data_dir.join(RECOVERY_TOKEN_FILE), token.clone());
+        let path = self.inner.data_dir.join(RECOVERY_TOKEN_FILE);
+        let token = token.clone();
         let taken = tokio::task::spawn_blocking(move || take_token(&path, &token)).await;
         if !matches!(taken, Ok(Ok(true))) {
             return Err(Error::RecoveryToken);

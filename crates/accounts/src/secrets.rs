@@ -91,7 +91,9 @@ fn split_credential<'a>(text: &'a str, prefix: &str) -> Option<(UserId, &'a str)
         return None;
     }
     let mut parts = text.strip_prefix(prefix)?.splitn(3, '_');
-    let (user, id, random) = (parts.next()?, parts.next()?, parts.next()?);
+    let user = parts.next()?;
+    let id = parts.next()?;
+    let random = parts.next()?;
     (is_id(id) && !random.is_empty()).then_some((user.parse().ok()?, id))
 }
 
@@ -164,7 +166,8 @@ mod tests {
     #[test]
     fn issued_credentials_parse_back() {
         let user = UserId::random();
-        let (session, id) = (new_id(), new_id());
+        let session = new_id();
+        let id = new_id();
         let refresh = new_refresh_token(&user, &session);
         let read = RefreshToken::read(refresh.secret.expose()).unwrap();
         assert_eq!(
@@ -187,7 +190,8 @@ mod tests {
 
     #[test]
     fn access_key_id_has_only_capitals_and_digits() {
-        let (user, id) = (UserId::random(), new_id());
+        let user = UserId::random();
+        let id = new_id();
         let text = AccessKeyId::text(&user, &id);
         let is_taken = |byte: u8| byte.is_ascii_uppercase() || byte.is_ascii_digit();
         assert!((16..=128).contains(&text.len()) && text.bytes().all(is_taken));

@@ -156,7 +156,8 @@ impl Accounts {
         if let Some(id) = self.user_of(&identity).await? {
             return Ok(id);
         }
-        let (id, guard) = (UserId::random(), identity.guard_key());
+        let id = UserId::random();
+        let guard = identity.guard_key();
         let record = Record {
             email: email.to_owned(),
             identity: Some(identity.clone()),

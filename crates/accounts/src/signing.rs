@@ -68,7 +68,8 @@ impl Accounts {
         }
         let invalid = |why| Error::Internal(format!("signing key {number} {why}"));
         let decode = |text| jwt::decode(text).ok_or_else(|| invalid("is not base64url"));
-        let (sealed, public) = (decode(&record.sealed)?, decode(&record.public)?);
+        let sealed = decode(&record.sealed)?;
+        let public = decode(&record.public)?;
         let key = signing::record_key(number);
         let seed = self.inner.vault.open_record(&key, &sealed).await?;
         let pair = Ed25519KeyPair::from_seed_and_public_key(seed.expose(), &public);
@@ -101,7 +102,8 @@ impl Accounts {
     /// Creates the first key, or the next one when the newest is old, and deletes those whose tokens have all expired.
     pub(crate) async fn maintain_signing_keys(&self) -> Result<(), Error> {
         let listing = self.inner.store.list(signing::PREFIX).await?;
-        let (now, age) = (now_ms(), duration_ms(self.inner.settings.signing_key_age));
+        let now = now_ms();
+        let age = duration_ms(self.inner.settings.signing_key_age);
         let records = read(&listing);
         // A key from a clock that was ahead would not sign until that time has come.
         let is_young = |(_, record): (&u64, &Record)| {

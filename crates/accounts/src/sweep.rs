@@ -82,7 +82,8 @@ impl Accounts {
 
     /// The keys of expired sessions, and of failed logins that are too old or too many.
     fn expired_record_keys(&self) -> Vec<String> {
-        let (replica, now) = (self.replica(), retention_ms());
+        let replica = self.replica();
+        let now = retention_ms();
         let settings = &self.inner.settings;
         let mut keys = Vec::new();
         for (user, sessions) in &replica.sessions {

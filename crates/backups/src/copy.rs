@@ -60,7 +60,8 @@ pub(crate) async fn copy(
 
 /// Reads up to `size` bytes of a small file.
 pub(crate) async fn read_to_end(file: &Location, size: u64) -> io::Result<Vec<u8>> {
-    let (mut pieces, mut bytes) = (file.read(size), Vec::new());
+    let mut pieces = file.read(size);
+    let mut bytes = Vec::new();
     while let Some(piece) = pieces.try_next().await? {
         bytes.extend_from_slice(&piece);
     }

@@ -26,7 +26,8 @@ impl Storage for FileSystem {
     async fn read(&self, path: &str, offset: u64, len: u64) -> io::Result<Bytes> {
         let path = PathBuf::from(path);
         blocking(move || {
-            let (mut file, mut piece) = (File::open(path)?, Vec::new());
+            let mut file = File::open(path)?;
+            let mut piece = Vec::new();
             file.seek(SeekFrom::Start(offset))?;
             file.take(len).read_to_end(&mut piece)?;
             Ok(Bytes::from(piece))
@@ -74,7 +75,8 @@ pub(crate) fn final_name(name: &str) -> &str {
 pub(crate) fn is_private_tmp(path: &Path, mounts: &str) -> bool {
     let covering = mounts.lines().filter_map(|line| {
         let mut fields = line.split(' ').skip(3);
-        let (root, mount_point) = (fields.next()?, fields.next()?);
+        let root = fields.next()?;
+        let mount_point = fields.next()?;
         let is_covering = path.starts_with(mount_point);
         is_covering.then_some((mount_point.len(), root))
     });
@@ -166,7 +168,8 @@ mod tests {
 
     #[test]
     fn denied_directory_is_explained_with_cause_and_remedy() {
-        let (read_only, denied) = (ErrorKind::ReadOnlyFilesystem, ErrorKind::PermissionDenied);
+        let read_only = ErrorKind::ReadOnlyFilesystem;
+        let denied = ErrorKind::PermissionDenied;
         for (path, kind, cause, directory) in [
             ("/mnt/b", read_only, "(ProtectSystem)", "/mnt/b"),
             ("/mnt/a b", denied, "has no access", "\"/mnt/a b\""),

@@ -59,7 +59,8 @@ pub async fn fetch(
         state = Some(bytes.map_err(|error| file.unreadable(&error))?);
     }
     let name = snapshot_name(manifest.is_single_node);
-    let (origin, mut snapshot) = (backup.join(name), into.join(name));
+    let origin = backup.join(name);
+    let mut snapshot = into.join(name);
     download(&origin, manifest.snapshot, &snapshot).await?;
     if manifest.is_single_node {
         let archive = std::mem::replace(&mut snapshot, into.join("node"));

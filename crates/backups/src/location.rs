@@ -91,7 +91,8 @@ impl Location {
         }
         let path = segments.join("/");
         if in_s3.is_none() {
-            let (storage, path) = (Arc::new(FileSystem), format!("/{path}"));
+            let storage = Arc::new(FileSystem);
+            let path = format!("/{path}");
             return Ok(Self { storage, path });
         }
         let is_plain = |c: char| c.is_ascii_alphanumeric() || "/.-_".contains(c);

@@ -149,7 +149,9 @@ impl Series {
     /// Removes all but the newest `keep` backups, and then the code that none uses. An unreadable manifest ends that, since its
     /// backup may use any code.
     pub(crate) async fn prune(&self, keep: u32) -> Result<(), Error> {
-        let (mut kept, mut used, mut unreadable) = (0, HashSet::new(), None);
+        let mut kept = 0;
+        let mut used = HashSet::new();
+        let mut unreadable = None;
         for (_, backup) in self.backups().await? {
             match Manifest::read(&backup).await {
                 Ok(Some(manifest)) if kept < keep => {
@@ -183,15 +185,19 @@ impl Series {
         source: &dyn Source,
         wanted: Vec<Code>,
     ) -> Result<(Vec<Code>, Vec<String>), Error> {
-        let (root, mut sizes) = (self.0.join(CODE), HashMap::new());
+        let root = self.0.join(CODE);
+        let mut sizes = HashMap::new();
         for space in root.directories().await? {
             for (name, size) in root.join(&space).list().await? {
                 sizes.insert(format!("{space}/{name}"), size);
             }
         }
-        let (mut stored, mut warnings, mut unnamed) = (Vec::new(), Vec::new(), 0_usize);
+        let mut stored = Vec::new();
+        let mut warnings = Vec::new();
+        let mut unnamed = 0_usize;
         for code in wanted {
-            let (path, content) = (code_path(&code), code.content());
+            let path = code_path(&code);
+            let content = code.content();
             if sizes.get(&path) == Some(&Some(content.size)) {
                 stored.push(code);
                 continue;

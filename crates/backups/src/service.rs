@@ -233,7 +233,8 @@ impl Backups {
         retry_on_conflict!("the series of backups", {
             let entry = store.get(SERIES_KEY).await?;
             let etcd_id = self.0.source.store_id().await?;
-            let (mut ancestors, mut unchanged) = (Vec::new(), Precondition::Absent);
+            let mut ancestors = Vec::new();
+            let mut unchanged = Precondition::Absent;
             if let Some(entry) = entry {
                 let known: SeriesRecord = decode(&entry)?;
                 if known.etcd_id == etcd_id {

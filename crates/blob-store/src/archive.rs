@@ -57,7 +57,8 @@ impl CheckedArchive {
     /// Decompresses every file, since the sizes that an archive declares may be false.
     pub(crate) fn new(bytes: Bytes, settings: &PackagesSettings) -> Result<Self, Error> {
         check_directory(&bytes, settings.files_max)?;
-        let (mut paths, mut has_outside_link) = (HashMap::new(), false);
+        let mut paths = HashMap::new();
+        let mut has_outside_link = false;
         let mut data_dir = None;
         let bytes_max = settings.unpacked_max.as_u64();
         let unpacked_size = walk(Cursor::new(&bytes), bytes_max, |path, content| {
@@ -127,7 +128,8 @@ fn data_dir_of_secret(path: &Path) -> Option<&'static str> {
 }
 
 pub(crate) fn digest(mut reader: impl Read) -> io::Result<Digest> {
-    let (mut hasher, mut buffer) = (Sha256::new(), vec![0; 64 << 10]);
+    let mut hasher = Sha256::new();
+    let mut buffer = vec![0; 64 << 10];
     loop {
         match reader.read(&mut buffer)? {
             0 => return Ok(Digest(hasher.finalize().into())),
@@ -173,7 +175,9 @@ fn walk(
             Ok(name) => name.to_owned(),
             Err(_) => file.name().map_err(unreadable)?.into_owned(),
         };
-        let (is_dir, is_link, size) = (file.is_dir(), file.is_symlink(), file.size());
+        let is_dir = file.is_dir();
+        let is_link = file.is_symlink();
+        let size = file.size();
         let path = relative_path(&name, is_dir)?;
         bytes_left = bytes_left
             .checked_sub(size)

@@ -16,7 +16,8 @@ impl UnusedSince {
         unused: impl Iterator<Item = String>,
         keep: Duration,
     ) -> Vec<String> {
-        let (before, now) = (std::mem::take(&mut self.0), Instant::now());
+        let before = std::mem::take(&mut self.0);
+        let now = Instant::now();
         for name in unused {
             let since = before.get(&name).copied().unwrap_or(now);
             self.0.insert(name, since);

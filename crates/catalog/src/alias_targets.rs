@@ -53,7 +53,8 @@ impl Catalog {
         let Some(user) = user else {
             return Ok(());
         };
-        let (function, name) = (alias.function_id.to_string(), alias.name.clone());
+        let function = alias.function_id.to_string();
+        let name = alias.name.clone();
         Err(VersionError::AliasInUse {
             function,
             name,

@@ -39,13 +39,15 @@ impl Catalog {
         }
         protocol::version::check_description(alias.description.as_deref())
             .map_err(VersionError::Invalid)?;
-        let (space, id) = (alias.space.as_str(), alias.function_id.as_str());
+        let space = alias.space.as_str();
+        let id = alias.function_id.as_str();
         let name = alias.name.as_str();
         retry_on_conflict!(describe_versions(id), {
             let (before, entry, change) = self.alias_before(space, id, name).await?;
             match (&before, expected) {
                 (Some(_), AliasPrecondition::Absent) => {
-                    let (function, name) = (id.to_owned(), alias.name.clone());
+                    let function = id.to_owned();
+                    let name = alias.name.clone();
                     return Err(VersionError::AliasExists { function, name }.into());
                 }
                 (None, AliasPrecondition::At(_)) => return Err(not_found(id, name)),
@@ -97,7 +99,8 @@ impl Catalog {
             let (before, entry, change) = self.alias_before(space, id, name).await?;
             let before = expect_at(before, id, name, at)?;
             let mut next = Alias::clone(&before.record);
-            let (function, name) = (id.to_owned(), next.name.clone());
+            let function = id.to_owned();
+            let name = next.name.clone();
             if !next.roll_back() {
                 return Err(VersionError::NothingBefore { function, name }.into());
             }
@@ -170,7 +173,8 @@ impl Catalog {
     /// # Errors
     /// [`Error::NotFound`] for the function.
     pub async fn aliases(&self, space: &str, id: &str) -> Result<Vec<Versioned<Alias>>, Error> {
-        let (key, prefix) = (Function::key_of(space, id), keys_of::<Alias>(space, id));
+        let key = Function::key_of(space, id);
+        let prefix = keys_of::<Alias>(space, id);
         match tokio::try_join!(self.entry(&key), self.entries(&prefix)) {
             Ok((None, _)) => Err(Error::not_found::<Function>(id)),
             Ok((Some(_), listing)) => {
@@ -207,7 +211,8 @@ impl Catalog {
         name: &str,
     ) -> Result<(Option<Versioned<Alias>>, Option<Entry>, Change), Error> {
         let key = Alias::key_of(space, &Alias::id_of(id, name));
-        let (function_key, numbers_key) = (Function::key_of(space, id), guards::numbers(space, id));
+        let function_key = Function::key_of(space, id);
+        let numbers_key = guards::numbers(space, id);
         let (function, entry, numbers) = tokio::try_join!(
             self.store.get(&function_key),
             self.store.get(&key),
@@ -242,7 +247,8 @@ impl Catalog {
         mut change: Change,
         missing: impl Fn(Version) -> VersionError,
     ) -> Result<Option<Versioned<Alias>>, Error> {
-        let (space, id) = (alias.space.as_str(), alias.function_id.as_str());
+        let space = alias.space.as_str();
+        let id = alias.function_id.as_str();
         for version in alias.versions() {
             let key = PublishedVersion::key_of(space, &PublishedVersion::id_of(id, version));
             change.require(key, missing(version).into());
@@ -286,11 +292,13 @@ fn expect_at(
 }
 
 fn not_found(id: &str, name: &str) -> Error {
-    let (function, name) = (id.to_owned(), name.to_owned());
+    let function = id.to_owned();
+    let name = name.to_owned();
     VersionError::AliasNotFound { function, name }.into()
 }
 
 fn changed(id: &str, name: &str) -> Error {
-    let (function, name) = (id.to_owned(), name.to_owned());
+    let function = id.to_owned();
+    let name = name.to_owned();
     VersionError::AliasChanged { function, name }.into()
 }

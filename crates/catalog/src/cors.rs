@@ -25,7 +25,8 @@ impl Rules for CorsRecord {
         catalog
             .require_subscription_quota::<Self>(&self.space, change)
             .await?;
-        let (space, method) = (self.space.as_str(), self.method);
+        let space = self.space.as_str();
+        let method = self.method;
         let guard_key = guards::cors_paths(space, method);
         let guard = catalog.store.get(&guard_key).await?;
         // There are few, so all are read from the store. The list is complete when the change is stored, as the guard has not

@@ -174,7 +174,8 @@ impl Rules for Domain {
 
 /// Requires that the function, the alias and the authorizer of a domain exist.
 fn require_targets(domain: &Domain, change: &mut Change) {
-    let (space, id) = (domain.space.as_str(), domain.function_id.as_str());
+    let space = domain.space.as_str();
+    let id = domain.function_id.as_str();
     let unknown = |field, value: &str, expected| {
         Error::from(DomainError::UnknownTarget {
             field,

@@ -46,7 +46,8 @@ impl Drains<'_> {
     /// # Errors
     /// When the store does not answer.
     pub async fn marks(&self) -> Result<Marks, Error> {
-        let (mut names, mut guard) = (BTreeSet::new(), Precondition::Absent);
+        let mut names = BTreeSet::new();
+        let mut guard = Precondition::Absent;
         for entry in self.0.list(PREFIX).await?.entries {
             if let Some(name) = entry.key.strip_prefix(MARKS) {
                 names.insert(name.to_owned());

@@ -167,24 +167,28 @@ pub enum Error {
 impl Error {
     /// The space has a record of that id.
     pub fn exists<R: Record>(id: impl ToString) -> Self {
-        let (noun, id) = (R::NOUN, id.to_string());
+        let noun = R::NOUN;
+        let id = id.to_string();
         Self::Exists { noun, id }
     }
 
     /// The space has no record of that id.
     pub fn not_found<R: Record>(id: impl ToString) -> Self {
-        let (noun, id) = (R::NOUN, id.to_string());
+        let noun = R::NOUN;
+        let id = id.to_string();
         Self::NotFound { noun, id }
     }
 
     /// The record is not at the revision that the caller named.
     pub fn changed<R: Record>(id: impl ToString) -> Self {
-        let (noun, id) = (R::NOUN, id.to_string());
+        let noun = R::NOUN;
+        let id = id.to_string();
         Self::Changed { noun, id }
     }
 
     pub(crate) fn in_use<R: Record>(why: impl Into<String>) -> Self {
-        let (noun, why) = (R::NOUN, why.into());
+        let noun = R::NOUN;
+        let why = why.into();
         Self::InUse { noun, why }
     }
 

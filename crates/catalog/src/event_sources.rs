@@ -41,7 +41,8 @@ impl Rules for EventSourceMapping {
         change: &mut Change,
         catalog: &Catalog,
     ) -> Result<(), Error> {
-        let (space, id) = (self.space.as_str(), self.function_id.as_str());
+        let space = self.space.as_str();
+        let id = self.function_id.as_str();
         change.require(
             Function::key_of(space, id),
             Error::UnknownFunction(id.to_owned()),

@@ -102,7 +102,8 @@ mod tests {
     }
 
     fn start() -> (TestCatalog, Arc<Nodes>, Arc<dyn Store>) {
-        let (nodes, store) = (Arc::new(Nodes::default()), Arc::new(MemoryStore::new()));
+        let nodes = Arc::new(Nodes::default());
+        let store = Arc::new(MemoryStore::new());
         let node = TestCatalog::start_with(store.clone(), nodes.clone());
         (node, nodes, store)
     }
@@ -115,7 +116,8 @@ mod tests {
     #[tokio::test]
     async fn feature_is_refused_until_all_nodes_support_it() {
         let (node, nodes, _) = start();
-        let (catalog, none) = (&node.catalog, Value::Null);
+        let catalog = &node.catalog;
+        let none = Value::Null;
         let with_disk = |mb: u32| function(&json!({"diskMb": mb}), &none);
         let refused = catalog.create(with_disk(64)).await.unwrap_err();
         assert_eq!(refused.code(), ErrorCode::Conflict);
@@ -138,7 +140,8 @@ mod tests {
     #[tokio::test]
     async fn function_from_before_the_upgrade_gets_a_user_namespace_only_on_request() {
         let (node, nodes, _) = start();
-        let (catalog, plain) = (&node.catalog, || function(&Value::Null, &Value::Null));
+        let catalog = &node.catalog;
+        let plain = || function(&Value::Null, &Value::Null);
         let mut asking = plain();
         asking.sandbox.get_or_insert_default().user_namespace = Some(true);
         let refused = catalog.create(asking.clone()).await.unwrap_err();

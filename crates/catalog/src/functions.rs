@@ -105,7 +105,8 @@ impl Rules for Function {
         if self.concurrent_per_group().is_some() && !catalog.cluster.has_durable_queue() {
             return Err(Error::QueueNotDurable);
         }
-        let (space, id) = (self.space.as_str(), self.function_id.as_str());
+        let space = self.space.as_str();
+        let id = self.function_id.as_str();
         // Their next invocation would send its checkpoints to AWS.
         let before = previous.and_then(Previous::record);
         if before.is_some_and(Self::is_durable)

@@ -144,12 +144,14 @@ impl Quotas {
 
     /// The limits of an invocation: those of its function and of its space. Runs on every invocation, so it must be cheap.
     pub fn call_limits(&self, function: &Function) -> ApplicableLimits {
-        let (space, id) = (&function.space, &function.function_id);
+        let space = &function.space;
+        let id = &function.function_id;
         let of_function = function.limits.as_ref().and_then(|spec| {
             let subject = || Subject::Function(space.clone(), id.clone());
             SubjectLimits::new(subject, spec.rate.as_ref().and_then(rate), spec.concurrent)
         });
-        let (set, settings) = (self.0.accounts.space_limits(space), &self.0.settings);
+        let set = self.0.accounts.space_limits(space);
+        let settings = &self.0.settings;
         let default = default_rate(settings.space_rate, settings.space_burst);
         let of_space = SubjectLimits::new(
             || Subject::Space(space.clone()),
@@ -165,7 +167,8 @@ impl Quotas {
         let Some(user) = caller.user_id() else {
             return ApplicableLimits::default();
         };
-        let (set, settings) = (self.0.accounts.user_limits(user), &self.0.settings);
+        let set = self.0.accounts.user_limits(user);
+        let settings = &self.0.settings;
         let default = default_rate(settings.user_rate, settings.user_burst);
         let of_user = SubjectLimits::new(
             || Subject::Caller(user.to_string()),

@@ -73,7 +73,8 @@ impl Catalog {
         at: Option<Revision>,
         needs_prepare: bool,
     ) -> Result<Versioned<R>, Error> {
-        let (key, id) = (record.key(), record.id());
+        let key = record.key();
+        let id = record.id();
         let mut is_unprepared = needs_prepare;
         retry_on_conflict!(describe::<R>(id.borrow()), {
             let previous = self.previous::<R>(&key, id.borrow(), at).await;

@@ -38,7 +38,8 @@ impl Rules for ScheduleRecord {
         catalog: &Catalog,
     ) -> Result<(), Error> {
         catalog.check_schedule(self)?;
-        let (space, id) = (self.space.as_str(), self.schedule_id.as_str());
+        let space = self.space.as_str();
+        let id = self.schedule_id.as_str();
         if previous.is_none() {
             let limit = (catalog.schedules.per_space_max, "schedules.per_space_max");
             catalog
@@ -136,7 +137,8 @@ impl Catalog {
         if let Some(data) = &schedule.data
             && data.get().len() as u64 > data_max.as_u64()
         {
-            let (bytes, max) = (data.get().len(), data_max.as_u64());
+            let bytes = data.get().len();
+            let max = data_max.as_u64();
             let why =
                 format!("data has {bytes} bytes, expected at most {max} (schedules.data_max)");
             return Err(Error::ScheduleLimit(why));

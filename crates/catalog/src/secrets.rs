@@ -31,7 +31,8 @@ impl Rules for SecretRecord {
         change: &mut Change,
         catalog: &Catalog,
     ) -> Result<(), Error> {
-        let (needs_key, pins_key) = (guards::needs(space, name), guards::pins(space, name));
+        let needs_key = guards::needs(space, name);
+        let pins_key = guards::pins(space, name);
         let (needs, pins) =
             tokio::try_join!(catalog.store.get(&needs_key), catalog.store.get(&pins_key))?;
         if let Some(needs) = &needs {
@@ -77,7 +78,8 @@ impl Catalog {
         value: &Plaintext,
     ) -> Result<SecretRecord, Error> {
         self.authorize_secret(space, name)?;
-        let (bytes, max) = (value.expose().len(), self.secrets.value_max.as_u64());
+        let bytes = value.expose().len();
+        let max = self.secrets.value_max.as_u64();
         if bytes == 0 || bytes as u64 > max {
             return Err(Error::SecretSize { bytes, max });
         }
@@ -115,7 +117,9 @@ impl Catalog {
     ) -> Result<Vec<WrittenRecord<SecretRecord>>, Error> {
         let names: Vec<_> = secrets.iter().map(|secret| secret.name.as_str()).collect();
         retry_on_conflict!(describe::<SecretRecord>(&names.join(", ")), {
-            let (mut change, mut written, now_ms) = (Change::default(), Vec::new(), now_ms());
+            let mut change = Change::default();
+            let mut written = Vec::new();
+            let now_ms = now_ms();
             for secret in secrets {
                 // A privileged function may have begun to use it while the value was checked.
                 self.authorize_secret(space, &secret.name)?;
@@ -169,7 +173,8 @@ impl Catalog {
         let registry = self.registry.load();
         let mut found = BTreeMap::new();
         for secret in secrets {
-            let (space, name) = (secret.space.as_str(), secret.name.as_str());
+            let space = secret.space.as_str();
+            let name = secret.name.as_str();
             let mut users = registry.functions.naming(space, name);
             users.extend(registry.versions.naming(space, name));
             let live = users
@@ -207,7 +212,8 @@ impl Catalog {
     /// The functions that use a secret, by this node's registry.
     pub fn functions_with_secret(&self, secret: &SecretRecord) -> Vec<FunctionId> {
         let registry = self.registry.load();
-        let (space, name) = (secret.space.as_str(), secret.name.as_str());
+        let space = secret.space.as_str();
+        let name = secret.name.as_str();
         let functions = registry.functions.naming(space, name).into_iter();
         functions
             .map(|registered| registered.function.function_id.clone())

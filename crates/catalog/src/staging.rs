@@ -186,7 +186,8 @@ impl Store for Staging {
     }
 
     async fn commit(&self, transaction: Transaction) -> Result<Revision, Error> {
-        let (mut preconditions, mut writes) = (Vec::new(), Vec::new());
+        let mut preconditions = Vec::new();
+        let mut writes = Vec::new();
         for (key, precondition) in transaction.preconditions {
             match self.check(&key, precondition).await? {
                 Some(of_base) => preconditions.push((key, of_base)),

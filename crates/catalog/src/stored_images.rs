@@ -205,7 +205,9 @@ impl Catalog {
         let names = packages.image_names(owner).await.map_err(failure)?;
         let mut listed = BTreeMap::<Digest, ListedImage>::new();
         for image in images {
-            let (sha256, names, users) = (image.sha256, Vec::new(), Vec::new());
+            let sha256 = image.sha256;
+            let names = Vec::new();
+            let users = Vec::new();
             listed.insert(
                 sha256,
                 ListedImage {
@@ -220,14 +222,16 @@ impl Catalog {
                 image.names.push(name.name);
             }
         }
-        let (registry, mut users) = (self.registry.get(), BTreeMap::<Digest, Vec<String>>::new());
+        let registry = self.registry.get();
+        let mut users = BTreeMap::<Digest, Vec<String>>::new();
         for found in registry.iter().chain(registry.published()) {
             let function = &*found.function;
             if users_of.is_none_or(|space| *space == function.space)
                 && let Some(used) = ImageUse::of(function)
             {
                 let version = function.version.map(|version| format!(":{version}"));
-                let (id, version) = (&function.function_id, version.unwrap_or_default());
+                let id = &function.function_id;
+                let version = version.unwrap_or_default();
                 let user = format!("{}/{id}{version}", used.space);
                 users.entry(used.sha256).or_default().push(user);
             }

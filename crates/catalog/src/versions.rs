@@ -61,7 +61,8 @@ impl Catalog {
     ) -> Result<WrittenRecord<PublishedVersion>, Error> {
         protocol::version::check_description(description.as_deref())
             .map_err(VersionError::Invalid)?;
-        let (key, numbers_key) = (Function::key_of(space, id), guards::numbers(space, id));
+        let key = Function::key_of(space, id);
+        let numbers_key = guards::numbers(space, id);
         retry_on_conflict!(describe_versions(id), {
             let (function, numbers) =
                 tokio::try_join!(self.store.get(&key), self.store.get(&numbers_key))?;
@@ -109,7 +110,8 @@ impl Catalog {
         release: u64,
         function: &Function,
     ) -> Result<Version, Error> {
-        let (space, id) = (function.space.as_str(), function.function_id.as_str());
+        let space = function.space.as_str();
+        let id = function.function_id.as_str();
         let current = self.previous::<Function>(&function.key(), id, None).await?;
         self.authorize(function, current.record())?;
         self.require_new_features(function, current.record())?;
@@ -239,7 +241,8 @@ impl Catalog {
             let named = aliases.filter(|alias| alias.record.versions().any(|used| used == version));
             let named: Vec<String> = named.map(|alias| alias.record.name.to_string()).collect();
             if !named.is_empty() {
-                let (function, aliases) = (id.to_owned(), named.join(", "));
+                let function = id.to_owned();
+                let aliases = named.join(", ");
                 return Err(VersionError::InUse {
                     function,
                     version,
@@ -351,7 +354,8 @@ impl Catalog {
     async fn wait_for_version(&self, stored: &Versioned<PublishedVersion>) {
         let function = &stored.record.function;
         let is_known = |registry: &Registry| {
-            let (space, id) = (&function.space, &function.function_id);
+            let space = &function.space;
+            let id = &function.function_id;
             let found = registry.version(space, id, stored.record.version);
             found.is_some_and(|found| found.revision >= stored.revision)
         };

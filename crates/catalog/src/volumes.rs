@@ -166,7 +166,8 @@ impl Catalog {
         {
             return Ok(());
         }
-        let (registry, id) = (self.registry.get(), &function.function_id);
+        let registry = self.registry.get();
+        let id = &function.function_id;
         let Some(application) = registry.application_of(&function.space, id) else {
             if function.has_volumes()
                 && registry.versions_of(&function.space, id).is_some_and(|it| {
@@ -199,7 +200,8 @@ impl Catalog {
 /// Refuses a version by hand, which would need an instance of its own.
 pub(crate) fn require_publishable(function: &Function) -> Result<(), Error> {
     if function.has_volumes() {
-        let (noun, id) = (Function::NOUN, &function.function_id);
+        let noun = Function::NOUN;
+        let id = &function.function_id;
         return Err(conflict(format!(
             "{noun} {id} has volumes and so one instance: only releases publish versions of it."
         )));

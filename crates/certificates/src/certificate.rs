@@ -150,7 +150,9 @@ mod tests {
         let check = |chain: &str, key: &Plaintext, host: &str, now_ms: u64| {
             Certificate::parse(chain, key)?.check(host, now_ms)
         };
-        let (chain, key, host) = (wildcard.chain.as_str(), &wildcard.key, "www.shop.dev");
+        let chain = wildcard.chain.as_str();
+        let key = &wildcard.key;
+        let host = "www.shop.dev";
         assert_eq!(check(chain, key, host, START_MS), Ok(()));
 
         let with_key = format!("{chain}{}", String::from_utf8_lossy(key.expose()));

@@ -40,7 +40,8 @@ impl Challenges {
         host: &str,
         token: &str,
     ) -> Option<String> {
-        let (key, asked_at) = (challenge_key(host), Instant::now());
+        let key = challenge_key(host);
+        let asked_at = Instant::now();
         let find = async {
             let mut cache = self.0.lock().await;
             let is_stale = cache.read_at.is_none_or(|read_at| read_at <= asked_at);

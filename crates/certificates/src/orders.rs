@@ -78,7 +78,8 @@ fn plan<'a>(inner: &'a Inner, running: &BTreeSet<String>) -> Vec<Attempt<'a>> {
         return Vec::new();
     }
     let hosts = inner.args.hosts.all().unwrap_or_default();
-    let (records, now_ms) = (inner.records.read(), inner.now_ms());
+    let records = inner.records.read();
+    let now_ms = inner.now_ms();
     let claimed = records.orders.iter().filter(|(_, it)| it.is_claimed());
     let claimed = claimed.filter_map(|(key, _)| key.strip_prefix(ORDERS_PREFIX));
     let busy: BTreeSet<&str> = claimed.chain(running.iter().map(String::as_str)).collect();
@@ -220,7 +221,8 @@ impl Attempt<'_> {
                 tracing::warn!(host, %error, "certificate order failed");
             }
         }
-        let (deadline, mut backoff) = (Instant::now() + STORING_TIMEOUT, OUTAGE_BACKOFF);
+        let deadline = Instant::now() + STORING_TIMEOUT;
+        let mut backoff = OUTAGE_BACKOFF;
         loop {
             let stored = match &result {
                 Ok(issued) => self.store_certificate(issued).await,
@@ -248,10 +250,8 @@ impl Attempt<'_> {
             }
             result => result?,
         };
-        let (certificate, now_ms) = (
-            Certificate::parse(&issued.chain, &issued.key)?,
-            self.inner.now_ms(),
-        );
+        let certificate = Certificate::parse(&issued.chain, &issued.key)?;
+        let now_ms = self.inner.now_ms();
         certificate.check(&self.host, now_ms)?;
         // Otherwise this node would order without a pause.
         if certificate.renews_at_ms() <= now_ms {
@@ -275,7 +275,8 @@ impl Attempt<'_> {
 
     /// Reads the key of the cluster's account. The first order makes it, as does one that finds it damaged or `refused`.
     async fn account_key(&self, refused: Option<&Plaintext>) -> Result<Plaintext, Error> {
-        let (store, vault) = (&self.inner.args.store, &self.inner.args.vault);
+        let store = &self.inner.args.store;
+        let vault = &self.inner.args.vault;
         let data_key = vault.key().await?;
         let open = |value: &[u8]| {
             let record: AccountRecord = serde_json::from_slice(value).ok()?;
@@ -310,7 +311,8 @@ impl Attempt<'_> {
 
     /// Writes unless the claim is lost, and returns whether it did.
     async fn commit_if_claimed(&self, writes: Vec<Write>) -> Result<bool, store::Error> {
-        let (store, key) = (&self.inner.args.store, order_key(&self.host));
+        let store = &self.inner.args.store;
+        let key = order_key(&self.host);
         let Some(entry) = store.get(&key).await? else {
             return Ok(false);
         };
@@ -328,7 +330,8 @@ impl Attempt<'_> {
 
     /// Stores it also if the claim is lost, which ends the other node's order.
     async fn store_certificate(&self, issued: &Issued) -> Result<(), Error> {
-        let (key, data_key) = (issued_key(&self.host), self.inner.args.vault.key().await?);
+        let key = issued_key(&self.host);
+        let data_key = self.inner.args.vault.key().await?;
         let record = CertificateRecord {
             chain: issued.chain.clone(),
             sealed: STANDARD.encode(data_key.seal(&key, issued.key.expose())),

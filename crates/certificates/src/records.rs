@@ -217,7 +217,8 @@ impl<'a> HostRecords<'a> {
     }
 
     pub(crate) fn status(&self, now_ms: u64) -> CertificateStatus {
-        let (served, failure) = (self.served(now_ms), self.failure(now_ms));
+        let served = self.served(now_ms);
+        let failure = self.failure(now_ms);
         let is_claimed = self.order.is_some_and(StoredOrder::is_claimed);
         let state = match served {
             Some((_, certificate)) if !certificate.is_expired(now_ms) => CertificateState::Valid,

@@ -43,7 +43,9 @@ fn next_lookup(inner: &Inner, schedule: &mut BTreeMap<String, Instant>) -> Optio
         return None;
     }
     let hosts = inner.args.hosts.all()?;
-    let (records, now_ms, now) = (inner.records.read(), inner.now_ms(), Instant::now());
+    let records = inner.records.read();
+    let now_ms = inner.now_ms();
+    let now = Instant::now();
     let mut earlier = std::mem::take(schedule);
     let candidates = hosts.iter().filter_map(|(space, host)| {
         let of = records.of(space, host);
@@ -84,7 +86,8 @@ struct Lookup {
 impl Lookup {
     /// Returns the pause until the next lookup of the certificate.
     async fn run(&self, inner: &Inner) -> Duration {
-        let (host, authority) = (self.host.as_str(), &inner.args.authority);
+        let host = self.host.as_str();
+        let authority = &inner.args.authority;
         let answer = authority.renewal_advice(&self.settings, &self.certificate_id);
         let advice = match answer.await {
             Ok(Some(advice)) => advice,
@@ -100,7 +103,8 @@ impl Lookup {
             }
         };
         if let Some(value) = self.changed_record(&advice.window_ms) {
-            let (key, unchanged) = (issued_key(host), Precondition::At(self.revision));
+            let key = issued_key(host);
+            let unchanged = Precondition::At(self.revision);
             if let Err(error) = inner.args.store.put(&key, value, Some(unchanged)).await {
                 tracing::debug!(host, %error, "renewal time not stored");
                 return LOOKUP_PAUSE_MIN;

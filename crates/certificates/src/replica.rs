@@ -42,7 +42,8 @@ pub(crate) async fn follow(inner: &Inner) {
     }
     let (listing, mut follower) = Follower::start(&inner.args.store, PREFIX).await;
     let mut events = vec![WatchEvent::Reset(listing)];
-    let (mut revision, mut must_save) = (Revision::default(), false);
+    let mut revision = Revision::default();
+    let mut must_save = false;
     loop {
         for event in events {
             match event {

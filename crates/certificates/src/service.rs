@@ -124,9 +124,11 @@ impl Service {
             chain,
             sealed: String::new(),
         };
-        let (record_key, data_key) = (record.key(), self.0.args.vault.key().await?);
+        let record_key = record.key();
+        let data_key = self.0.args.vault.key().await?;
         record.set_sealed(&data_key.seal(&record_key, key.expose()));
-        let (store, value) = (&self.0.args.store, encode(&record));
+        let store = &self.0.args.store;
+        let value = encode(&record);
         let revision = store.put(&record_key, value, None).await?;
         self.applied(revision).await;
         Ok(self.status(space, record.host.as_str()))
@@ -153,7 +155,8 @@ impl Service {
     /// When the space has no such host, no order for it has failed, or the store does not answer.
     pub async fn retry(&self, space: &Space, host: &str) -> Result<CertificateStatus, Error> {
         let host = self.own_host(space, host)?;
-        let (store, key) = (&self.0.args.store, order_key(host.as_str()));
+        let store = &self.0.args.store;
+        let key = order_key(host.as_str());
         let has_failed = self.status(space, host.as_str()).error.is_some();
         let Some(entry) = store.get(&key).await?.filter(|_| has_failed) else {
             return Err(Error::Conflict(format!(
@@ -168,7 +171,8 @@ impl Service {
         {
             let earliest_ms = failure.at_ms.saturating_add(RETRY_PAUSE_MIN_MS);
             failure.next_attempt_at_ms = earliest_ms.max(self.0.now_ms());
-            let (value, unchanged) = (encode(&order), Precondition::At(entry.revision));
+            let value = encode(&order);
+            let unchanged = Precondition::At(entry.revision);
             let revision = store.put(&key, value, Some(unchanged)).await?;
             self.applied(revision).await;
         }
@@ -285,7 +289,8 @@ impl Inner {
         let mut hosts = self.args.hosts.all().unwrap_or_default();
         hosts.retain(|(owner, _)| space.is_none_or(|space| space == owner));
         hosts.sort_by(|left, right| left.1.cmp(&right.1));
-        let (records, now_ms) = (self.records.read(), self.now_ms());
+        let records = self.records.read();
+        let now_ms = self.now_ms();
         let all = hosts.iter();
         all.map(|(space, host)| records.of(space, host).status(now_ms))
             .collect()

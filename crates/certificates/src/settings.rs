@@ -32,7 +32,8 @@ const PRIVATE_NAMES: [&str; 17] = [
 ];
 
 pub(crate) fn check(settings: &AcmeSettings) -> Result<(), String> {
-    let (email, directory) = (&settings.email, &settings.directory);
+    let email = &settings.email;
+    let directory = &settings.directory;
     if !is_email(email) {
         return Err(format!(
             "email: {email:?} is invalid, expected one address, such as ops@example.com"

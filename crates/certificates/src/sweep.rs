@@ -28,7 +28,8 @@ pub(crate) async fn run(inner: &Inner) {
             epoch = history.epoch();
             unused_since.clear();
         }
-        let (earlier, now) = (std::mem::take(&mut unused_since), Instant::now());
+        let earlier = std::mem::take(&mut unused_since);
+        let now = Instant::now();
         for (key, revision) in unused(inner) {
             let since = earlier.get(&key).copied().unwrap_or(now);
             if now - since >= UNUSED_MAX
@@ -73,7 +74,8 @@ fn unused(inner: &Inner) -> Vec<(String, Revision)> {
     let certificates = certificates.map(|(key, stored)| (key, stored.revision));
     let orders = records.orders.iter();
     let orders = orders.map(|(key, stored)| (key, stored.revision));
-    let (ledgers, now_ms) = (records.ledgers.iter(), inner.now_ms());
+    let ledgers = records.ledgers.iter();
+    let now_ms = inner.now_ms();
     let expired = ledgers.filter(|(_, (ledger, _))| ledger.is_expired(now_ms));
     certificates
         .chain(orders)

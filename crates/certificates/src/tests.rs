@@ -33,10 +33,8 @@ fn served(node: &Service) -> Option<Vec<u8>> {
 }
 
 async fn upload(node: &Service, space: &str, lifetime_ms: u64) -> Result<CertificateStatus, Error> {
-    let (space, own) = (
-        space.parse::<Space>().unwrap(),
-        self_signed(HOST, now_ms(), lifetime_ms),
-    );
+    let space = space.parse::<Space>().unwrap();
+    let own = self_signed(HOST, now_ms(), lifetime_ms);
     node.upload(&space, HOST, own.chain, &own.key).await
 }
 
@@ -82,7 +80,8 @@ async fn one_order_gives_all_nodes_one_sealed_certificate() {
     }
     let entries = cluster.store.list(records::PREFIX).await.unwrap().entries;
     let keys: Vec<_> = entries.iter().map(|entry| entry.key.as_str()).collect();
-    let (issued, ledger) = (records::issued_key(HOST), records::ledger_key("shop"));
+    let issued = records::issued_key(HOST);
+    let ledger = records::ledger_key("shop");
     assert_eq!(
         keys,
         [
@@ -127,7 +126,8 @@ async fn failed_orders_back_off_until_a_retry() {
         status(node).state == State::Failed
     })
     .await;
-    let (orders, failed) = (cluster.orders(), status(node));
+    let orders = cluster.orders();
+    let failed = status(node);
     assert!(orders[1].at_ms - orders[0].at_ms >= 120_000);
     assert_eq!(failed.error.as_deref(), Some("no A record"));
     assert!(failed.next_attempt_at_ms.unwrap() >= orders[1].at_ms + 240_000);
@@ -147,7 +147,8 @@ async fn failed_orders_back_off_until_a_retry() {
 #[tokio::test(start_paused = true)]
 async fn new_directory_replaces_certificates_and_ends_the_backoff() {
     let cluster = with_certificate().await;
-    let (node, first) = (&cluster.nodes[0], served(&cluster.nodes[0]));
+    let node = &cluster.nodes[0];
+    let first = served(&cluster.nodes[0]);
     let private = AcmeSettings {
         directory: "https://ca.internal/dir".to_owned(),
         ..acme()
@@ -165,7 +166,8 @@ async fn new_directory_replaces_certificates_and_ends_the_backoff() {
 #[tokio::test(start_paused = true)]
 async fn rotation_replaces_the_account_and_the_certificates() {
     let cluster = with_certificate().await;
-    let (node, first) = (&cluster.nodes[0], served(&cluster.nodes[0]));
+    let node = &cluster.nodes[0];
+    let first = served(&cluster.nodes[0]);
     assert_eq!(node.stored_names().await.unwrap().0, [HOST]);
     node.rotate_keys().await.unwrap();
     assert!(served(node).is_some());
@@ -201,7 +203,8 @@ async fn orders_are_bounded_and_share_one_account() {
 async fn failing_hosts_hold_back_only_their_own_space() {
     let hosts: Vec<_> = (0..40).map(|number| format!("h{number}.{HOST}")).collect();
     let cluster = Cluster::start(&hosts.iter().map(String::as_str).collect::<Vec<_>>());
-    let (node, other) = (&cluster.nodes[0], "other".parse::<Space>().unwrap());
+    let node = &cluster.nodes[0];
+    let other = "other".parse::<Space>().unwrap();
     *cluster.authority.refusal.lock() = Some("no A record");
     node.enable_acme(&acme()).await.unwrap();
     sleep(MINUTE).await;
@@ -289,7 +292,8 @@ async fn upload_goes_before_acme_until_it_expires() {
 #[tokio::test(start_paused = true)]
 async fn upload_belongs_to_its_space() {
     let cluster = Cluster::start(&[HOST]);
-    let (node, other) = (&cluster.nodes[0], "other".parse::<Space>().unwrap());
+    let node = &cluster.nodes[0];
+    let other = "other".parse::<Space>().unwrap();
     let refused = upload(node, "other", YEAR_MS).await.unwrap_err();
     assert_eq!(refused.code(), ErrorCode::NotFound);
     upload(node, "shop", YEAR_MS).await.unwrap();

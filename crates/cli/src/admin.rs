@@ -214,7 +214,8 @@ pub(crate) async fn run(
 }
 
 async fn leave(options: &Options, name: &str, console: &mut Console<'_>) -> Result<(), Failure> {
-    let (id, space) = (user_id(options, name).await?, options.space.as_str());
+    let id = user_id(options, name).await?;
+    let space = options.space.as_str();
     let path = ["v1", "spaces", space, "members", &id];
     let answer = send(options, Method::DELETE, &path, None).await?;
     let user = send(options, Method::GET, &["v1", "users", &id], None).await?;
@@ -303,11 +304,9 @@ async fn all_users(options: &Options) -> Result<Vec<Value>, Failure> {
         users: Vec<Value>,
         next: Option<String>,
     }
-    let (api, mut users, mut query) = (
-        Api::config(options)?,
-        Vec::new(),
-        format!("limit={PAGE_LEN}"),
-    );
+    let api = Api::config(options)?;
+    let mut users = Vec::new();
+    let mut query = format!("limit={PAGE_LEN}");
     loop {
         let call = Call::get(&["v1", "users"]).query(&query);
         let page: Page = api.call(call).await?.accept()?.json()?;

@@ -220,7 +220,9 @@ pub(crate) async fn roll_back(
 }
 
 fn describe_change(verb: &str, options: &Options, args: &AliasArgs, alias: &Value) -> String {
-    let (id, name, space) = (&args.function, &args.name, &options.space);
+    let id = &args.function;
+    let name = &args.name;
+    let space = &options.space;
     let to = describe_target(alias);
     format!("{verb} {id}:{name} in space {space}: routes to {to}")
 }
@@ -311,7 +313,8 @@ async fn delete(
 }
 
 fn one<'a>(options: &'a Options, args: &'a AliasArgs) -> [&'a str; 7] {
-    let (space, id) = (options.space.as_str(), args.function.as_str());
+    let space = options.space.as_str();
+    let id = args.function.as_str();
     let name = args.name.as_str();
     ["v1", "spaces", space, "functions", id, "aliases", name]
 }

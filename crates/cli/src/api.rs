@@ -181,7 +181,9 @@ impl Endpoint {
 
     /// The hint for an address that is not this API's.
     fn address_hint(self) -> String {
-        let (name, option, port) = (self.name(), self.option(), self.default_port());
+        let name = self.name();
+        let option = self.option();
+        let port = self.default_port();
         format!("set the address of the {name} with {option}; its default port is {port}")
     }
 
@@ -190,7 +192,8 @@ impl Endpoint {
         // A server that presents a certificate may be a proxy at the scheme's port.
         if base.port().is_none() && !cause.contains("certificate") {
             let port = base.port_or_known_default().unwrap_or_default();
-            let (name, url) = (self.name(), with_default_port(base, self));
+            let name = self.name();
+            let url = with_default_port(base, self);
             return format!(
                 "this URL means port {port}; with the default port of the {name}, it is {url}"
             );
@@ -406,7 +409,8 @@ impl Api {
 
     /// The failure of a connection that broke during a response.
     fn lost(&self, base: &Url, error: &reqwest::Error) -> Failure {
-        let (name, base) = (self.endpoint.name(), with_proxy(base));
+        let name = self.endpoint.name();
+        let base = with_proxy(base);
         Failure::new(
             Exit::Unreachable,
             format!(
@@ -418,7 +422,8 @@ impl Api {
 
     /// The failure of an API that did not respond in time.
     pub(crate) fn no_answer(&self) -> Failure {
-        let (name, base) = (self.endpoint.name(), with_proxy(&self.base()));
+        let name = self.endpoint.name();
+        let base = with_proxy(&self.base());
         Failure::new(
             Exit::Unreachable,
             format!("no response from the {name} at {base}"),
@@ -467,7 +472,8 @@ impl Api {
 
     fn unreachable(&self, base: &Url, error: &reqwest::Error) -> Failure {
         if root_cause(error) == NOT_HTTP {
-            let (name, base) = (self.endpoint.name(), with_proxy(base));
+            let name = self.endpoint.name();
+            let base = with_proxy(base);
             let message = format!("{base} does not respond with HTTP, so it is not the {name}");
             return Failure::new(Exit::Unreachable, message)
                 .hint("it may be a node's port for peers, or a proxy that needs an https:// URL")
@@ -478,8 +484,10 @@ impl Api {
                 .lost(base, error)
                 .hint("the request may have been carried out; check before you send it again");
         }
-        let (name, option) = (self.endpoint.name(), self.endpoint.option());
-        let (target, cause) = (with_proxy(base), root_cause(error));
+        let name = self.endpoint.name();
+        let option = self.endpoint.option();
+        let target = with_proxy(base);
+        let cause = root_cause(error);
         let message = format!("cannot reach the {name} at {target}: {cause}");
         let mut failure = Failure::new(Exit::Unreachable, message);
         if proxy_for(base).is_some() {

@@ -151,7 +151,8 @@ pub(crate) async fn run(
     command: &AppCommand,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let (api, space) = (Api::config(options)?, options.space.as_str());
+    let api = Api::config(options)?;
+    let space = options.space.as_str();
     if let AppCommand::Delete(DeleteArgs { app }) = command {
         let path = ["v1", "spaces", space, "applications", app.as_str()];
         // A node of an earlier version lists none.

@@ -84,7 +84,8 @@ async fn read(options: &Options, args: &AuditArgs) -> Result<Vec<Value>, Failure
             range.push_str(&format!("&{name}={at_ms}"));
         }
     }
-    let (mut entries, mut after) = (Vec::<Value>::new(), String::new());
+    let mut entries = Vec::<Value>::new();
+    let mut after = String::new();
     while entries.len() < args.limit {
         let limit = (args.limit - entries.len()).min(PAGE_LEN);
         let query = format!("limit={limit}{range}{after}");

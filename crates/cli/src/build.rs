@@ -89,7 +89,8 @@ pub(crate) async fn run(
             for function in &application.functions {
                 function.check_buildable(false)?;
             }
-            let (source, how) = (&args.source, &args.how);
+            let source = &args.source;
+            let how = &args.how;
             let built = images(&application.functions, source, how, None, console).await?;
             push(&built, source, how, console).await?;
             let names = names_for_nodes(&built, how);
@@ -154,7 +155,8 @@ pub(crate) async fn images(
             built.insert(function.id().clone(), image);
             continue;
         }
-        let (origin, name) = (function.image_origin(), function.image_name()?);
+        let origin = function.image_origin();
+        let name = function.image_name()?;
         if let Origin::Built(build) = &origin {
             context::protect_secrets(&build.dir, &build.dockerfile, console)?;
         }

@@ -129,7 +129,8 @@ fn row(call: ListedCall) -> [String; 8] {
         (Some(method), Some(path)) => format!("{method} {path}"),
         _ => call.trigger,
     };
-    let (millis, micros) = (call.duration_us / 1_000, call.duration_us % 1_000);
+    let millis = call.duration_us / 1_000;
+    let micros = call.duration_us % 1_000;
     [
         shown_time(call.started_at_ms),
         call.function_id,

@@ -97,7 +97,8 @@ pub(crate) async fn run(
     match command {
         CertificateCommand::List => list(options, console).await,
         CertificateCommand::Upload(UploadArgs { host, chain, key }) => {
-            let (chain, key) = (read_pem(chain, console)?, read_pem(key, console)?);
+            let chain = read_pem(chain, console)?;
+            let key = read_pem(key, console)?;
             let body = json!({"chain": chain, "key": key}).to_string();
             let path = ["v1", "spaces", space, "certificates", host.as_str()];
             let call = Call::new(Method::PUT, &path, Some(body.into_bytes()));

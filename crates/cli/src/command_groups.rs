@@ -135,7 +135,8 @@ pub(crate) fn groups(
 
 fn list(command: &Command, is_listed: fn(&str) -> bool) -> String {
     let styles = command.get_styles();
-    let (header, literal) = (styles.get_header(), styles.get_literal());
+    let header = styles.get_header();
+    let literal = styles.get_literal();
     let names = GROUPS.into_iter().flat_map(|(_, names)| names);
     let width = names.map(|name| name.len()).max().unwrap_or_default();
     let mut list = String::new();

@@ -108,8 +108,11 @@ pub(crate) fn shown(path: &Path) -> Cow<'_, str> {
 
 /// Runs `body` with the streams of the process.
 pub(crate) async fn with_process_streams<T>(body: impl AsyncFnOnce(Console<'_>) -> T) -> T {
-    let (mut out, mut err, mut input) = (io::stdout(), io::stderr(), io::stdin());
-    let (is_terminal, is_watched) = (out.is_terminal(), err.is_terminal());
+    let mut out = io::stdout();
+    let mut err = io::stderr();
+    let mut input = io::stdin();
+    let is_terminal = out.is_terminal();
+    let is_watched = err.is_terminal();
     body(Console {
         out: &mut out,
         err: &mut err,

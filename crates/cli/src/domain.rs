@@ -78,7 +78,8 @@ pub(crate) async fn run(
 }
 
 async fn add(options: &Options, args: &AddArgs, console: &mut Console<'_>) -> Result<(), Failure> {
-    let (name, (function_id, alias)) = (&args.domain.name, &args.target);
+    let name = &args.domain.name;
+    let (function_id, alias) = &args.target;
     let mut record = json!({"name": name, "functionId": function_id, "alias": alias, "authorizerId": args.authorizer});
     if let Some(jwt) = args.jwt.field() {
         record["jwt"] = jwt;
@@ -94,7 +95,8 @@ async fn add(options: &Options, args: &AddArgs, console: &mut Console<'_>) -> Re
         return Ok(console.json(&answer.text())?);
     }
     let added: DomainView = answer.json()?;
-    let (space, urls) = (&options.space, added.urls.join(" "));
+    let space = &options.space;
+    let urls = added.urls.join(" ");
     Ok(console.text(&format!("added {name} to space {space}: {urls}"))?)
 }
 

@@ -323,7 +323,8 @@ fn print_list(
     let rows = found.into_iter().map(|execution| {
         let node = execution.attempts.last().map(|last| last.node.clone());
         let status = shown_status(&execution);
-        let (id, workflow) = (execution.id.to_string(), execution.workflow);
+        let id = execution.id.to_string();
+        let workflow = execution.workflow;
         // A workflow is invoked again after each wait, which is no further attempt.
         let attempts = workflow.is_none().then_some(execution.attempts_made);
         let kind = workflow.map(|it| match it.name == id {
@@ -366,7 +367,8 @@ async fn all(api: &Api, options: &Options, args: &ListArgs) -> Result<Vec<Execut
         let since_1970 = moment.duration_since(UNIX_EPOCH).unwrap_or_default();
         wanted.push_str(&format!("&since={}", since_1970.as_millis()));
     }
-    let (mut found, mut after) = (Vec::new(), None::<ExecutionId>);
+    let mut found = Vec::new();
+    let mut after = None::<ExecutionId>;
     while found.len() < args.limit {
         let limit = (args.limit - found.len()).min(PAGE_LEN);
         let from = after.map_or_else(String::new, |id| format!("&after={id}"));

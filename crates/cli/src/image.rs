@@ -215,7 +215,8 @@ mod tests {
 
     #[test]
     fn images_are_shared_listed_and_unshared() {
-        let (one, all) = (r#"{"name":"a:1"}"#, r#"{"images":[{"name":"a:1"}]}"#);
+        let one = r#"{"name":"a:1"}"#;
+        let all = r#"{"images":[{"name":"a:1"}]}"#;
         let server = Server::new(&[
             ("200 OK", &[], one),
             ("200 OK", &[], all),

@@ -144,7 +144,8 @@ fn function_table(id: &str, dir: &str, host: &str, dockerfile: &str) -> String {
 
 /// The first TCP port of the last stage that exposes one.
 fn exposed(dockerfile: &str) -> Option<&str> {
-    let (mut port, mut is_new_stage) = (None, true);
+    let mut port = None;
+    let mut is_new_stage = true;
     for line in dockerfile.lines() {
         let mut words = line.split_whitespace();
         let instruction = words.next().unwrap_or_default();

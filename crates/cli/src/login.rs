@@ -45,7 +45,8 @@ pub(crate) async fn login(
         None => browser::sign_in(options, args.no_browser, console).await?,
     };
     login.space = own_space_without_default(options, &login).await;
-    let (email, space) = (login.email.clone(), login.space.clone());
+    let email = login.email.clone();
+    let space = login.space.clone();
     credentials::store(options, login)?;
     console.text(&format!("logged in as {email}"))?;
     if let Some(space) = space.filter(|_| options.selected_space.is_none()) {

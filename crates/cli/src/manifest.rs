@@ -286,7 +286,8 @@ impl File {
 
 impl Manifest {
     fn check(&self) -> Result<(), Failure> {
-        let (file, space) = (&self.file, Space::default_space());
+        let file = &self.file;
+        let space = Space::default_space();
         if let Some(value) = &file.durable
             && !value.is_boolean()
             && !value.is_object()

@@ -69,7 +69,9 @@ pub(crate) fn run(
     }
     let files: Vec<_> = args.files()?.iter().map(|file| file.path).collect();
     if args.workflow {
-        let (name, code, files) = (&args.name, files[1], files.join(", "));
+        let name = &args.name;
+        let code = files[1];
+        let files = files.join(", ");
         return Ok(console.text(&format!(
             "created {name}/ with {files}; your code goes into {code}\n\
              next steps:\n  \
@@ -78,7 +80,8 @@ pub(crate) fn run(
              hearth execution list  # in another terminal; README.md has the next commands"
         ))?);
     }
-    let (name, test) = (&args.name, args.lang.test());
+    let name = &args.name;
+    let test = args.lang.test();
     let width = test.len().max("hearth up --process".len());
     console.text(&format!(
         "created {name}/ with {files}; your code goes into {code}\n\

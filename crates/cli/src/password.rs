@@ -109,7 +109,8 @@ mod tests {
     #[test]
     fn new_password_is_entered_twice() {
         let check = |second: &str, expected: Result<&str, &str>| {
-            let (mut prompts, mut answers) = (Vec::new(), vec![second, "hunter22"]);
+            let mut prompts = Vec::new();
+            let mut answers = vec![second, "hunter22"];
             let entered = prompt_twice("new password", |text| {
                 prompts.push(text.to_owned());
                 Ok(answers.pop().expect("two prompts").to_owned())

@@ -122,7 +122,8 @@ async fn set_enabled(
     is_enabled: bool,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let (api, path) = (Api::config(options)?, one(options, id));
+    let api = Api::config(options)?;
+    let path = one(options, id);
     let read = api.get(&path).await?;
     // Values stay text, so that numbers in the data do not change.
     let mut record: BTreeMap<String, Box<RawValue>> = read.json()?;

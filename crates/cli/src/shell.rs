@@ -65,7 +65,8 @@ impl ManArgs {
 
 /// Writes the page of the program itself, with a section for each group of commands. `clap_mangen` has one section for all.
 fn write_main_page(command: &Command, dir: &Path) -> io::Result<()> {
-    let (man, mut page) = (Man::new(command.clone()), Vec::new());
+    let man = Man::new(command.clone());
+    let mut page = Vec::new();
     man.render_title(&mut page)?;
     man.render_name_section(&mut page)?;
     man.render_synopsis_section(&mut page)?;

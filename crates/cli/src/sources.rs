@@ -61,7 +61,8 @@ pub(crate) fn hash(dir: &Path, except: &Path) -> Result<String, String> {
 }
 
 fn hash_file(path: &Path) -> io::Result<Sha256> {
-    let (mut file, mut hasher) = (File::open(path)?, Sha256::new());
+    let mut file = File::open(path)?;
+    let mut hasher = Sha256::new();
     let mut buffer = [0_u8; 16 * 1024];
     loop {
         match file.read(&mut buffer)? {

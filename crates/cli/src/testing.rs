@@ -87,7 +87,8 @@ pub(crate) fn run_adjusted(
     // The user who runs the tests may be logged in and have contexts.
     let nowhere = || std::env::temp_dir().join("hearth-cli-test-without-config/credentials.json");
     options.credentials_file.get_or_insert_with(nowhere);
-    let (mut out, mut err) = (Vec::new(), Vec::new());
+    let mut out = Vec::new();
+    let mut err = Vec::new();
     let mut input = input.as_bytes();
     let mut console = Console {
         out: &mut out,

@@ -175,7 +175,8 @@ pub(crate) async fn run(
         )
     } else {
         let platform = capabilities::read(options).await?.platform;
-        let (source, how) = (&args.source, &args.how);
+        let source = &args.source;
+        let how = &args.how;
         let image = Box::pin(build::image(
             &manifest,
             source,
@@ -274,7 +275,8 @@ async fn deploy(
         trial,
         is_process,
     } = deployment;
-    let (id, space) = (manifest.id(), &options.space);
+    let id = manifest.id();
+    let space = &options.space;
     let is_update = before.is_some_and(|before| !before.is_same(space, record));
     let tried = match trial.filter(|_| is_update) {
         Some(trial) => Some(candidate::invoke(options, id, record, trial, console).await?),
@@ -340,7 +342,8 @@ async fn existing(
     manifest: &Manifest,
     may_replace: bool,
 ) -> Result<Option<Existing>, Failure> {
-    let (space, id) = (options.space.as_str(), manifest.id());
+    let space = options.space.as_str();
+    let id = manifest.id();
     let path = ["v1", "spaces", space, "functions", id.as_str()];
     let answer = Api::config(options)?.call(Call::get(&path)).await?;
     if answer.status == StatusCode::NOT_FOUND {

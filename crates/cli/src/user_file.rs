@@ -86,7 +86,8 @@ impl UserFile {
     }
 
     fn failed(&self, verb: &str, path: &Path, error: &io::Error) -> Failure {
-        let (name, path) = (self.name, path.display());
+        let name = self.name;
+        let path = path.display();
         Failure::usage(format!("cannot {verb} the {name} {path}: {error}"))
     }
 }

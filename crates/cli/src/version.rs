@@ -126,7 +126,8 @@ async fn publish(
         return Ok(console.json(&answer.text())?);
     }
     let said: Value = answer.json()?;
-    let (version, space) = (&said["version"], &options.space);
+    let version = &said["version"];
+    let space = &options.space;
     let told = match is_new {
         true => format!("published {id}:{version} in space {space}"),
         false => format!("{id} in space {space} has not changed since {id}:{version}"),
@@ -178,7 +179,8 @@ async fn delete(
     args: &DeleteArgs,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let (id, version) = (args.function.as_str(), args.version.to_string());
+    let id = args.function.as_str();
+    let version = args.version.to_string();
     let [root, spaces, space, functions, _, versions] = all(options, id);
     let path = [root, spaces, space, functions, id, versions, &version];
     let call = Call::new(Method::DELETE, &path, None);

@@ -247,7 +247,8 @@ impl Membership {
         let listen_address = socket.local_addr().map_err(Error::Socket)?;
         let advertise = fill_port(advertise, listen_address)?;
         let transport = SealedTransport::new(socket, keyring.clone(), &settings.id);
-        let (node_id, generation) = (identity.node_id(), identity.generation());
+        let node_id = identity.node_id();
+        let generation = identity.generation();
         let setup = Setup {
             settings,
             id: ChitchatId::new(node_id.as_str(), generation.0, advertise),
@@ -304,11 +305,9 @@ impl Membership {
             })?;
         let (contact, contacts) = mpsc::channel(CONTACTS_MAX);
         let (local_sender, local) = watch::channel(local);
-        let (stop, failed, tasks) = (
-            shutdown.child_token(),
-            CancellationToken::new(),
-            TaskTracker::new(),
-        );
+        let stop = shutdown.child_token();
+        let failed = CancellationToken::new();
+        let tasks = TaskTracker::new();
         let gossip = Gossip {
             handle,
             contacts,

@@ -58,7 +58,8 @@ pub(crate) fn decompress<'a>(reader: impl Read + 'a) -> Result<Box<dyn Read + 'a
 
 /// Copies within a budget. A failed read is the fault of the input, a failed write that of the disk.
 pub(crate) fn copy(mut from: impl Read, mut to: impl Write, budget: &Budget) -> Result<u64, Error> {
-    let (mut buffer, mut bytes) = ([0; BUFFER_BYTES], 0);
+    let mut buffer = [0; BUFFER_BYTES];
+    let mut bytes = 0;
     loop {
         let len = from.read(&mut buffer).map_err(Error::unreadable)?;
         if len == 0 {

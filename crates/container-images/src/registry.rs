@@ -80,7 +80,9 @@ impl Registry {
         let digest = digest
             .map(|text| Digest::try_from(text.to_owned()))
             .transpose()?;
-        let (image, timeout, options) = (image.to_owned(), options.timeout, options.clone());
+        let image = image.to_owned();
+        let timeout = options.timeout;
+        let options = options.clone();
         let (reference, client) = blocking(move || {
             let mut reference = manifest::parse_reference(&image)?;
             if let Some(digest) = digest {
@@ -173,7 +175,8 @@ impl Registry {
 
     /// Requests one of the repository's `manifests` or `blobs`, from the byte at `offset`.
     async fn get(&self, kind: &str, name: &str, offset: usize) -> Result<Response, RequestError> {
-        let (Client { http, origin }, repository) = (&self.client, self.reference.repository());
+        let Client { http, origin } = &self.client;
+        let repository = self.reference.repository();
         let mut request = http.get(format!("{origin}/v2/{repository}/{kind}/{name}"));
         request = match &*self.authorization.lock() {
             Authorization::None => request,

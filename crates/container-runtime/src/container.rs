@@ -246,7 +246,8 @@ mod tests {
     #[test]
     fn deep_tree_is_removed_without_following_links() {
         let outside = tempfile::tempdir().unwrap();
-        let (top, kept) = (outside.path().join("top"), outside.path().join("kept"));
+        let top = outside.path().join("top");
+        let kept = outside.path().join("kept");
         fs::write(&kept, "").unwrap();
         fs::create_dir(&top).unwrap();
         let mut dir = OwnedFd::from(fs::File::open(&top).unwrap());

@@ -18,7 +18,8 @@ pub fn to_machine(id: u32) -> u32 {
 
 /// Maps the IDs of the user namespace that a process has just created. Only a process outside of it may do that.
 pub(crate) fn write(pid: Pid) -> io::Result<()> {
-    let (pid, map) = (pid.as_raw_pid(), format!("0 {ROOT_ID} {ID_COUNT}"));
+    let pid = pid.as_raw_pid();
+    let map = format!("0 {ROOT_ID} {ID_COUNT}");
     fs::write(format!("/proc/{pid}/uid_map"), &map)?;
     fs::write(format!("/proc/{pid}/gid_map"), &map)
 }

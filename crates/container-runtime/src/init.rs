@@ -163,7 +163,8 @@ fn confine(start: Start, user: &User, hostname: &str) -> Result<(Command, Progra
 }
 
 fn run(mut command: Command, program: Program) -> u8 {
-    let (reads_stdin, terminal) = (program.reads_stdin, program.terminal);
+    let reads_stdin = program.reads_stdin;
+    let terminal = program.terminal;
     let extensions_api = program.extensions_api;
     // It has the values of secrets.
     drop(program);

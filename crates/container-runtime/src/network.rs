@@ -164,7 +164,8 @@ impl Bridge {
         let own = File::open(OWN_NAMESPACE)?;
         setns(machine, CloneFlags::CLONE_NEWNET)?;
         let address = self.add_port(&own)?;
-        let (has_ipv6, own_ipv6) = (self.has_ipv6(), ipv6::address_of(address).into());
+        let has_ipv6 = self.has_ipv6();
+        let own_ipv6 = ipv6::address_of(address).into();
         if has_ipv6 {
             Netlink::open()?.add_neighbor(&self.name, own_ipv6, address)?;
         }

@@ -165,7 +165,9 @@ impl Runtime {
 
     /// The process inherits the namespaces of the calling thread, so nothing has to run between `fork` and `exec`.
     fn spawn_init(&self, resources: Resources) -> io::Result<Started> {
-        let (stdin, stdout, stderr) = (io::pipe()?, io::pipe()?, io::pipe()?);
+        let stdin = io::pipe()?;
+        let stdout = io::pipe()?;
+        let stderr = io::pipe()?;
         let non_blocking = |fd: OwnedFd| rustix::io::ioctl_fionbio(&fd, true).map(|()| fd);
         let output = Output {
             stdout: non_blocking(stdout.0.into())?,
@@ -186,7 +188,8 @@ impl Runtime {
         let pidfd = pidfd_open(pid, PidfdFlags::empty()).inspect_err(|_| {
             let _ = child.kill().and_then(|()| child.wait());
         })?;
-        let (family, protocol) = (AddressFamily::NETLINK, Some(netlink::SOCK_DIAG));
+        let family = AddressFamily::NETLINK;
+        let protocol = Some(netlink::SOCK_DIAG);
         Ok(Started {
             container: Container {
                 pid,

@@ -14,7 +14,8 @@ pub(crate) fn until(
     timeout: Duration,
     mut condition: impl FnMut() -> io::Result<bool>,
 ) -> io::Result<()> {
-    let (mut waited, mut backoff) = (Duration::ZERO, BACKOFF);
+    let mut waited = Duration::ZERO;
+    let mut backoff = BACKOFF;
     while !condition()? {
         if waited >= timeout {
             return Err(ErrorKind::TimedOut.into());

@@ -122,7 +122,8 @@ async fn generate(len: u64, failed_len: u64, delayed_len: u64) -> Result<(Vec<Wr
 /// Submits jobs of 200 bytes that are due in one to eight days to a store in memory. Returns its records, and samples.
 async fn delay_jobs(len: u64) -> Result<(Vec<Write>, Vec<ExecutionId>)> {
     let store: Arc<dyn Store> = Arc::new(MemoryStore::new());
-    let (emitter, mut samples) = (emitter(Arc::clone(&store))?, Vec::new());
+    let emitter = emitter(Arc::clone(&store))?;
+    let mut samples = Vec::new();
     let age_max = Duration::from_secs(DAY_SECONDS);
     for number in 0..len {
         let delay = Duration::from_secs(DAY_SECONDS + 7 * DAY_SECONDS * number / len);
@@ -215,7 +216,8 @@ async fn connect(file: &Path) -> Result<EtcdStore> {
 }
 
 async fn commit_all(store: &dyn Store, writes: Vec<Write>) -> Result<()> {
-    let (len, mut rest) = (writes.len().div_ceil(TRANSACTION_LEN), writes.into_iter());
+    let len = writes.len().div_ceil(TRANSACTION_LEN);
+    let mut rest = writes.into_iter();
     let commits = (0..len).map(|_| {
         store.commit(Transaction {
             preconditions: Vec::new(),
@@ -249,7 +251,8 @@ mod tests {
         let body = br#"{"type":"process","provider":{"command":["a"],"contract":"lambda"},"durable":true}"#;
         let function = Function::parse("default", Some(WORKFLOW), body).unwrap();
         records.catalog.create(function).await.unwrap();
-        let (settings, space) = (Settings::default(), Space::default_space());
+        let settings = Settings::default();
+        let space = Space::default_space();
         let service = Workflows::new(workflows::Args {
             settings: settings.workflows,
             bytes_max: 1 << 30,

@@ -85,7 +85,8 @@ impl DeliveryInvoker {
     ) -> Result<CompletedInvocation, Failure> {
         let leased = attempt.leased;
         let delivery = &leased.delivery;
-        let (space, function_id) = (&delivery.space, &delivery.function_id);
+        let space = &delivery.space;
+        let function_id = &delivery.function_id;
         let function = &*callee.function;
         node::check_reserved(&callee.current)?;
         event.attributes.chain = Some(self.next_hop(leased, event, function)?);
@@ -150,7 +151,8 @@ impl DeliveryInvoker {
         };
         let encoded = event.encode_for(function, is_typed, self.emitter.aws_account());
         let mut encoded = encoded.map_err(|why| {
-            let (code, queue) = (ErrorCode::InvalidRequest, Component::Queue);
+            let code = ErrorCode::InvalidRequest;
+            let queue = Component::Queue;
             Failure::new(code, queue, Effect::Refused, why.to_string())
         })?;
         if matches!(delivery.origin, Origin::End(_)) && destinations::takes_record(function) {
@@ -234,8 +236,10 @@ impl DeliveryInvoker {
             }
             Destination::Arn(arn) => {
                 attempt.start().await?;
-                let (sender, space) = (self.emitter.destinations(), &leased.delivery.space);
-                let (message, timeout) = (notice.message(), sender.settings.timeout);
+                let sender = self.emitter.destinations();
+                let space = &leased.delivery.space;
+                let message = notice.message();
+                let timeout = sender.settings.timeout;
                 sender.messages.send(space, arn, &message, timeout).await
             }
         }
@@ -374,7 +378,8 @@ impl Deliver for DeliveryInvoker {
                 executions::run(&self.emitter, attempt, id, &function).await
             }
             Origin::Workflow(id) => {
-                let (node, leased) = (self.emitter.node(), attempt.leased);
+                let node = self.emitter.node();
+                let leased = attempt.leased;
                 let functions = workflows::Functions { node, leased };
                 Box::pin(self.emitter.workflows()?.deliver(attempt, id, &functions)).await
             }
@@ -422,7 +427,8 @@ fn read(delivery: &Delivery) -> Result<Event, Failure> {
 pub(crate) fn decode<T: DeserializeOwned>(delivery: &Delivery, kind: &str) -> Result<T, Failure> {
     rmp_serde::from_slice(&delivery.event).map_err(|error| {
         let message = format!("the queued {kind} cannot be decoded: {error}");
-        let (code, queue) = (ErrorCode::Internal, Component::Queue);
+        let code = ErrorCode::Internal;
+        let queue = Component::Queue;
         Failure::new(code, queue, Effect::Refused, message)
     })
 }

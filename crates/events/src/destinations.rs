@@ -131,7 +131,8 @@ pub async fn notify_execution_end(
     retry_for: Duration,
 ) -> Result<Vec<QueuedNotification>, Failure> {
     let executions = emitter.executions();
-    let (space, id) = (execution.space.clone(), execution.id);
+    let space = execution.space.clone();
+    let id = execution.id;
     let result = match result {
         None if execution.status == Status::Succeeded => {
             let stored = executions.get(&space, id).await;
@@ -200,7 +201,8 @@ pub(crate) async fn notify(
     let function = registry.function(space, function_id);
     // An end beyond the limit of notifications in a row notifies only its callback: its own notification became a dead letter.
     let is_too_deep = completion.depth > emitter.destinations().settings.depth_max;
-    let (status, invoked) = (completion.data.status, &completion.invoked);
+    let status = completion.data.status;
+    let invoked = &completion.invoked;
     let mut targets = destinations(status, completion.callback, None);
     if let Some(registered) = function.filter(|_| !is_too_deep) {
         // An execution has the settings of the current record, whichever version it ran.
@@ -348,7 +350,8 @@ impl CompletionEvent<'_> {
             Destination::Arn(arn) if arn.is_topic() => aws::TOPIC_BYTES_MAX,
             Destination::Arn(_) => aws::QUEUE_BYTES_MAX,
             Destination::Function(id, alias) => {
-                let (space, target) = (&self.data.space, (id, alias.as_ref()));
+                let space = &self.data.space;
+                let target = (id, alias.as_ref());
                 match Callee::resolve(registry, space, target, self.id_for(reason)) {
                     Ok(callee) if takes_record(&callee.function) => aws::QUEUE_BYTES_MAX,
                     _ => return notice,

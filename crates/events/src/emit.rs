@@ -146,7 +146,8 @@ impl Emitter {
     /// When the emitter was built without them.
     pub fn workflows(&self) -> Result<&Workflows, Failure> {
         self.workflows.as_deref().ok_or_else(|| {
-            let (code, gateway) = (ErrorCode::NotFound, Component::Gateway);
+            let code = ErrorCode::NotFound;
+            let gateway = Component::Gateway;
             Failure::new(code, gateway, Effect::Refused, "this node has no workflows")
         })
     }
@@ -237,7 +238,8 @@ impl Emitter {
         let count = emissions.len() as u64;
         self.meters.received.increment(count);
         let registry = loaded(self.node())?;
-        let (mut deliveries, mut grouped) = (Vec::new(), Vec::new());
+        let mut deliveries = Vec::new();
+        let mut grouped = Vec::new();
         let mut unsubscribed = 0;
         let mut steps = Vec::new();
         for emission in emissions {
@@ -306,7 +308,8 @@ impl Emitter {
     }
 
     fn waiting_of(&self, space: &Space) -> ExternalUsage {
-        let (queue, space) = (Arc::clone(&self.queue), space.clone());
+        let queue = Arc::clone(&self.queue);
+        let space = space.clone();
         Arc::new(move || queue.waiting_of(&space) as u64)
     }
 

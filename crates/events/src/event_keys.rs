@@ -130,7 +130,9 @@ impl Emitter {
             return Ok(());
         };
         let owned: Vec<_> = emissions.iter().map(OwnedEmission::new).collect();
-        let (emitter, space, path) = (Arc::clone(self), key.space.cloned(), key.path.to_owned());
+        let emitter = Arc::clone(self);
+        let space = key.space.cloned();
+        let path = key.path.to_owned();
         let task = tasks.spawn(async move {
             let emissions: Vec<_> = owned.iter().map(OwnedEmission::borrowed).collect();
             let emitted = emitter
@@ -156,12 +158,12 @@ impl Emitter {
 
     /// Claims a key; `None` if its events are queued already.
     async fn claim_key(&self, key: EventKey<'_>) -> Result<Option<Claim>, Error> {
-        let (store, window) = (
-            self.executions().store(),
-            self.executions().settings().key_window,
-        );
-        let (store_key, digest) = (key.store_key(), hex::encode(Sha256::digest(key.body)));
-        let (deadline, mut backoff) = (Instant::now() + 2 * CLAIM_AGE_MAX, CLAIM_BACKOFF);
+        let store = self.executions().store();
+        let window = self.executions().settings().key_window;
+        let store_key = key.store_key();
+        let digest = hex::encode(Sha256::digest(key.body));
+        let deadline = Instant::now() + 2 * CLAIM_AGE_MAX;
+        let mut backoff = CLAIM_BACKOFF;
         // Most keys are new, so the first write is tried without a read.
         let mut free = Some(Precondition::Absent);
         while Instant::now() < deadline {

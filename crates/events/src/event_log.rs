@@ -84,7 +84,8 @@ impl EventLog {
         let mut steps = self.0.lock();
         for step in added {
             steps.last_number += 1;
-            let (space, number) = (step.space.clone(), steps.last_number);
+            let space = step.space.clone();
+            let number = steps.last_number;
             steps.retained.insert(&space, number, step, 0);
             steps.retained.pop_excess(STEPS_MAX, u64::MAX);
         }
@@ -132,7 +133,8 @@ mod tests {
 
     #[test]
     fn space_with_most_steps_loses_its_oldest() {
-        let (log, space) = (EventLog::default(), Space::default_space());
+        let log = EventLog::default();
+        let space = Space::default_space();
         let quiet: Space = "quiet".parse().unwrap();
         let id = |number| format!("{number}{}", "é".repeat(TEXT_BYTES_MAX));
         let step = |space: &Space, number: usize| Step {

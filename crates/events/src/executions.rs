@@ -393,7 +393,8 @@ impl Executions {
             mut record,
             revision,
         } = changed;
-        let (space, id) = (&record.execution.space, record.execution.id);
+        let space = &record.execution.space;
+        let id = record.execution.id;
         let key = execution_key(space, id);
         let read_key = if record.is_delayed {
             delayed::record_key(space, id)

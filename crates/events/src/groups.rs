@@ -127,12 +127,15 @@ impl Groups {
         member: &Member,
         encoded: &Bytes,
     ) -> Result<Transaction, Error> {
-        let (space, parked, bytes_max) = (&member.group.space, member.parked(), self.bytes_max);
+        let space = &member.group.space;
+        let parked = member.parked();
+        let bytes_max = self.bytes_max;
         if !self.usage.reserve(space, &parked, bytes_max).await? {
             let why = format!(
                 "space {space} has used its share of the {bytes_max} bytes for work in groups (executions.grouped_bytes_max)"
             );
-            let (code, store) = (ErrorCode::Overloaded, Component::Store);
+            let code = ErrorCode::Overloaded;
+            let store = Component::Store;
             return Err(Failure::new(code, store, Effect::Refused, why).into());
         }
         let mut parts = parked.writes(encoded);

@@ -73,14 +73,17 @@ pub(crate) async fn sweep(
     now: u64,
     created_at_ms: &(dyn Fn(&Entry) -> Option<u64> + Sync),
 ) -> Result<(usize, usize), StoreError> {
-    let (window_ms, len_max) = (duration_ms(settings.key_window), settings.keys_max);
-    let (len, mut state) = (store.count(kind.prefix).await?, kind.state(store).await?);
+    let window_ms = duration_ms(settings.key_window);
+    let len_max = settings.keys_max;
+    let len = store.count(kind.prefix).await?;
+    let mut state = kind.state(store).await?;
     // A later time than the end of the window comes from a clock that was set back.
     let is_due = now >= state.due_at_ms || state.due_at_ms > now.saturating_add(window_ms);
     if len == 0 || (!is_due && len <= len_max.saturating_add(len_max / 10)) {
         return Ok((0, 0));
     }
-    let (mut current, mut removed) = (Vec::new(), Vec::new());
+    let mut current = Vec::new();
+    let mut removed = Vec::new();
     let mut after = None::<String>;
     loop {
         let entries = store.list_page(kind.prefix, after.as_deref(), PAGE).await?;

@@ -32,7 +32,8 @@ pub(crate) fn next_hop(
         chain.hops - 1,
         chain.path()
     );
-    let (code, queue) = (ErrorCode::InvalidRequest, Component::Queue);
+    let code = ErrorCode::InvalidRequest;
+    let queue = Component::Queue;
     Err(Failure::new(code, queue, Effect::Refused, message))
 }
 

@@ -123,7 +123,8 @@ impl Node for Control {
         let meter = self.calls.of(&request.space, &request.function_id);
         let disk = self.output.disk();
         let meter = meter.map(|it| (it, CallLogGuard::begin(disk, &request, gate.trigger())));
-        let (id, version) = (request.id.clone(), request.version);
+        let id = request.id.clone();
+        let version = request.version;
         let outcome = self.invoker.invoke_job(request, gate).await;
         // A job that has to wait is no failed call.
         let is_waiting = outcome
@@ -158,7 +159,8 @@ async fn invoke_counted(
     let meter = control.calls.of(&request.space, &request.function_id);
     let disk = control.output.disk();
     let meter = meter.map(|it| (it, CallLogGuard::begin(disk, &request, trigger)));
-    let (id, version) = (request.id.clone(), request.version);
+    let id = request.id.clone();
+    let version = request.version;
     let outcome = control.invoker.invoke(request).await;
     if let Some((meter, listed)) = meter {
         meter.record(id, version, &outcome);
@@ -220,7 +222,8 @@ fn status_in_body(reply: &Reply) -> Option<u16> {
 /// A failure that ends the job without an attempt, as on AWS.
 pub(crate) fn check_reserved(function: &Function) -> Result<(), Failure> {
     if function.has_zero_reserved() {
-        let (code, queue) = (ErrorCode::Forbidden, Component::Queue);
+        let code = ErrorCode::Forbidden;
+        let queue = Component::Queue;
         return Err(Failure::new(code, queue, Effect::Refused, ZERO_RESERVED));
     }
     Ok(())

@@ -255,7 +255,8 @@ impl ParkedUsage {
             counting.push(async move { self.store.count(&prefix).await });
         }
         let lens = try_join_all(counting).await?;
-        let (mut bytes, mut used) = (0, Vec::new());
+        let mut bytes = 0;
+        let mut used = Vec::new();
         for (class, len) in classes.into_iter().zip(lens) {
             bytes += len as u64 * room(class);
             used.extend((len > 0).then_some(class));

@@ -102,7 +102,8 @@ mod tests {
         let node = Arc::new(TestNode::default());
         *node.registry.lock() = registry(true);
         let queues = Queues::start(&Settings::default(), Arc::clone(&node) as _, None);
-        let (emitter, event) = (&queues.emitter, Event::of_json("a", "/", &1, 0));
+        let emitter = &queues.emitter;
+        let event = Event::of_json("a", "/", &1, 0);
         let deliveries = || {
             emitter
                 .own_deliveries(&Space::default_space(), &event, "/")

@@ -102,8 +102,10 @@ impl Scheduler {
     /// # Panics
     /// Outside of a tokio runtime.
     pub fn start(args: Args) -> Self {
-        let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
-        let (spawner, token) = (tasks.clone(), stop.clone());
+        let tasks = TaskTracker::new();
+        let stop = CancellationToken::new();
+        let spawner = tasks.clone();
+        let token = stop.clone();
         tasks.spawn(async move {
             while !token.is_cancelled() {
                 let run = Run::run_until_stopped(args.clone(), spawner.clone(), token.clone());
@@ -212,7 +214,8 @@ impl Run {
 
     /// Starts the attempts that are due, and returns when to check again.
     fn act(&mut self) -> Instant {
-        let (now, now_ms) = (Instant::now(), self.now_ms());
+        let now = Instant::now();
+        let now_ms = self.now_ms();
         let wake = now + SLEEP_MAX;
         if now_ms < std::mem::replace(&mut self.checked_ms, now_ms) {
             self.state.on_clock_set_back(now_ms);
@@ -221,7 +224,8 @@ impl Run {
             return wake;
         }
         for attempt in self.state.take(self.args.settings.firing_max, now, now_ms) {
-            let (firing, ended) = (Arc::clone(&self.firing), self.ended.clone());
+            let firing = Arc::clone(&self.firing);
+            let ended = self.ended.clone();
             self.tasks.spawn(async move {
                 let outcome = firing.attempt(&attempt).await;
                 // Sending fails only when the scheduler stops, and then the result is not needed.

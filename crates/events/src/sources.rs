@@ -71,16 +71,13 @@ impl EventSources {
     /// # Panics
     /// Outside of a tokio runtime.
     pub fn start(args: Args) -> Self {
-        let (tasks, stop, abort) = (
-            TaskTracker::new(),
-            CancellationToken::new(),
-            CancellationToken::new(),
-        );
-        let (enabled, held) = (
-            watch::Sender::new(Keys::new()),
-            watch::Sender::new(Keys::new()),
-        );
-        let (enabled_changes, held_changes) = (enabled.subscribe(), held.subscribe());
+        let tasks = TaskTracker::new();
+        let stop = CancellationToken::new();
+        let abort = CancellationToken::new();
+        let enabled = watch::Sender::new(Keys::new());
+        let held = watch::Sender::new(Keys::new());
+        let enabled_changes = enabled.subscribe();
+        let held_changes = held.subscribe();
         let leases = Leases::new(
             Arc::clone(&args.store),
             (args.node_id.clone(), args.generation),

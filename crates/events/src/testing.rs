@@ -99,7 +99,8 @@ impl Queues {
             };
             Arc::new(MemoryQueue::new(limits, memory::Meters::none()))
         };
-        let (custom, system) = (queue(settings.len_max), queue(settings.system_len_max));
+        let custom = queue(settings.len_max);
+        let system = queue(settings.system_len_max);
         let executions = Executions::new(
             Arc::new(MemoryStore::new()),
             ExecutionsSettings::default(),

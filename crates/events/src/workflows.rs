@@ -69,10 +69,8 @@ pub(crate) async fn start(
 ) -> Result<CompletedInvocation, Failure> {
     let workflows = emitter.workflows()?;
     // With the data, so that a sender that repeats its ids loses nothing.
-    let (origin, data) = (
-        delivery.origin.to_string(),
-        event.plain().data.bare_bytes(&event.data_type),
-    );
+    let origin = delivery.origin.to_string();
+    let data = event.plain().data.bare_bytes(&event.data_type);
     let parts = [
         origin.as_bytes(),
         event.source().as_bytes(),

@@ -108,7 +108,8 @@ async fn empty(shared: &GatewayState, space: &Space) -> Result<(), Unfinished> {
         Box::pin(workflows.delete_space(space)).await?;
     }
     Box::pin(shared.emitter.executions().delete_delayed(space)).await?;
-    let (catalog, space) = (shared.catalog(), space.as_str());
+    let catalog = shared.catalog();
+    let space = space.as_str();
     catalog.forget_applications(space).await?;
     delete_all::<Subscription>(catalog, space).await?;
     delete_all::<ScheduleRecord>(catalog, space).await?;

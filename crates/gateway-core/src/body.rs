@@ -90,7 +90,8 @@ where
     B: Body<Data = Bytes> + Unpin,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
-    let (mut first, mut whole) = (Bytes::new(), BytesMut::new());
+    let mut first = Bytes::new();
+    let mut whole = BytesMut::new();
     let mut until = Instant::now() + timeout;
     while let Some(frame) = time::timeout_at(until, body.frame())
         .await

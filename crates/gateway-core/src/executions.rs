@@ -253,7 +253,8 @@ pub async fn submit(
     if shared.closing.is_cancelled() {
         return Err(Error::draining());
     }
-    let (emitter, age_max) = (&shared.emitter, shared.queued_age_max);
+    let emitter = &shared.emitter;
+    let age_max = shared.queued_age_max;
     let submitted = executions::submit(emitter, (request, qualifier), &wanted.options, age_max);
     Ok(submitted.instrument(span).await?)
 }
@@ -301,7 +302,8 @@ fn prefers(fields: &HeaderMap) -> bool {
 /// When there are several, or it is empty or too long.
 pub fn idempotency_key(fields: &HeaderMap) -> Result<Option<String>, Error> {
     let mut values = fields.get_all(IDEMPOTENCY_KEY).into_iter();
-    let (first, second) = (values.next(), values.next());
+    let first = values.next();
+    let second = values.next();
     let Some(value) = first else {
         return Ok(None);
     };

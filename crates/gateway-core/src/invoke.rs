@@ -143,7 +143,8 @@ fn resolve_version(
     qualifier: &Qualifier,
     fields: &HeaderMap,
 ) -> Result<(), Error> {
-    let (space, id) = (&request.space, &request.function_id);
+    let space = &request.space;
+    let id = &request.function_id;
     request.version = qualified::resolve(&shared.node.registry(), space, id, qualifier, fields)?;
     if let Some(chain) = request
         .trace

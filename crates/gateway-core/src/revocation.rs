@@ -54,7 +54,8 @@ pub fn guard(
     let end = revoked(Arc::clone(shared), caller, checks).boxed();
     response.map(|body| match (body, interactive) {
         (AnswerBody::Stream(pieces), _) => {
-            let (length, deadline) = (pieces.length(), pieces.deadline());
+            let length = pieces.length();
+            let deadline = pieces.deadline();
             AnswerBody::Stream(BodyStream::new(
                 length,
                 deadline,

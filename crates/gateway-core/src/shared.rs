@@ -169,7 +169,8 @@ impl GatewayState {
         if places.is_empty() {
             places.push(self.places[1]);
         }
-        let (host, prefix) = (name.host(), name.prefix());
+        let host = name.host();
+        let prefix = name.prefix();
         let urls = places
             .into_iter()
             .map(|(scheme, port)| match (scheme, port) {

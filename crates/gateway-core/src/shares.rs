@@ -67,7 +67,8 @@ impl Shares {
         let connections = limits
             .connections_max
             .min(limits.connections_per_address_max);
-        let (calls, streams) = (limits.in_flight_max, monitor::STREAMS_MAX);
+        let calls = limits.in_flight_max;
+        let streams = monitor::STREAMS_MAX;
         Self {
             config: SharedLimit::new(
                 "requests to the config API (limits.config_requests_per_user_max, limits.connections_per_address_max)",

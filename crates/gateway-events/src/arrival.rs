@@ -62,7 +62,8 @@ impl Arrival {
         let fields = fields.map(|(name, value)| (name.as_str(), value.as_bytes()));
         // A body that cannot be decompressed is not parsed.
         let body = self.plain_body().cloned().unwrap_or_default();
-        let (content_type, now) = (self.content_type(), self.received_at_ms);
+        let content_type = self.content_type();
+        let now = self.received_at_ms;
         let event = match mode {
             Mode::BinaryVersion01 => {
                 cloudevents::read_binary_version_01(fields, content_type, body, now)

@@ -104,8 +104,11 @@ impl FunctionCall<'_> {
         if let Some(event) = self.cause.event() {
             emitter.invocation_failed(self.space, self.function_id, event, failure);
         }
-        let (space, function, invocation) = (self.space, self.function_id, self.id);
-        let (code, component) = (failure.code, failure.component);
+        let space = self.space;
+        let function = self.function_id;
+        let invocation = self.id;
+        let code = failure.code;
+        let component = failure.component;
         tracing::info!(%space, %function, %invocation, %code, %component, error = %failure, "function call failed");
         Error::function_call(failed)
     }

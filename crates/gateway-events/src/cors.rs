@@ -67,7 +67,8 @@ impl<'a> From<&'a CorsRecord> for Rules<'a, String> {
 /// The headers of every response to a custom event. They follow the CORS configuration for its method and path; without one, the
 /// page that emitted the event may read the response.
 pub(crate) fn of_custom(node: &dyn Node, parts: &Parts) -> HeaderMap {
-    let (method, fields) = (&parts.method, &parts.headers);
+    let method = &parts.method;
+    let fields = &parts.headers;
     match configured(node, method.as_str(), parts) {
         Some(cors) => Rules::from(&*cors).actual(method, fields),
         None => CUSTOM.actual(method, fields),
@@ -76,7 +77,8 @@ pub(crate) fn of_custom(node: &dyn Node, parts: &Parts) -> HeaderMap {
 
 /// The same for an event with another method than POST. Without a configuration there are no headers.
 pub(crate) fn of_typed(node: &dyn Node, parts: &Parts) -> HeaderMap {
-    let (method, fields) = (&parts.method, &parts.headers);
+    let method = &parts.method;
+    let fields = &parts.headers;
     configured(node, method.as_str(), parts).map_or_else(HeaderMap::new, |cors| {
         Rules::from(&*cors).actual(method, fields)
     })

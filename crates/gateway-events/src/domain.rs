@@ -80,7 +80,8 @@ impl DomainLookup {
 
     /// Redirects a client without TLS to `listen.https`, if the host has a certificate. The client is in the request's extensions.
     pub fn redirect(&self, shared: &GatewayState, parts: &Parts) -> Option<Response<AnswerBody>> {
-        let (host, port) = (self.0.host(), shared.https_port?);
+        let host = self.0.host();
+        let port = shared.https_port?;
         if parts.extensions.get::<Client>()?.is_https {
             return None;
         }
@@ -230,7 +231,9 @@ impl<'a> Callee<'a> {
 
     /// `None` if this node has loaded the domain before its function or alias.
     fn resolve(shared: &GatewayState, domain: &'a Domain, parts: &Parts) -> Option<Self> {
-        let (registry, space, id) = (shared.node.registry(), &domain.space, &domain.function_id);
+        let registry = shared.node.registry();
+        let space = &domain.space;
+        let id = &domain.function_id;
         let version = match &domain.alias {
             Some(alias) => {
                 let alias = Qualifier::Alias(alias.clone());

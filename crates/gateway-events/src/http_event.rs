@@ -150,7 +150,8 @@ fn read_payload(shared: &GatewayState, arrival: &Arrival) -> Result<Payload, Err
 }
 
 fn is_taken_as_sent(shared: &GatewayState, arrival: &Arrival) -> bool {
-    let (parts, registry) = (&arrival.parts, shared.node.registry());
+    let parts = &arrival.parts;
+    let registry = shared.node.registry();
     named_space(&parts.headers)
         .is_ok_and(|space| has_raw_route(shared, &registry, parts, &arrival.target, space.as_ref()))
 }
@@ -165,7 +166,8 @@ pub(crate) fn has_raw_route(
     space: Option<&Space>,
 ) -> bool {
     let registered = route_of(shared, registry, parts, target, space).and_then(|route| {
-        let (space, id) = (&route.space, &route.function_id);
+        let space = &route.space;
+        let id = &route.function_id;
         let qualifier = route
             .alias
             .clone()

@@ -55,7 +55,8 @@ pub(crate) fn carries_subscribed_event(
 fn kind_on_route(shared: &GatewayState, parts: &Parts, declared: Option<&Kind>) -> Option<Kind> {
     let target = Target::of(&parts.uri, &parts.headers).ok()?;
     let space = named_space(&parts.headers).ok()?;
-    let (space, registry) = (space.as_ref(), shared.node.registry());
+    let space = space.as_ref();
+    let registry = shared.node.registry();
     if !http_event::has_raw_route(shared, &registry, parts, &target, space) {
         return None;
     }
@@ -78,7 +79,8 @@ fn kind_on_route(shared: &GatewayState, parts: &Parts, declared: Option<&Kind>) 
 /// Whether a subscription to an event that comes with POST has the path of the request. Filters are not applied.
 fn is_subscribed(registry: &Registry, space: Option<&Space>, name: &str, target: &Target) -> bool {
     let subscriptions = &registry.subscriptions;
-    let (path, route_path) = (target.event_path(), target.route_path());
+    let path = target.event_path();
+    let route_path = target.route_path();
     if name == INVOKE {
         return subscriptions.has_invoke_at(space, &path);
     }

@@ -99,7 +99,8 @@ pub(crate) async fn forward(
 
 impl ProxyRequest<'_> {
     fn function(&self) -> Option<Arc<Function>> {
-        let (target, registry) = (self.target, self.shared.node.registry());
+        let target = self.target;
+        let registry = self.shared.node.registry();
         let registered = registry.at(target.space, target.function_id, target.version)?;
         Some(Arc::clone(&registered.function))
     }
@@ -137,7 +138,9 @@ impl ProxyRequest<'_> {
         payload: Bytes,
         stream: Option<RequestStream>,
     ) -> Result<CompletedInvocation, Error> {
-        let (shared, target, fields) = (self.shared, self.target, &self.parts.headers);
+        let shared = self.shared;
+        let target = self.target;
+        let fields = &self.parts.headers;
         let content_type = fields.get(header::CONTENT_TYPE);
         let content_type = content_type.and_then(|value| value.to_str().ok());
         let mut request = invoker::Request {
@@ -165,9 +168,12 @@ impl ProxyRequest<'_> {
         };
         shared.invocations.record(&outcome);
         outcome.map_err(|failed| {
-            let (space, function, invocation) = (target.space, target.function_id, self.id);
+            let space = target.space;
+            let function = target.function_id;
+            let invocation = self.id;
             let failure = &failed.failure;
-            let (code, component) = (failure.code, failure.component);
+            let code = failure.code;
+            let component = failure.component;
             spans::note_failure(&span, code);
             tracing::info!(%space, %function, %invocation, %code, %component, error = %failure, "function call failed");
             Error::function_call(*failed)
@@ -175,7 +181,8 @@ impl ProxyRequest<'_> {
     }
 
     fn call(&self, stream: Option<RequestStream>) -> Call {
-        let (uri, fields) = (&self.parts.uri, &self.parts.headers);
+        let uri = &self.parts.uri;
+        let fields = &self.parts.headers;
         let host = match uri.authority() {
             Some(authority) => Cow::Borrowed(authority.as_str()),
             None => (fields.get(header::HOST).map(headers::lossy)).unwrap_or_default(),

@@ -19,7 +19,8 @@ pub(crate) async fn queue(
     space: Option<&Space>,
     event_type: &str,
 ) -> Result<(), Error> {
-    let (emitter, fields) = (&shared.emitter, &arrival.parts.headers);
+    let emitter = &shared.emitter;
+    let fields = &arrival.parts.headers;
     let path = arrival.target.event_path();
     // An event that is queued for nobody leaves no key, which would suppress it once it has a subscriber.
     let is_keyed = fields.contains_key(IDEMPOTENCY_KEY)

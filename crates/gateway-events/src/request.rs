@@ -147,7 +147,8 @@ async fn answer_on_route(
     mode: Mode,
 ) -> Result<Response<AnswerBody>, Error> {
     if !precedence::carries_subscribed_event(shared, &arrival, mode) {
-        let (fields, body) = (&arrival.parts.headers, &arrival.body);
+        let fields = &arrival.parts.headers;
+        let body = &arrival.body;
         arrival.compressed = Compressed::read(&Kind::Http, fields, body, &shared.limits);
         return http_event::answer(shared, id, &mut arrival).await;
     }

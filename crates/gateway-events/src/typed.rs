@@ -92,15 +92,13 @@ impl<'a> TypedRequest<'a> {
         if let Some(callee) = self.callee {
             return Ok(callee);
         }
-        let (registry, space, id) = (
-            self.registry,
-            &subscription.space,
-            &subscription.function_id,
-        );
+        let registry = self.registry;
+        let space = &subscription.space;
+        let id = &subscription.function_id;
         let version = match &subscription.alias {
             Some(alias) => {
-                let (alias, fields) =
-                    (Qualifier::Alias(alias.clone()), &self.arrival.parts.headers);
+                let alias = Qualifier::Alias(alias.clone());
+                let fields = &self.arrival.parts.headers;
                 qualified::resolve(registry, space, id, &alias, fields)?
             }
             None => None,
@@ -129,7 +127,8 @@ impl<'a> TypedRequest<'a> {
             is_unreadable: self.arrival.unreadable().is_some(),
         };
         let warning = self.unsubscribed_warning(&emission);
-        let (shared, arrival) = (self.shared, self.arrival);
+        let shared = self.shared;
+        let arrival = self.arrival;
         queueing::queue(shared, arrival, &[emission], self.space, &event.event_type).await?;
         match answering {
             Some(subscription) => {
@@ -321,7 +320,8 @@ impl<'a> TypedRequest<'a> {
         if !subscription.is_typed() {
             return None;
         }
-        let (space, name) = (&subscription.space, &subscription.event);
+        let space = &subscription.space;
+        let name = &subscription.event;
         let registered = self.registry.event_type(space, name)?;
         registered.record.authorizer_id.as_ref()
     }

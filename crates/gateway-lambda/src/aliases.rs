@@ -205,7 +205,8 @@ pub(crate) async fn update(
     let revision_id = sent.text("RevisionId")?;
     sent.finish("")?;
     let catalog = context.catalog();
-    let (space, id) = (context.space.as_str(), named.id.as_str());
+    let space = context.space.as_str();
+    let id = named.id.as_str();
     retry_on_conflict!(format!("alias {name}"), {
         let stored = catalog.alias(space, id, name.as_str()).await;
         let stored = stored.map_err(|error| refused(error, &context, &qualified(&named, &name)))?;
@@ -250,7 +251,8 @@ pub(crate) async fn get(
     let named = parse_function(&name)?;
     let name = alias_name(&alias)?;
     let catalog = context.catalog();
-    let (space, id) = (context.space.as_str(), named.id.as_str());
+    let space = context.space.as_str();
+    let id = named.id.as_str();
     let stored = catalog.alias(space, id, name.as_str()).await;
     let stored = stored.map_err(|error| refused(error, &context, &qualified(&named, &name)))?;
     Ok(Json(alias_json(&context, &stored)))
@@ -286,7 +288,8 @@ pub(crate) async fn list(
     context.may(Scope::Read)?;
     let named = parse_function(&name)?;
     let catalog = context.catalog();
-    let (space, id) = (context.space.as_str(), named.id.as_str());
+    let space = context.space.as_str();
+    let id = named.id.as_str();
     let all = catalog.aliases(space, id).await;
     let mut all = all.map_err(|error| refused(error, &context, &named))?;
     if let Some(version) = filter.function_version {
@@ -322,7 +325,8 @@ pub(crate) async fn delete(
     let named = parse_function(&name)?;
     let name = alias_name(&alias)?;
     let catalog = context.catalog();
-    let (space, id) = (context.space.as_str(), named.id.as_str());
+    let space = context.space.as_str();
+    let id = named.id.as_str();
     match catalog.delete_alias(space, id, name.as_str(), None).await {
         Ok(()) | Err(catalog::Error::Version(VersionError::AliasNotFound { .. })) => {}
         Err(error) => return Err(refused(error, &context, &named)),

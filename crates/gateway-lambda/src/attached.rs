@@ -41,7 +41,8 @@ pub(crate) async fn forget(context: &Context, named: &Named) -> Result<(), Error
         AttachedSetting::Provisioned,
         AttachedSetting::RuntimeUpdates,
     ];
-    let (function, qualifier) = (named.unqualified(), named.qualifier.as_ref());
+    let function = named.unqualified();
+    let qualifier = named.qualifier.as_ref();
     let stored = read(context, &function).await?;
     let delivery = qualifier.and_then(|qualifier| stored.record.qualified_delivery(qualifier));
     if delivery.is_none()

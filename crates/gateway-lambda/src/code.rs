@@ -113,7 +113,8 @@ impl CodeReference {
     /// When the function has another type of package, or none.
     pub(crate) fn apply(&self, function: &mut Function) -> Result<(), Error> {
         let Provider::Container(container) = &mut function.provider else {
-            let (id, type_name) = (&function.function_id, function.type_name());
+            let id = &function.function_id;
+            let type_name = function.type_name();
             return Err(refuse(format!(
                 "function {id} is of type {type_name}, which has no ImageUri or ZipFile"
             )));

@@ -218,7 +218,8 @@ fn environment(function: &Function) -> BTreeMap<String, String> {
 }
 
 fn unsupported_setting(function: &Function, member: &str) -> Error {
-    let (id, type_name) = (&function.function_id, function.type_name());
+    let id = &function.function_id;
+    let type_name = function.type_name();
     Error::aws(
         AwsKind::InvalidParameterValue,
         format!("{member} is set, and function {id} is of type {type_name}, which has none"),

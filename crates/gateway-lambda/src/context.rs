@@ -78,7 +78,8 @@ impl Context {
 
     /// The ARN of a function, with the region that the caller uses.
     pub(crate) fn arn(&self, id: &FunctionId, qualifier: Option<&str>) -> String {
-        let (region, account) = (&self.region, &self.account_id);
+        let region = &self.region;
+        let account = &self.account_id;
         match qualifier {
             None => format!("arn:aws:lambda:{region}:{account}:function:{id}"),
             Some(qualifier) => {

@@ -186,10 +186,8 @@ async fn checkpoint(
     body: Bytes,
 ) -> Result<Json<Value>, Error> {
     context.may(Scope::Invoke)?;
-    let (key, checkpoint) = (
-        (&context.space, parse_arn(&arn)?),
-        Checkpoint::parse(&body).map_err(refused)?,
-    );
+    let key = (&context.space, parse_arn(&arn)?);
+    let checkpoint = Checkpoint::parse(&body).map_err(refused)?;
     let workflows = context.shared.emitter.workflows()?;
     Ok(Json(
         workflows
@@ -300,10 +298,8 @@ async fn send(
     action: Result<CallbackAction, TransitionError>,
 ) -> Result<Json<Value>, Error> {
     context.may(Scope::Invoke)?;
-    let (workflows, action) = (
-        context.shared.emitter.workflows()?,
-        action.map_err(refused)?,
-    );
+    let workflows = context.shared.emitter.workflows()?;
+    let action = action.map_err(refused)?;
     match workflows.callback(&context.space, id, &action).await {
         Ok(()) => Ok(Json(json!({}))),
         Err(error @ workflows::Error::Refused(TransitionError::CallbackEnded(_))) => {

@@ -183,7 +183,8 @@ pub(crate) fn find(context: &Context, named: &Named, fields: &HeaderMap) -> Resu
     if !registry.is_loaded {
         return Err(Error::not_loaded());
     }
-    let (space, id) = (&context.space, &named.id);
+    let space = &context.space;
+    let id = &named.id;
     let version = match &named.qualifier {
         None => None,
         Some(qualifier) => {
@@ -302,7 +303,8 @@ fn invoked_by_alias(shared: &GatewayState, named: &Named) -> Option<(String, Byt
         return None;
     }
     let alias = named.sent_qualifier()?;
-    let (region, account) = (&shared.lambda.region, &shared.lambda.account_id);
+    let region = &shared.lambda.region;
+    let account = &shared.lambda.account_id;
     let arn = format!(
         "arn:aws:lambda:{region}:{account}:function:{}:{alias}",
         named.id

@@ -125,10 +125,8 @@ async fn delete(
     context: Context,
 ) -> Result<StatusCode, Error> {
     context.may(Scope::Write)?;
-    let (name, version) = (
-        layer_name::parse(&layer)?,
-        layer_name::parse_version(&version)?,
-    );
+    let name = layer_name::parse(&layer)?;
+    let version = layer_name::parse_version(&version)?;
     context
         .catalog()
         .delete_layer(context.space.as_str(), name, version)
@@ -138,7 +136,8 @@ async fn delete(
 
 /// Any runtime is accepted, since layers often list some that AWS has retired.
 fn check_compatibility(layer: &LayerVersion) -> Result<(), Error> {
-    let (runtimes, architectures) = (&layer.runtimes, &layer.architectures);
+    let runtimes = &layer.runtimes;
+    let architectures = &layer.architectures;
     if runtimes.len() > 15 || runtimes.iter().any(|name| name.len() > 64) {
         return Err(mismatch(
             "CompatibleRuntimes",

@@ -66,7 +66,8 @@ pub(crate) async fn read(context: &Context, function: &FunctionId) -> String {
     let wait = context.shared.lambda.log_wait;
     let lines = context.shared.node.output(&context.space, function, true);
     let mut lines = lines.await.lines;
-    let (started_at, mut tail) = (Instant::now(), Tail::default());
+    let started_at = Instant::now();
+    let mut tail = Tail::default();
     loop {
         let latest = started_at + wait * WAITS_MAX;
         let deadline = if tail.awaits_report {

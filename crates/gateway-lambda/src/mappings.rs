@@ -264,10 +264,8 @@ async fn check_function_and_queue(
             ),
         )
     })?;
-    let (visibility, timeout) = (
-        queue.visibility_timeout(),
-        function.stored.record.limits().timeout,
-    );
+    let visibility = queue.visibility_timeout();
+    let timeout = function.stored.record.limits().timeout;
     match visibility >= timeout {
         true => Ok(()),
         false => Err(invalid_value(format!(

@@ -66,7 +66,8 @@ impl QualifiedFunction {
 
     /// The configuration in a list of versions, where each ARN has a qualifier.
     pub(crate) fn listed_version(&self, context: &Context) -> Map<String, Value> {
-        let (mut fields, record) = (self.configuration(context), &self.stored.record);
+        let mut fields = self.configuration(context);
+        let record = &self.stored.record;
         if record.version.is_none() {
             fields["FunctionArn"] = context.arn(&record.function_id, Some(LATEST)).into();
         }
@@ -79,7 +80,8 @@ impl QualifiedFunction {
 /// # Errors
 /// When it does not exist.
 pub(crate) async fn find(context: &Context, named: &Named) -> Result<QualifiedFunction, Error> {
-    let (space, id) = (context.space.as_str(), named.id.as_str());
+    let space = context.space.as_str();
+    let id = named.id.as_str();
     let catalog = context.catalog();
     let missing = |error| refused(error, context, named);
     let version = match &named.qualifier {

@@ -74,7 +74,8 @@ pub(crate) async fn create(
 )]
 pub(crate) async fn get(function: FunctionRequest) -> Result<Json<Value>, Error> {
     let (context, named) = function.authorize_qualified(Scope::Read)?;
-    let (space, id) = (context.space.as_str(), record_id(&named)?);
+    let space = context.space.as_str();
+    let id = record_id(&named)?;
     let stored = context
         .catalog()
         .get_applied::<FunctionUrl>(space, &id)
@@ -98,7 +99,8 @@ pub(crate) async fn get(function: FunctionRequest) -> Result<Json<Value>, Error>
 )]
 pub(crate) async fn update(function: FunctionRequest, body: Bytes) -> Result<Json<Value>, Error> {
     let (context, named) = function.authorize_qualified(Scope::Write)?;
-    let (space, id) = (context.space.as_str(), record_id(&named)?);
+    let space = context.space.as_str();
+    let id = record_id(&named)?;
     let requested = RequestedUrl::read(&body, &context.shared.lambda)?;
     retry_on_conflict!(format!("the URL of {id}"), {
         let stored = context.catalog().get::<FunctionUrl>(space, &id).await?;
@@ -127,7 +129,8 @@ pub(crate) async fn update(function: FunctionRequest, body: Bytes) -> Result<Jso
 )]
 pub(crate) async fn delete(function: FunctionRequest) -> Result<StatusCode, Error> {
     let (context, named) = function.authorize_qualified(Scope::Write)?;
-    let (space, id) = (context.space.as_str(), record_id(&named)?);
+    let space = context.space.as_str();
+    let id = record_id(&named)?;
     context
         .catalog()
         .delete::<FunctionUrl>(space, &id, None)
@@ -202,7 +205,8 @@ fn to_json(context: &Context, url: &FunctionUrl) -> Value {
 
 /// The address at which clients reach a URL.
 fn address(shared: &GatewayState, url: &FunctionUrl) -> String {
-    let (settings, [_, (scheme, port), _]) = (&shared.lambda, shared.places);
+    let settings = &shared.lambda;
+    let [_, (scheme, port), _] = shared.places;
     let scheme = settings.url_scheme.as_deref().unwrap_or(scheme);
     let host = format!("{}.{}", url.url_id, settings.url_domain);
     match (scheme, settings.url_port.unwrap_or(port)) {

@@ -36,7 +36,8 @@ pub(crate) async fn publish_if(
     retry_on_conflict!(format!("function {}", named.id), {
         let stored = read(context, named).await?;
         check(&stored)?;
-        let (space, id) = (context.space.as_str(), named.id.as_str());
+        let space = context.space.as_str();
+        let id = named.id.as_str();
         let published = catalog.publish(space, id, description.clone(), Some(stored.revision));
         match published.await {
             Ok(published) => {
@@ -111,7 +112,8 @@ pub(crate) async fn list(
     let (context, named) = function.authorize(Scope::Read)?;
     let latest = find(&context, &named).await?;
     let catalog = context.catalog();
-    let (space, id) = (context.space.as_str(), named.id.as_str());
+    let space = context.space.as_str();
+    let id = named.id.as_str();
     let published = catalog.versions(space, id).await;
     let published = published.map_err(|error| refused(error, &context, &named))?;
     let published = published.into_iter().map(QualifiedFunction::of_version);

@@ -126,7 +126,8 @@ impl<'a> Entrance<'a> {
         from: IpAddr,
         parts: &Parts,
     ) -> Self {
-        let (method, path) = (&parts.method, parts.uri.path());
+        let method = &parts.method;
+        let path = parts.uri.path();
         match (listener, callers) {
             (_, Some(callers)) if endpoint::split(path).is_some() => {
                 Self::InstanceEndpoint(callers, from)
@@ -346,7 +347,8 @@ impl Guard {
         body: &mut Incoming,
         admission: &mut Admission,
     ) -> Result<Destination<'_>, Error> {
-        let (shared, url) = (&self.shared, lookup.url.clone()?);
+        let shared = &self.shared;
+        let url = lookup.url.clone()?;
         if lookup.is_preflight {
             return Ok(Destination::UrlPreflight);
         }

@@ -191,7 +191,8 @@ impl Listeners {
 
 impl Certificates {
     fn load(settings: &Settings) -> Result<Self, ListenError> {
-        let (tls, domains) = (&settings.tls, DomainCertificates::default());
+        let tls = &settings.tls;
+        let domains = DomainCertificates::default();
         let load = |listener, files: Option<CertificateFiles<'_>>| {
             let domains = match listener {
                 Listener::Events => Arc::clone(&domains),
@@ -290,7 +291,8 @@ impl Edge {
         });
         certificates.domains.get_or_init(|| Arc::clone(&shared));
         let guard = Guard::new(&shared, &settings.auth, access.admin_token, page_addresses);
-        let (guard, open_files) = (Arc::new(guard), OpenFiles::new(files_max));
+        let guard = Arc::new(guard);
+        let open_files = OpenFiles::new(files_max);
         let surface = |listener, router, tls| {
             let surface = Surface::new(listener, &shared, &guard, &open_files, settings, router);
             surface.with_tls(tls, settings.tls.hsts())
@@ -406,14 +408,16 @@ impl Edge {
             if let Some(Acceptor::Own(certificate)) = &surface.tls
                 && surface.listener != Listener::Https
             {
-                let (certificate, shutdown) = (Arc::clone(certificate), shutdown.clone());
+                let certificate = Arc::clone(certificate);
+                let shutdown = shutdown.clone();
                 let reload = certificate.reload_periodically(self.reload_interval, shutdown);
                 tracker.spawn(clients.tasks.track_future(reload));
             }
             clients.accept(listener, Arc::new(surface), tracker);
         }
         if let Ok(accounts) = self.shared.accounts() {
-            let (shared, accounts) = (Arc::clone(&self.shared), accounts.clone());
+            let shared = Arc::clone(&self.shared);
+            let accounts = accounts.clone();
             let interval = self.deletion_interval;
             let sweep = async move { deletion::sweep(&shared, &accounts, interval).await };
             tracker.spawn(shutdown.clone().run_until_cancelled_owned(sweep));
@@ -487,7 +491,8 @@ impl Connections {
         } = listener;
         let closing = surface.closing.clone();
         self.accept(local, Arc::clone(&surface), tracker);
-        let (connections, tasks) = (self.clone(), tracker.clone());
+        let connections = self.clone();
+        let tasks = tracker.clone();
         tracker.spawn(self.tasks.track_future(async move {
             while let Some(Some(listener)) = surface.closing.run_until_cancelled(more.recv()).await
             {

@@ -220,7 +220,8 @@ impl OpenFiles {
     /// Closes the connection of a listener that has been idle longest, for a new client. With `from`, it must be of that address and
     /// have had a request. Returns whether there was one.
     pub(crate) fn replace_idle(&self, listener: Listener, from: Option<IpAddr>) -> bool {
-        let (now, from) = (Instant::now(), from.map(counted_address));
+        let now = Instant::now();
+        let from = from.map(counted_address);
         let mut connections = self.shared.connections.lock();
         let open = connections.open.iter();
         let open = open

@@ -88,7 +88,8 @@ impl Api {
     }
 
     fn server(self) -> Server {
-        let (name, port) = (self.name(), self.port());
+        let name = self.name();
+        let port = self.port();
         ServerBuilder::new()
             .url(format!("http://127.0.0.1:{port}"))
             .description(Some(format!("The {name} API of a node")))

@@ -102,7 +102,8 @@ impl Sender {
     /// Adds the client to the extensions of a request to the node itself. An instance is the client of its own requests, even if
     /// it names another: failed logins count for this address.
     pub(crate) fn name_client(&self, parts: &mut Parts) {
-        let (uri, fields) = (&parts.uri, &parts.headers);
+        let uri = &parts.uri;
+        let fields = &parts.headers;
         let client = match self.trust {
             Trust::Anybody => self.as_client(uri, fields),
             Trust::Nobody | Trust::Proxies(_) => self.route(uri, fields).client,

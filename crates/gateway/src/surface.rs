@@ -120,7 +120,8 @@ impl Surface {
         request: Request<Incoming>,
         sender: &Sender,
     ) -> Response<AnswerBody> {
-        let (shared, id) = (&self.shared, InvocationId::random());
+        let shared = &self.shared;
+        let id = InvocationId::random();
         let (mut parts, mut body) = request.into_parts();
         let callers = self.callers.as_deref();
         let entrance = Entrance::of(shared, self.listener, callers, sender.address(), &parts);
@@ -251,7 +252,8 @@ impl Surface {
     /// Answers requests that need neither a credential nor a body: calls for other services of AWS, upgrades, and webhook
     /// handshakes of senders of events.
     fn answer_head(&self, parts: &Parts, id: &InvocationId) -> Option<Response<AnswerBody>> {
-        let (fields, path) = (&parts.headers, parts.uri.path());
+        let fields = &parts.headers;
+        let path = parts.uri.path();
         if self.listener == Listener::Functions
             && let Some(service) = OtherService::of(fields)
             && (!gateway_lambda::is_path(path) || service.has_dated_xml_paths())

@@ -113,7 +113,8 @@ impl OutboundPolicy {
 
 impl Resolve for OutboundPolicy {
     fn resolve(&self, name: Name) -> Resolving {
-        let (guard, host) = (self.clone(), name.as_str().to_owned());
+        let guard = self.clone();
+        let host = name.as_str().to_owned();
         Box::pin(async move {
             let addresses = guard.lookup(&host).await?;
             let addresses: Addrs = Box::new(addresses.into_iter());

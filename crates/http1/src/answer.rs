@@ -189,7 +189,8 @@ impl Head {
 impl RetryHints {
     fn read(retry_hints: &mut Option<Box<Self>>, field: &httparse::Header<'_>) {
         let is = |name: &str| field.name.eq_ignore_ascii_case(name);
-        let (is_location, is_pause) = (is("location"), is("retry-after"));
+        let is_location = is("location");
+        let is_pause = is("retry-after");
         if !is_location && !is_pause {
             return;
         }

@@ -170,7 +170,8 @@ mod tests {
                 .iter()
                 .map(|nanos| Node { ahead: Duration::from_nanos(*nanos), timeline: Timeline::default(), held: 0 })
                 .collect();
-            let (mut real, mut used) = (Duration::ZERO, 0_i64);
+            let mut real = Duration::ZERO;
+            let mut used = 0_i64;
             for (index, micros, wanted, fate) in turns {
                 real += Duration::from_nanos(micros * 997);
                 let node = &mut nodes[index];

@@ -311,7 +311,8 @@ impl ConcurrencyLimit {
     /// Changes the usage, and returns what it was before; `None` if it was not changed.
     fn update_usage(&self, change: impl Fn(Usage) -> Option<Usage>) -> Option<Usage> {
         // Relaxed: the word is independent, and guards no other data.
-        let (set, fetch) = (Ordering::Relaxed, Ordering::Relaxed);
+        let set = Ordering::Relaxed;
+        let fetch = Ordering::Relaxed;
         let word = |word| change(Usage::of(word)).map(Usage::word);
         let before = self.usage.fetch_update(set, fetch, word);
         before.ok().map(Usage::of)

@@ -27,7 +27,8 @@ impl LocalTokens {
         // Relaxed: each count is independent, and guards no other data.
         self.demand.fetch_add(TOKEN, Ordering::Relaxed);
         let floor = self.floor.load(Ordering::Relaxed);
-        let (set, fetch) = (Ordering::Relaxed, Ordering::Relaxed);
+        let set = Ordering::Relaxed;
+        let fetch = Ordering::Relaxed;
         let taken = (self.held).fetch_update(set, fetch, |held| {
             (held - TOKEN >= floor).then_some(held - TOKEN)
         });
@@ -57,7 +58,8 @@ impl LocalTokens {
 
     /// Adds to what is held, up to a bound.
     pub(crate) fn add_up_to(&self, more: i64, most: i64) {
-        let (set, fetch) = (Ordering::Relaxed, Ordering::Relaxed);
+        let set = Ordering::Relaxed;
+        let fetch = Ordering::Relaxed;
         // It cannot fail: the closure always has a value.
         let _ = self.held.fetch_update(set, fetch, |held| {
             Some(held.saturating_add(more).min(most.max(held)))

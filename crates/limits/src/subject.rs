@@ -122,7 +122,8 @@ impl std::error::Error for LimitExceeded {}
 
 impl From<&LimitExceeded> for Failure {
     fn from(exceeded: &LimitExceeded) -> Self {
-        let (limited, gateway) = (ErrorCode::RateLimited, Component::Gateway);
+        let limited = ErrorCode::RateLimited;
+        let gateway = Component::Gateway;
         let retry_after = exceeded.retry_after.as_millis();
         Self::new(limited, gateway, Effect::Refused, exceeded.to_string())
             .retry_after_ms(u64::try_from(retry_after).unwrap_or(u64::MAX))
@@ -135,7 +136,8 @@ mod tests {
 
     #[test]
     fn subject_key_parses_back() {
-        let (space, id) = ("team".parse::<Space>().unwrap(), "f-1".parse().unwrap());
+        let space = "team".parse::<Space>().unwrap();
+        let id = "f-1".parse().unwrap();
         for subject in [
             Subject::Caller("ada".to_owned()),
             Subject::Function(space.clone(), id),

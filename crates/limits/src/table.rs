@@ -114,7 +114,8 @@ impl std::fmt::Debug for Limits {
 impl Limits {
     /// Starts to watch what other nodes need. Without configured limits, nothing else is read from the store.
     pub fn start(args: Args) -> Self {
-        let (tracker, stop) = (args.tracker.clone(), args.stop.clone());
+        let tracker = args.tracker.clone();
+        let stop = args.stop.clone();
         let limits = Self(Arc::new(Inner {
             args,
             own_id: format!("{:016x}", rand::random::<u64>()),
@@ -245,7 +246,9 @@ impl Limits {
             });
         let (limit, is_new) = created.ok_or_else(|| exceeded(subject, LimitKind::Rate(rate)))?;
         if is_new {
-            let (limits, limit, subject) = (self.clone(), Arc::clone(&limit), subject.clone());
+            let limits = self.clone();
+            let limit = Arc::clone(&limit);
+            let subject = subject.clone();
             self.spawn(async move { limits.settle_rate(&subject, &key, &limit).await });
         }
         Ok(limit)
@@ -273,7 +276,8 @@ impl Limits {
         );
         let (limit, is_new) = created.ok_or_else(|| exceeded(subject, what))?;
         if is_new {
-            let (limits, limit) = (self.clone(), Arc::clone(&limit));
+            let limits = self.clone();
+            let limit = Arc::clone(&limit);
             self.spawn(async move { limits.settle_shares(&limit_key, &key, &limit).await });
         }
         Ok(limit)
@@ -293,7 +297,8 @@ impl Limits {
     /// Settles a rate until it is no longer used.
     async fn settle_rate(&self, subject: &Subject, key: &str, limit: &Arc<SettledRate>) {
         let args = &self.0.args;
-        let (mut ticks, mut failures) = (self.settlement_ticks(), SettlementFailures::default());
+        let mut ticks = self.settlement_ticks();
+        let mut failures = SettlementFailures::default();
         let mut passed_since = Instant::now();
         while self.0.rates.has(subject, limit) {
             // After a failure, the next settlement waits for its interval.
@@ -330,7 +335,8 @@ impl Limits {
     ) {
         let args = &self.0.args;
         let lost_after = args.settings.lost_after;
-        let (mut ticks, mut failures) = (self.settlement_ticks(), SettlementFailures::default());
+        let mut ticks = self.settlement_ticks();
+        let mut failures = SettlementFailures::default();
         loop {
             tokio::select! {
                 _ = ticks.tick() => {}
@@ -346,7 +352,8 @@ impl Limits {
                 // The other nodes reach the store and divide the whole limit, so an equal part would exceed it.
                 None if is_contended => {}
                 None => {
-                    let (now, nodes) = (self.0.begun.elapsed(), (args.nodes)());
+                    let now = self.0.begun.elapsed();
+                    let nodes = (args.nodes)();
                     limit.continue_without_store(now, lost_after, nodes).await;
                 }
                 Some(true) if limit.is_idle() && self.0.concurrency.forget(limit_key, limit) => {

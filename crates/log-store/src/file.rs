@@ -121,7 +121,9 @@ impl Tables<'_> {
             self.remove_oldest(sizes, series, u64::MAX, u64::MAX)?;
         }
         for (series, release, number, batch) in &change.added {
-            let (space, function, kind) = (series.0.as_str(), series.1.as_str(), series.2);
+            let space = series.0.as_str();
+            let function = series.1.as_str();
+            let kind = series.2;
             let key = (space, function, kind, batch.last_ms, *number);
             let value = (release.unwrap_or(0), batch.dropped, &batch.records[..]);
             self.batches.insert(key, value)?;
@@ -148,7 +150,9 @@ impl Tables<'_> {
         until_ms: u64,
         bytes_wanted: u64,
     ) -> Result<(), redb::Error> {
-        let (space, function, kind) = (series.0.as_str(), series.1.as_str(), series.2);
+        let space = series.0.as_str();
+        let function = series.1.as_str();
+        let kind = series.2;
         let key = |last_ms: u64, number: u64| (space, function, kind, last_ms, number);
         let mut removed = 0;
         while removed < bytes_wanted {

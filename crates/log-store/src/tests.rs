@@ -72,7 +72,8 @@ impl Functions for Registered {
 
 #[tokio::test]
 async fn oldest_lines_are_found_across_overlapping_batches() {
-    let (dir, now) = (tempfile::tempdir().unwrap(), now_ms());
+    let dir = tempfile::tempdir().unwrap();
+    let now = now_ms();
     let store = start(dir.path());
     let oldest = async |since_ms: u64, limit: usize| {
         let filter = Filter {
@@ -98,7 +99,8 @@ async fn oldest_lines_are_found_across_overlapping_batches() {
 
 #[tokio::test]
 async fn lines_are_found_after_a_restart() {
-    let (dir, now) = (tempfile::tempdir().unwrap(), now_ms());
+    let dir = tempfile::tempdir().unwrap();
+    let now = now_ms();
     let store = start(dir.path());
     add_line(&store, key("shop", "web"), now - 3, "GET /");
     add_line(&store, key("shop", "report"), now - 2, "Traceback:");
@@ -131,7 +133,8 @@ async fn lines_are_found_after_a_restart() {
 
 #[tokio::test]
 async fn calls_have_their_release_and_are_selected_by_status() {
-    let (dir, now) = (tempfile::tempdir().unwrap(), now_ms());
+    let dir = tempfile::tempdir().unwrap();
+    let now = now_ms();
     let store = start(dir.path());
     store.set_functions(Box::new(Registered(now - 2)));
     for (age, path, status) in [(3, "/a", 200), (2, "/b", 503), (1, "/c", 404)] {
@@ -163,7 +166,8 @@ async fn calls_have_their_release_and_are_selected_by_status() {
 #[tokio::test]
 async fn new_function_gets_nothing_of_a_forgotten_one() {
     let dir = tempfile::tempdir().unwrap();
-    let (store, web) = (start(dir.path()), key("shop", "web"));
+    let store = start(dir.path());
+    let web = key("shop", "web");
     add_line(&store, web.clone(), now_ms(), "stored");
     assert_eq!(texts(&store, shop()).await, ["stored"]);
     add_line(&store, web.clone(), now_ms(), "waiting");
@@ -174,7 +178,8 @@ async fn new_function_gets_nothing_of_a_forgotten_one() {
 
 #[tokio::test]
 async fn counts_of_node_and_space_are_summed_separately() {
-    let (dir, now) = (tempfile::tempdir().unwrap(), now_ms());
+    let dir = tempfile::tempdir().unwrap();
+    let now = now_ms();
     let store = start(dir.path());
     store.add_counts(None, now, &100_u64);
     store.add_counts(Some(key("shop", "web")), now - 10, &4_u64);
@@ -199,7 +204,8 @@ async fn slow_searches_of_one_space_do_not_block_another() {
         };
         store.sum_counts((Some(shop().space), None), 0, add)
     };
-    let ((first_hold, first), (second_hold, second)) = (channel::<()>(), channel::<()>());
+    let (first_hold, first) = channel::<()>();
+    let (second_hold, second) = channel::<()>();
     let other = async {
         let found = store.lines(Filter::new(key("other", "web").0, 1)).await;
         drop((first_hold, second_hold));
@@ -212,7 +218,8 @@ async fn slow_searches_of_one_space_do_not_block_another() {
 
 #[tokio::test]
 async fn new_lines_replace_the_oldest_at_the_disk_reserve() {
-    let (dir, first_ms) = (tempfile::tempdir().unwrap(), now_ms() - 1_000);
+    let dir = tempfile::tempdir().unwrap();
+    let first_ms = now_ms() - 1_000;
     let store = start_with_reserve(dir.path(), u64::MAX);
     // Each line takes a page of 16 KiB, so 256 fit into 4 MiB.
     let text = "x".repeat(10_000);
@@ -279,7 +286,8 @@ fn damage_loses_only_its_page_also_after_a_crash() {
 #[tokio::test]
 async fn lines_outlast_a_flipped_bit() {
     let dir = tempfile::tempdir().unwrap();
-    let (store, path) = (start(dir.path()), dir.path().join("logs.redb"));
+    let store = start(dir.path());
+    let path = dir.path().join("logs.redb");
     add_line(&store, key("shop", "web"), now_ms() - 1, "intact");
     add_line(&store, key("shop", "pay"), now_ms(), "order 1000");
     store.close().await;
@@ -310,7 +318,8 @@ async fn file_that_cannot_be_written_fails_only_searches() {
 
 #[test]
 fn full_buffer_keeps_failures_and_quiet_functions() {
-    let (buffers, text) = (Buffers::default(), "x".repeat(1_000));
+    let buffers = Buffers::default();
+    let text = "x".repeat(1_000);
     let add = |id: &str, kind: Kind| {
         let key = (Some(key("shop", id)), kind, None);
         buffers.add(key, 1, &text, kind == Kind::FailedCalls)
@@ -331,7 +340,8 @@ fn largest_series_of_largest_space_loses_records_and_file_stops_growing() {
     let path = dir.path().join("logs.redb");
     let (database, mut sizes) = file::open(&path).unwrap();
     let series = |space: &str, id: &str| -> Series { (space.to_owned(), id.to_owned(), 0) };
-    let (other, quiet) = (series("one", "f"), series("two", "quiet"));
+    let other = series("one", "f");
+    let quiet = series("two", "quiet");
     let loud = series("two", "loud");
     for round in 1..=20_u64 {
         let batch = Batch {
@@ -377,8 +387,10 @@ async fn long_search_in_a_million_lines_takes_under_a_second() {
     } else {
         1_000_000
     };
-    let (dir, first_ms) = (tempfile::tempdir().unwrap(), now_ms() - count);
-    let (store, web) = (start(dir.path()), key("shop", "web"));
+    let dir = tempfile::tempdir().unwrap();
+    let first_ms = now_ms() - count;
+    let store = start(dir.path());
+    let web = key("shop", "web");
     add_line(&store, web.clone(), first_ms, "KeyError: 'currency'");
     for number in 1..count {
         let text = format!("INFO: 203.0.113.7:51234 - \"GET /products/{number} HTTP/1.1\" 200 OK");
@@ -391,7 +403,8 @@ async fn long_search_in_a_million_lines_takes_under_a_second() {
     store.close().await;
     let store = start(dir.path());
     store.lines(shop()).await.unwrap();
-    let (text, began) = (Some("keyerror".to_owned()), Instant::now());
+    let text = Some("keyerror".to_owned());
+    let began = Instant::now();
     let found = store.lines(Filter { text, ..shop() }).await.unwrap();
     let took = began.elapsed();
     println!("search in {count} lines: {took:?}");

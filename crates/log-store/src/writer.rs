@@ -144,7 +144,8 @@ impl Writer {
             return Ok(());
         }
         let change = self.change(&forgotten, &batches, is_sweep);
-        let (shared, sizes) = (&self.shared, &mut self.sizes);
+        let shared = &self.shared;
+        let sizes = &mut self.sizes;
         let committed = guarded(|| match &*shared.database.read() {
             Some(database) => file::commit(database, sizes, &change),
             None => Ok(()),
@@ -168,7 +169,8 @@ impl Writer {
 
     /// Leaves out the records of calls that ended after their function was deleted.
     fn batches(&self, pending: Vec<(Key, Pending)>) -> Vec<(Key, Batch)> {
-        let (mut batches, now_ms) = (Vec::new(), now_ms());
+        let mut batches = Vec::new();
+        let now_ms = now_ms();
         let switch_times_ms = match self.shared.functions.get() {
             Some(functions) => functions.switch_times_ms(),
             None => Vec::new(),
@@ -281,7 +283,8 @@ impl Writer {
             Ok(salvage::copy(&damaged, &database, &mut sizes))
         });
         let is_removed = std::fs::remove_file(&damaged).is_ok();
-        let (file, batches_kept) = (path.display(), batches_kept.unwrap_or_default());
+        let file = path.display();
+        let batches_kept = batches_kept.unwrap_or_default();
         tracing::warn!(%file, error = fault.why, batches_kept, is_removed, "file of logs and calls is damaged, keeping what can be read");
     }
 

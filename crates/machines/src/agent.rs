@@ -109,7 +109,8 @@ impl RunningAgent {
         let key = layout.key_or_new()?;
         let machine = Machine::new(settings, key_hash(&key));
         let mut state = load_state(&layout, &machine)?;
-        let (client, process) = (link::Client::new(&key)?, rand::random());
+        let client = link::Client::new(&key)?;
+        let process = rand::random();
         refuse_copy(&client, &machine, process).await?;
         match file.map(|file| crate::setup::read_shared(file, state.roster().is_etcd_shared)) {
             Some(Ok(shared)) => state.membership.settings = shared,
@@ -301,7 +302,8 @@ impl Agent {
         change(&mut state);
         if state != *before {
             let state = Arc::new(state);
-            let (saved, layout) = (Arc::clone(&state), self.layout.clone());
+            let saved = Arc::clone(&state);
+            let layout = self.layout.clone();
             blocking(move || saved.save(&layout)).await?;
             self.state.send_replace(state);
         }

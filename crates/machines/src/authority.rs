@@ -46,10 +46,8 @@ impl fmt::Debug for Authority {
 
 impl Authority {
     pub(crate) fn generate() -> Result<Self, Error> {
-        let (name, key) = (
-            format!("Hearth authority {}", random_hex::<6>()),
-            KeyPair::generate()?,
-        );
+        let name = format!("Hearth authority {}", random_hex::<6>());
+        let key = KeyPair::generate()?;
         Ok(Self {
             certificate: authority_parameters(&name).self_signed(&key)?.pem(),
             name,

@@ -93,10 +93,8 @@ impl Credentials {
 
     /// The lines of `cluster.secret_file`.
     pub(crate) fn secrets(&self, step: Step) -> Vec<String> {
-        let (new, old) = (
-            std::slice::from_ref(&self.secret),
-            self.previous_secrets.as_slice(),
-        );
+        let new = std::slice::from_ref(&self.secret);
+        let old = self.previous_secrets.as_slice();
         match step {
             Step::Distribute => [old, new].concat(),
             Step::Switch => [new, old].concat(),

@@ -90,7 +90,8 @@ impl Client {
 
     /// Asks a machine of the cluster for a change that it writes to etcd.
     pub(crate) async fn change(&self, machine: &Machine, request: &Request) -> Result<(), Error> {
-        let (address, expected) = (machine.address(), Expected::Key(&machine.key));
+        let address = machine.address();
+        let expected = Expected::Key(&machine.key);
         let why = match self.send(&address, expected, request, CHANGE_TIMEOUT).await {
             Ok(Response::Done) => return Ok(()),
             Ok(Response::Refused(error)) => return Err(error),

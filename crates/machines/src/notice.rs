@@ -59,7 +59,8 @@ impl Notice {
     fn mac(&self, membership: &Membership) -> Hmac<Sha256> {
         let key = membership.credentials.authority.key_pem().as_bytes();
         let mac = Hmac::<Sha256>::new_from_slice(key).expect("HMAC takes keys of any length");
-        let (uid, Self { host, time, .. }) = (&membership.roster.uid, self);
+        let uid = &membership.roster.uid;
+        let Self { host, time, .. } = self;
         mac.chain_update(format!("recovery {uid:?} {host:?} {time:?}"))
     }
 }

@@ -27,7 +27,8 @@ pub(crate) struct Bound {
 
 impl Bound {
     pub(crate) async fn bind(settings: &Settings, runs_etcd: bool) -> Result<Self, Error> {
-        let (listen, machine) = (&settings.listen, &settings.machine);
+        let listen = &settings.listen;
+        let machine = &settings.machine;
         let at = |port| SocketAddr::new(listen.peer.ip(), port);
         let mut addresses = vec![
             ("listen.functions", listen.functions),

@@ -147,7 +147,8 @@ impl Monitor {
             remaining: ids.len(),
             missing: Vec::from_iter(error),
         };
-        let (queue, until) = (self.emitter.queue(), Instant::now() + TIME_MAX);
+        let queue = self.emitter.queue();
+        let until = Instant::now() + TIME_MAX;
         for id in ids.into_iter().take_while(|_| Instant::now() < until) {
             let outcome = match change {
                 Change::Redrive => queue.redrive(id).await,
@@ -232,7 +233,8 @@ impl Monitor {
 
 impl Selection {
     fn contains(&self, entry: &DlqEntry) -> bool {
-        let (filter, delivery) = (&self.filter, &entry.delivery);
+        let filter = &self.filter;
+        let delivery = &entry.delivery;
         self.space
             .as_ref()
             .is_none_or(|space| *space == delivery.space)

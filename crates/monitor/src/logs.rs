@@ -25,7 +25,8 @@ pub struct Merged<T> {
 impl Monitor {
     /// Finds lines of output.
     pub async fn search_lines(&self, filter: Filter) -> Merged<FoundLine> {
-        let (query, limit) = (Query::Lines(filter.clone()), filter.limit);
+        let query = Query::Lines(filter.clone());
+        let limit = filter.limit;
         let parts = self.gather(query, self.lines_here(filter)).await;
         let dead = self.control.queries.dead_nodes();
         merge(parts, dead, limit, |line| line.at_ms)
@@ -33,7 +34,8 @@ impl Monitor {
 
     /// Lists calls.
     pub async fn list_calls(&self, filter: Filter) -> CallList {
-        let (query, limit) = (Query::Calls(filter.clone()), filter.limit);
+        let query = Query::Calls(filter.clone());
+        let limit = filter.limit;
         let parts = self.gather(query, self.calls_here(filter)).await;
         let dead = self.control.queries.dead_nodes();
         let merged = merge(parts, dead, limit, |call| call.started_at_ms);

@@ -10,11 +10,9 @@ use crate::api::{EventMatch, EventMatches, EventProbe};
 
 /// Compares an event with all subscriptions of a space.
 pub fn explain(registry: &Registry, space: &Space, event: &EventProbe) -> EventMatches {
-    let (index, name, path) = (
-        &registry.subscriptions,
-        event.event_type.as_str(),
-        event.path(),
-    );
+    let index = &registry.subscriptions;
+    let name = event.event_type.as_str();
+    let path = event.path();
     let answering = index.sync_route(Some(space), name, "POST", path);
     let routed: HashSet<_> = index
         .subscribers(Some(space), name, path)

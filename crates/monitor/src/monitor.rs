@@ -124,7 +124,8 @@ impl Monitor {
     }
 
     fn add_samples(&self, samples: Vec<(Option<FunctionKey>, Sample)>) {
-        let (at_ms, disk) = (now_ms(), self.control.output.disk());
+        let at_ms = now_ms();
+        let disk = self.control.output.disk();
         let mut sampled = self.sampled.lock();
         sampled.unsaved.add(disk, at_ms, &samples);
         sampled.history.add(at_ms, samples);

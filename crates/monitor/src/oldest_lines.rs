@@ -21,7 +21,8 @@ impl Monitor {
     /// # Errors
     /// When one of them gives no complete answer: a reader that goes on from the last line would never get what is missing.
     pub async fn oldest_lines(&self, filter: Filter) -> Result<OldestLines, MissingNode> {
-        let (query, limit) = (Query::OldestLines(filter.clone()), filter.limit);
+        let query = Query::OldestLines(filter.clone());
+        let limit = filter.limit;
         merge(
             self.gather(query, self.oldest_lines_here(filter)).await,
             limit,

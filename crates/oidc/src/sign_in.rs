@@ -183,10 +183,8 @@ impl SignIn {
             .map_err(|_| Error::Unavailable("too many sign-ins wait for it".to_owned()))?;
         let metadata = self.metadata().await?;
         let tokens = self.redeem(&metadata, code, verifier).await?;
-        let (id_token, client_id) = (
-            &tokens.extra_fields().id_token,
-            self.client.client_id().as_str(),
-        );
+        let id_token = &tokens.extra_fields().id_token;
+        let client_id = self.client.client_id().as_str();
         let verified = self
             .verifier
             .verify_uncached(id_token, &self.issuer, client_id, TokenSource::Provider)
@@ -201,7 +199,8 @@ impl SignIn {
                 "the ID token has no subject, or is of another sign-in".to_owned(),
             ));
         }
-        let (mut email, mut groups) = (email_of(claims), self.groups_of(claims));
+        let mut email = email_of(claims);
+        let mut groups = self.groups_of(claims);
         // The standard leaves it to the provider whether the ID token has them.
         if let Some(url) = metadata
             .userinfo_endpoint

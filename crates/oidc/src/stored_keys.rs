@@ -20,7 +20,8 @@ pub(crate) async fn load(store: &dyn Store, issuer: &str) -> Option<KeySet> {
 }
 
 pub(crate) async fn save(store: &dyn Store, issuer: &str, keys: &KeySet) -> Result<(), Error> {
-    let (key, value) = (record_key(issuer), keys.to_json());
+    let key = record_key(issuer);
+    let value = keys.to_json();
     let mut transaction = Transaction::default();
     match store.get_within(&key, STORE_TIMEOUT).await? {
         Some(stored) if stored.value == value => return Ok(()),

@@ -78,8 +78,8 @@ fn token(key: u8) -> String {
 
 /// A provider, and the verifiers of two nodes.
 fn cluster() -> (Arc<Provider>, [Verifier; 2]) {
-    let (provider, store): (Arc<Provider>, Arc<dyn Store>) =
-        (Arc::default(), Arc::new(MemoryStore::new()));
+    let provider: Arc<Provider> = Arc::default();
+    let store: Arc<dyn Store> = Arc::new(MemoryStore::new());
     let nodes = [(); 2]
         .map(|()| Verifier::with_transport(provider.clone(), store.clone(), TaskTracker::new()));
     (provider, nodes)
@@ -95,7 +95,8 @@ async fn check(verifier: &Verifier, key: u8) -> Result<(), Error> {
 #[tokio::test]
 async fn invalid_token_is_refused_with_its_reason() {
     let (_, [verifier, _]) = cluster();
-    let (good, now) = (json!({"alg": "EdDSA"}), now_ms() / 1000);
+    let good = json!({"alg": "EdDSA"});
+    let now = now_ms() / 1000;
     #[rustfmt::skip]
     let cases = [
         (sign(0, &good, &json!({"exp": now})), "has expired"),
@@ -122,7 +123,8 @@ async fn invalid_token_is_refused_with_its_reason() {
 
 #[tokio::test]
 async fn cached_token_is_valid_only_for_its_issuer_and_audience() {
-    let ((_, [verifier, _]), token) = (cluster(), token(0).into_bytes());
+    let (_, [verifier, _]) = cluster();
+    let token = token(0).into_bytes();
     let verified = verifier.verify(&token, ISSUER, "shop").await.unwrap();
     assert!(Arc::ptr_eq(
         &verified,

@@ -28,7 +28,8 @@ impl Log {
             return;
         }
         self.bytes_left -= text.len().max(1);
-        let (plugin, text) = (&*self.plugin, &*String::from_utf8_lossy(text));
+        let plugin = &*self.plugin;
+        let text = &*String::from_utf8_lossy(text);
         let stage = self.stage.map(tracing::field::display);
         // As a field, which is written with escapes: the text may contain a client's input.
         match level {
@@ -42,7 +43,8 @@ impl Log {
     /// Logs how many lines were left out.
     pub(crate) fn finish(&self) {
         if self.left_out > 0 {
-            let (plugin, lines) = (&*self.plugin, self.left_out);
+            let plugin = &*self.plugin;
+            let lines = self.left_out;
             tracing::warn!(target: "plugin", plugin, lines, "plugin log messages dropped: more than plugins.log_max in one call");
         }
     }

@@ -64,7 +64,8 @@ impl Plugins {
             why,
         };
         let compiler = Compiler::new(settings);
-        let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
+        let tasks = TaskTracker::new();
+        let stop = CancellationToken::new();
         let mut plugins = Vec::new();
         for (index, entry) in settings.load.iter().enumerate() {
             let compiler = compiler

@@ -66,7 +66,8 @@ impl Loaded {
         timeout: Duration,
     ) -> Result<Self, Error> {
         let bytes = read(path, bytes_max).await?;
-        let (task_compiler, limits) = (compiler.clone(), compiler.limits);
+        let task_compiler = compiler.clone();
+        let limits = compiler.limits;
         let compiling = tokio::task::spawn_blocking(move || compile(&task_compiler, &bytes));
         let instance = compiling
             .await
@@ -172,7 +173,8 @@ mod tests {
     #[test]
     fn hooks_are_read_and_refused_with_a_reason() {
         let hook = |stage: &str, mode: &str| format!(r#"{{"stage":"{stage}","mode":"{mode}"}}"#);
-        let (received, failed) = (Stage::Received.name(), Stage::InvocationFailed.name());
+        let received = Stage::Received.name();
+        let failed = Stage::InvocationFailed.name();
         let both = format!("[{},{}]", hook(received, "sync"), hook(failed, "async"));
         let modes = [Some(Mode::Sync), None, None, Some(Mode::Async)];
         check(&both, Ok(modes));

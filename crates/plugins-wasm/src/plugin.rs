@@ -65,7 +65,8 @@ impl Plugin {
         entry: &PluginSettings,
     ) -> Result<Self, module::Error> {
         let name: Arc<str> = entry.name.as_str().into();
-        let (file_bytes_max, timeout) = (settings.file_max.0, settings.timeout);
+        let file_bytes_max = settings.file_max.0;
+        let timeout = settings.timeout;
         let loaded = Loaded::load(compiler, &entry.path, file_bytes_max, &name, timeout).await?;
         let observe_bytes_max = usize::try_from(settings.observe_bytes_max.0);
         tracing::info!(target: "plugins::wasm::plugin", plugin = &*name, path = %entry.path.display(), "plugin loaded");
@@ -173,7 +174,8 @@ impl Plugin {
         about: Bytes,
         deadline: Instant,
     ) -> Result<Vec<u8>, Failure> {
-        let (name, options) = (stage.name(), &self.options);
+        let name = stage.name();
+        let options = &self.options;
         let head = format!(r#"{{"stage":"{name}","settings":{options},"about":"#);
         let message = [head.into(), about, Bytes::from_static(b"}")];
         let call = self.loaded.load().call(&self.name, stage, message);
@@ -222,7 +224,8 @@ impl Plugin {
     }
 
     fn count(&self, stage: Stage, outcome: Outcome) {
-        let (plugin, outcome) = (self.name.to_string(), outcome.label());
+        let plugin = self.name.to_string();
+        let outcome = outcome.label();
         metrics::counter!("hearth_plugin_calls_total", "plugin" => plugin, "stage" => stage.name(), "outcome" => outcome)
             .increment(1);
     }

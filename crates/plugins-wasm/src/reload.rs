@@ -20,13 +20,15 @@ pub(crate) async fn watch(plugin: Arc<Plugin>, mut loaded: FileStamp, interval: 
     loop {
         ticks.tick().await;
         let now = file_stamp(&plugin.path).await;
-        let (has_changed, is_settled) = (now != loaded, now == last);
+        let has_changed = now != loaded;
+        let is_settled = now == last;
         last = now;
         if !has_changed || !is_settled {
             continue;
         }
         loaded = now;
-        let (name, path) = (&*plugin.name, plugin.path.display());
+        let name = &*plugin.name;
+        let path = plugin.path.display();
         let outcome = plugin.reload().await;
         match &outcome {
             Ok(()) => {

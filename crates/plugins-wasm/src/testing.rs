@@ -54,7 +54,8 @@ pub fn module(hooks: &[(&str, &str)], body: &str, answers: &[&str]) -> String {
 
 /// The body that answers with one of the texts of a module.
 pub fn answer_body(index: usize, text: &str) -> String {
-    let (at, length) = (text_offset(index), text.len());
+    let at = text_offset(index);
+    let length = text.len();
     format!("(call $pack (i32.const {at}) (i32.const {length}))")
 }
 

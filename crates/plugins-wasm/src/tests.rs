@@ -112,7 +112,8 @@ async fn a_plugin_passes_changes_or_vetoes() {
     )
     .await;
     // Each sees the changes of those before it, and after a veto no plugin is called.
-    let (two, echo) = (answering(r#"{"data":2}"#), module(SYNC, ECHO, &[]));
+    let two = answering(r#"{"data":2}"#);
+    let echo = module(SYNC, ECHO, &[]);
     let message = r#"{"stage":"gateway.event.received","settings":{"limit":7},"about":2}"#;
     check(&[&two, &echo], message).await;
     check(

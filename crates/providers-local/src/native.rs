@@ -77,7 +77,8 @@ impl Native {
     /// # Errors
     /// Why the native runtime cannot be used, and what to do.
     pub async fn open(setup: Setup, binary: &Path) -> Result<Self, String> {
-        let (dir, binary) = (setup.data_dir.join(CONTAINERS_DIR), binary.to_owned());
+        let dir = setup.data_dir.join(CONTAINERS_DIR);
+        let binary = binary.to_owned();
         let opened = blocking(&setup.tasks, move || {
             let runtime = Runtime::open(&dir, &binary, INIT_COMMAND)?;
             let recovered = runtime.recover()?;
@@ -137,7 +138,8 @@ impl Native {
 
     /// Removes the containers that an earlier run left, for a node that now uses an engine.
     pub async fn remove_leftovers(setup: &Setup, binary: &Path) {
-        let (dir, binary) = (setup.data_dir.join(CONTAINERS_DIR), binary.to_owned());
+        let dir = setup.data_dir.join(CONTAINERS_DIR);
+        let binary = binary.to_owned();
         if !dir
             .read_dir()
             .is_ok_and(|mut entries| entries.next().is_some())

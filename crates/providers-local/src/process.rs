@@ -102,7 +102,8 @@ impl Process {
         let process = Self {
             shared: Arc::new(shared),
         };
-        let (setup, provider) = (&process.shared.setup, process.clone());
+        let setup = &process.shared.setup;
+        let provider = process.clone();
         let stopped = setup.stop.clone().cancelled_owned();
         setup.tasks.spawn(async move {
             stopped.await;

@@ -236,7 +236,8 @@ mod tests {
 
     #[test]
     fn leftover_secret_directories_are_removed_or_adopted() {
-        let (parent, node) = (memory(), "n".parse().unwrap());
+        let parent = memory();
+        let node = "n".parse().unwrap();
         let before = SecretDirs::open(parent.path(), &node);
         for name in ["process-7", "hearth-up", "hearth-gone"] {
             let dir = before.make(name, &files(), Readers::Any).unwrap();

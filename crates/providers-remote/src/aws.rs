@@ -109,7 +109,9 @@ impl Service {
 impl Call<'_> {
     /// The service, the resource and the region, for errors.
     fn location(&self) -> String {
-        let (title, resource, region) = (self.service.title(), &self.resource, self.region);
+        let title = self.service.title();
+        let resource = &self.resource;
+        let region = self.region;
         format!("{title}, {resource} in {region}")
     }
 

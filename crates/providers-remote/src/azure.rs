@@ -61,10 +61,8 @@ impl Authorize for Keys {
         let Provider::AzureFunction(provider) = &function.provider else {
             return None;
         };
-        let (origin, key) = (
-            protocol::shown_origin(&provider.url),
-            &provider.function_key,
-        );
+        let origin = protocol::shown_origin(&provider.url);
+        let key = &provider.function_key;
         let why = match key {
             Some(_) => "provider.functionKey is not one of its keys",
             None => "it asks for a key, and the record has no provider.functionKey",

@@ -116,7 +116,8 @@ impl OpenWhisk {
     /// Makes the reply or the error of an activation:
     /// <https://github.com/apache/openwhisk/blob/master/docs/actions.md#understanding-the-activation-record>.
     fn reply(&self, call: &Call, activation: Activation) -> Result<Reply, Error> {
-        let (location, id) = (&call.location, activation.activation_id);
+        let location = &call.location;
+        let id = activation.activation_id;
         let Some(response) = activation.response else {
             let why = format!(
                 "{location}: it still ran as activation {id} when OpenWhisk stopped waiting for it"
@@ -189,7 +190,9 @@ fn call(provider: &OpenWhiskProvider, payload: &Bytes) -> Result<Call, Error> {
             why: "OpenWhisk takes a JSON object, the parameters of the action".to_owned(),
         });
     }
-    let (host, namespace, action) = (provider.api_url(), provider.namespace(), &provider.action);
+    let host = provider.api_url();
+    let namespace = provider.namespace();
+    let action = &provider.action;
     let origin = protocol::shown_origin(&host);
     let location = format!("OpenWhisk at {origin}, action {namespace}/{action}");
     let wrong = |why: &str| unreachable(format!("{location}: the API host {why}"));

@@ -168,7 +168,8 @@ impl Outputs {
         invocation: Option<&InvocationId>,
         text: &str,
     ) {
-        let (space, function_id) = (&function.space, &function.function_id);
+        let space = &function.space;
+        let function_id = &function.function_id;
         let entry = Entry {
             at_ms: support::clock::now_ms(),
             node: &self.shared.node,

@@ -46,8 +46,10 @@ fn main() -> Result<()> {
 async fn measure(directory: &Path) -> Result<()> {
     let queue = Arc::new(open(directory)?);
     let mut file = File::create(directory.join("plain"))?;
-    let (mut appended, mut enqueued) = (Vec::new(), Vec::new());
-    let (mut plain, mut shared) = (Duration::ZERO, Duration::ZERO);
+    let mut appended = Vec::new();
+    let mut enqueued = Vec::new();
+    let mut plain = Duration::ZERO;
+    let mut shared = Duration::ZERO;
     for _ in 0..ROUNDS {
         for _ in 0..SINGLE {
             let began = Instant::now();
@@ -91,9 +93,11 @@ async fn backlog(directory: &Path) -> Result<()> {
         queue.enqueue(batch.collect()).await?;
     }
     drop(queue);
-    let (before, began) = (resident()?, Instant::now());
+    let before = resident()?;
+    let began = Instant::now();
     let queue = open(&directory)?;
-    let (after, took) = (resident()?, began.elapsed());
+    let after = resident()?;
+    let took = began.elapsed();
     report("reopen with 100,000", took.as_secs_f64() * 1e3, "ms");
     let grown = after.saturating_sub(before) / queue.stats().waiting;
     let grown = f64::from(u32::try_from(grown)?);

@@ -48,8 +48,11 @@ async fn main() -> Result<()> {
         .await?
         .kv_client();
     let queue = Arc::new(open(url).await?);
-    let (mut one_put, mut one_enqueued) = (Vec::new(), Vec::new());
-    let (mut puts, mut enqueues, mut ends) = (Duration::ZERO, Duration::ZERO, Duration::ZERO);
+    let mut one_put = Vec::new();
+    let mut one_enqueued = Vec::new();
+    let mut puts = Duration::ZERO;
+    let mut enqueues = Duration::ZERO;
+    let mut ends = Duration::ZERO;
     for _ in 0..ROUNDS {
         for _ in 0..SINGLE {
             let began = Instant::now();

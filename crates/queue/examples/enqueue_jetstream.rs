@@ -50,8 +50,11 @@ async fn main() -> Result<()> {
     let client = async_nats::connect(&url).await?;
     make_plain(&client).await?;
     let queue = Arc::new(open(url).await?);
-    let (mut one_published, mut one_enqueued) = (Vec::new(), Vec::new());
-    let (mut publishes, mut enqueues, mut ends) = (Duration::ZERO, Duration::ZERO, Duration::ZERO);
+    let mut one_published = Vec::new();
+    let mut one_enqueued = Vec::new();
+    let mut publishes = Duration::ZERO;
+    let mut enqueues = Duration::ZERO;
+    let mut ends = Duration::ZERO;
     for _ in 0..ROUNDS {
         for _ in 0..SINGLE {
             let began = Instant::now();

@@ -69,7 +69,8 @@ pub async fn run(args: Args) {
         backend,
         meters,
     } = args;
-    let (mut drift_log, mut reported) = (DriftLog::default(), ReportedGauges::default());
+    let mut drift_log = DriftLog::default();
+    let mut reported = ReportedGauges::default();
     let mut tick = interval(every);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -88,7 +89,8 @@ pub async fn run(args: Args) {
             }
         };
         meters.update(&audit, &mut reported);
-        let (drift, held) = (audit.drift(), audit.held);
+        let drift = audit.drift();
+        let held = audit.held;
         let pending = audit.books.pending();
         match drift_log.observe(drift) {
             Some(DriftChange::Drifted) => tracing::error!(

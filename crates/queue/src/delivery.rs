@@ -172,7 +172,8 @@ impl DeliveryLoop {
             warnings: Warnings::default(),
             paused: watch::Sender::new(false),
         });
-        let (tasks, abort) = (TaskTracker::new(), CancellationToken::new());
+        let tasks = TaskTracker::new();
+        let abort = CancellationToken::new();
         let stop = abort.child_token();
         let leasing = lease_deliveries(
             Arc::clone(&shared),

@@ -62,7 +62,8 @@ impl Demand {
     pub fn observe(&mut self, now: Seconds, since: Seconds, peak: u32, busy: u32) {
         self.note_peak(now, peak.max(busy));
         self.busy_instances = busy;
-        let (peak, busy) = (levels_of(peak.max(busy)), levels_of(busy));
+        let peak = levels_of(peak.max(busy));
+        let busy = levels_of(busy);
         if self.busy == 0 && peak > 0 {
             self.note_call(now);
         }
@@ -204,7 +205,8 @@ pub(crate) fn count_at(levels: usize) -> u32 {
     let Some(above) = levels.checked_sub(EXACT) else {
         return levels;
     };
-    let (doublings, within) = (above / LEVELS_PER_DOUBLING, above % LEVELS_PER_DOUBLING);
+    let doublings = above / LEVELS_PER_DOUBLING;
+    let within = above % LEVELS_PER_DOUBLING;
     let start = EXACT << doublings.min(24);
     start + within * (start / LEVELS_PER_DOUBLING)
 }

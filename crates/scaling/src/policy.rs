@@ -159,7 +159,9 @@ pub fn call_rate(demand: &Demand, up: u32, now: Seconds) -> f64 {
 /// For each later moment, this compares the probability of a call until then with the memory until then, and takes the best one.
 fn worth_until(level: &Level, cost: f64, now: Seconds) -> Option<Seconds> {
     let idle = now - level.idle_since;
-    let (mut no_call, mut value, mut best) = (1.0, 0.0, 0.0);
+    let mut no_call = 1.0;
+    let mut value = 0.0;
+    let mut best = 0.0;
     let trial = match level.ended.iter().sum::<f32>() < TRIAL_CALLS {
         true => TRIAL_IDLE,
         false => 0.0,
@@ -301,7 +303,8 @@ mod tests {
             steps in prop::collection::vec((0.1..5_000.0_f64, 0_u32..40, 0_u32..40), 1..60),
             (up, cost, idle) in (0_u32..50, 1e-6..0.1_f64, 0.0..100_000.0_f64),
         ) {
-            let (mut demand, mut now) = (Demand::default(), 0.0);
+            let mut demand = Demand::default();
+            let mut now = 0.0;
             let mut busy = 0;
             for (passed, peak, next) in steps {
                 now += passed;

@@ -41,7 +41,8 @@ impl Price {
 
     /// Adjusts the price after a minute in which the instances used this much memory and were allowed that much, in MiB and seconds.
     pub fn adjust(&mut self, used: Seconds, allowed: Seconds) {
-        let (used, allowed) = (used / 1024.0, allowed / 1024.0);
+        let used = used / 1024.0;
+        let allowed = allowed / 1024.0;
         if used <= 0.0 && allowed <= 0.0 {
             return;
         }

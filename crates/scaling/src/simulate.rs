@@ -224,7 +224,8 @@ impl<'a> Simulation<'a> {
             return;
         }
         let memory_mb = self.trace.memory_mb[index];
-        let (peak, busy) = (count(function.peak), count(function.busy));
+        let peak = count(function.peak);
+        let busy = count(function.busy);
         function.demand.observe(self.now, 0.0, peak, busy);
         function.peak = function.busy;
         let up = count(function.instances.len());

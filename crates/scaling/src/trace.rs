@@ -74,7 +74,8 @@ impl Trace {
     pub fn parse(bytes: &[u8]) -> Result<Self, Error> {
         let text = decode(bytes)?;
         let table = Table::find(&text)?;
-        let (columns, mark) = (&table.columns, DecimalMark::detect(&table)?);
+        let columns = &table.columns;
+        let mark = DecimalMark::detect(&table)?;
         let mut functions = HashMap::new();
         let mut trace = Self {
             calls: Vec::new(),

@@ -95,7 +95,8 @@ impl RequestSignature {
                 self.day, self.signed_at
             )));
         }
-        let (at, minutes) = (&self.signed_at, skew_max.as_secs() / 60);
+        let at = &self.signed_at;
+        let minutes = skew_max.as_secs() / 60;
         if signed_at > now + skew_max {
             return Err(Mismatch(format!(
                 "Signature not yet current: {at} is still later than {} ({} + {minutes} min.)",
@@ -134,7 +135,9 @@ impl RequestSignature {
     }
 
     fn of_header(rest: &str, fields: &HeaderMap) -> Result<Self, Error> {
-        let (mut credential, mut headers, mut signature) = (None, None, None);
+        let mut credential = None;
+        let mut headers = None;
+        let mut signature = None;
         for part in rest.split(',').map(str::trim) {
             match part.split_once('=') {
                 Some(("Credential", value)) => credential = Some(value),

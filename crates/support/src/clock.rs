@@ -44,7 +44,8 @@ pub fn local_ms() -> u64 {
 
 /// The cluster time at which the machine's own clock showed this time. Both are milliseconds since 1970.
 pub fn from_local_ms(at_ms: u64) -> u64 {
-    let (cluster_ms, own_ms) = (now_ms(), local_ms());
+    let cluster_ms = now_ms();
+    let own_ms = local_ms();
     // The two readings are a moment apart.
     if cluster_ms.abs_diff(own_ms) < 1000 {
         return at_ms;

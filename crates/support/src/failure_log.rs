@@ -79,7 +79,8 @@ mod tests {
 
     #[test]
     fn repeated_failure_is_logged_once_a_minute() {
-        let (mut log, begun) = (FailureLog::default(), Instant::now());
+        let mut log = FailureLog::default();
+        let begun = Instant::now();
         let at = |seconds| begun + Duration::from_secs(seconds);
         assert_eq!(log.reset(at(0)), None);
         let due = |times, seconds| Some(FailureSummary { times, seconds });

@@ -47,7 +47,8 @@ pub fn read_bytes(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
 
 /// Reads a stream to its end, without conversion.
 pub fn read_stream(stream: impl Read, bytes_max: u64) -> io::Result<Vec<u8>> {
-    let (mut limited, mut bytes) = (stream.take(bytes_max), Vec::new());
+    let mut limited = stream.take(bytes_max);
+    let mut bytes = Vec::new();
     limited.read_to_end(&mut bytes)?;
     if limited.limit() == 0 {
         // One more byte in the buffer could double its size.

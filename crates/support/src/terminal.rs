@@ -81,7 +81,8 @@ impl Terminal {
         let group = Pid::from_child(command);
         let _ = tcsetpgrp(&self.slave, group);
         let _ = kill_process_group(group, Signal::CONT);
-        let (mut master, writer) = (self.master.try_clone()?, self.master);
+        let mut master = self.master.try_clone()?;
+        let writer = self.master;
         let (running, ended) = mpsc::channel();
         thread::Builder::new().spawn(move || apply_frames(input, &writer))?;
         thread::Builder::new().spawn(move || {

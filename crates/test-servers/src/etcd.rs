@@ -98,7 +98,8 @@ impl Etcd {
     /// Like [`Etcd::temporary`], but down until [`Etcd::restart`].
     pub fn unstarted() -> Self {
         let scratch = Scratch::new();
-        let (client_port, peer_port) = (scratch.ports.take(), scratch.ports.take());
+        let client_port = scratch.ports.take();
+        let peer_port = scratch.ports.take();
         let etcd = Self::new(scratch.dir.path(), LOOPBACK, client_port, peer_port);
         Self {
             _scratch: Some(scratch),
@@ -289,10 +290,8 @@ impl Etcd {
         if cfg!(debug_assertions) {
             command.arg("--unsafe-no-fsync");
         }
-        let (name, log) = (
-            "etcd (install it with make deps)",
-            self.dir.join("etcd.log"),
-        );
+        let name = "etcd (install it with make deps)";
+        let log = self.dir.join("etcd.log");
         self.process = Some(Process::spawn(name, command, &log));
     }
 

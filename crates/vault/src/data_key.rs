@@ -129,7 +129,8 @@ mod tests {
 
     #[test]
     fn sealed_value_opens_only_in_its_context() {
-        let (key, other) = (DataKey::random(), DataKey::random());
+        let key = DataKey::random();
+        let other = DataKey::random();
         for plain in [&b""[..], b"a secret", &[7; 100_000]] {
             let sealed = key.seal("secrets/default/one", plain);
             assert!(plain.is_empty() || !sealed.windows(plain.len()).any(|part| part == plain));
@@ -157,7 +158,8 @@ mod tests {
 
     #[test]
     fn derived_key_depends_on_purpose_and_key() {
-        let (key, other) = (DataKey::random(), DataKey::random());
+        let key = DataKey::random();
+        let other = DataKey::random();
         assert_eq!(key.derive("a"), key.derive("a"));
         assert_ne!(key.derive("a"), key.derive("b"));
         assert_ne!(key.derive("a"), other.derive("a"));
@@ -165,7 +167,8 @@ mod tests {
 
     #[test]
     fn a_wrapped_key_is_the_same_key() {
-        let (key, wrapping) = (DataKey::random(), DataKey::random());
+        let key = DataKey::random();
+        let wrapping = DataKey::random();
         let wrapped = key.wrap("vault/key", &wrapping);
         let same = wrapping.unwrap("vault/key", &wrapped).unwrap();
         assert_eq!(

@@ -256,7 +256,8 @@ impl Vault {
     /// Reads the key and its record. A store without one gets this node's key, so that access keys and the secrets of backups
     /// stay valid, or else a new one.
     async fn load(&self) -> Result<(DataKey, Entry), Error> {
-        let (store, _loading) = (&self.0.store, self.0.loading.lock().await);
+        let store = &self.0.store;
+        let _loading = self.0.loading.lock().await;
         retry_on_conflict!(RECORD, {
             let epoch = store.history().epoch();
             let entry = match self.known() {

@@ -50,7 +50,8 @@ impl Volumes {
             .status()
             .await?
             .ok_or(backups::Error::NotScheduled)?;
-        let (records, disks) = (Records::read(store).await?, self.local_disks().await?);
+        let records = Records::read(store).await?;
+        let disks = self.local_disks().await?;
         let volume = records.require(&operation.space, &operation.name)?;
         if disk_of(&disks, volume).is_none() {
             return Err(Error::Conflict(format!(
@@ -87,10 +88,8 @@ impl Volumes {
         is_manual: bool,
     ) -> Result<(), Error> {
         operation.step("opening the repository", 0);
-        let (series, password) = (
-            self.backups()?.directories().await?,
-            self.password_or_new().await?,
-        );
+        let series = self.backups()?.directories().await?;
+        let password = self.password_or_new().await?;
         let number = next_number(&series, group).await?;
         let mut repositories = Vec::new();
         for volume in group {
@@ -100,11 +99,9 @@ impl Volumes {
         operation.step("taking a snapshot", 0);
         let ids: Vec<_> = group.iter().map(|it| it.disk.clone()).collect();
         let mut snapshot = self.disks()?.snapshot(&ids).await?;
-        let (taken_at, pause_ms, disks) = (
-            now_ms(),
-            duration_ms(snapshot.pause),
-            self.local_disks().await?,
-        );
+        let taken_at = now_ms();
+        let pause_ms = duration_ms(snapshot.pause);
+        let disks = self.local_disks().await?;
         let mut markers = Vec::new();
         for (volume, (restic, repository)) in group.iter().zip(&repositories) {
             operation.step(
@@ -146,7 +143,8 @@ impl Volumes {
         (restic, repository): (&Restic, &Repository),
         keep: u32,
     ) -> Result<(), Error> {
-        let (Marker { backup, volume, .. }, mut peers) = (marker, self.live_peers());
+        let Marker { backup, volume, .. } = marker;
+        let mut peers = self.live_peers();
         peers.truncate(WITNESSES_MAX);
         let request = Request::FindsBackup {
             space: volume.space.clone(),

@@ -43,7 +43,8 @@ impl Volumes {
     }
 
     async fn unused(&self, group: &[Volume]) -> Result<Vec<Volume>, Error> {
-        let (catalog, mut unused) = (&self.args.control.catalog, Vec::new());
+        let catalog = &self.args.control.catalog;
+        let mut unused = Vec::new();
         for volume in group {
             if catalog.user_of_volume(volume).await? != volume.function_id {
                 unused.push(volume.clone());

@@ -74,7 +74,8 @@ impl Volumes {
         task: Task,
     ) -> Result<VolumeOperation, Error> {
         let operation = self.operations.begin(&self.args.node_id, space, name)?;
-        let (this, begun) = (Arc::clone(self), operation.view());
+        let this = Arc::clone(self);
+        let begun = operation.view();
         let run = async move {
             let work = match &task {
                 Task::Backup => this.run_backup(&operation, true).boxed(),

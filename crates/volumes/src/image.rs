@@ -18,7 +18,8 @@ impl Volumes {
         operation: &Operation,
         switch: &Switch,
     ) -> Result<(), Error> {
-        let (volume, disks) = (&switch.after[0], self.local_disks().await?);
+        let volume = &switch.after[0];
+        let disks = self.local_disks().await?;
         let is_in_use = |old| disk_of(&disks, old).is_some_and(|disk| disk.is_in_use);
         if volume.node_id == self.args.node_id || !switch.before.iter().any(is_in_use) {
             return Ok(());

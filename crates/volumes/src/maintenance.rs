@@ -33,7 +33,8 @@ impl Volumes {
     }
 
     async fn reconcile_if_needed(&self) -> Result<(), Error> {
-        let (disks, registered) = (self.local_disks().await?, self.registered());
+        let disks = self.local_disks().await?;
+        let registered = self.registered();
         if disks.iter().all(|disk| is_settled(disk, &registered)) {
             return Ok(());
         }
@@ -49,10 +50,8 @@ impl Volumes {
         let Some(schedule) = self.backups()?.status().await? else {
             return Ok(());
         };
-        let (disks, mut statuses) = (
-            self.local_disks().await?,
-            Status::read_all(&*self.args.store).await?,
-        );
+        let disks = self.local_disks().await?;
+        let mut statuses = Status::read_all(&*self.args.store).await?;
         own.sort_by_key(|it| self.function_of(it).is_none());
         for volume in own {
             let status = statuses.remove(&Status::key(&volume)).unwrap_or_default();
@@ -79,7 +78,8 @@ impl Volumes {
     }
 
     async fn refresh(&self, meters: &Meters) -> Result<(), Error> {
-        let (mut volumes, peers) = (self.registered(), self.live_peers());
+        let mut volumes = self.registered();
+        let peers = self.live_peers();
         if !volumes.is_empty() {
             // A node that has joined gets its copy. Backups report a password that is lost.
             let _ = self.password().await;

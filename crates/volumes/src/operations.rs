@@ -104,7 +104,8 @@ impl Operation {
             ))
         });
         let mut state = self.state.lock();
-        let (space, volume) = (&self.space, &self.name);
+        let space = &self.space;
+        let volume = &self.name;
         match &outcome {
             Ok(()) => {
                 tracing::info!(%space, %volume, result = state.notes.join("; "), "volume operation succeeded");

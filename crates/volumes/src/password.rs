@@ -139,10 +139,8 @@ impl Volumes {
     }
 
     async fn newest_local_password(&self) -> Option<String> {
-        let (mut files, mut newest) = (
-            tokio::fs::read_dir(self.password_directory()).await.ok()?,
-            None,
-        );
+        let mut files = tokio::fs::read_dir(self.password_directory()).await.ok()?;
+        let mut newest = None;
         while let Some(file) = files.next_entry().await.ok()? {
             if let Ok(Some(password)) = self
                 .local_password(&file.file_name().to_string_lossy())
@@ -182,7 +180,8 @@ impl Volumes {
     }
 
     async fn save_password(&self, password: &str) -> Result<(), Error> {
-        let (directory, password) = (self.password_directory(), password.to_owned());
+        let directory = self.password_directory();
+        let password = password.to_owned();
         let save = move || {
             std::fs::create_dir_all(&directory)?;
             support::files::sync_parent(&directory)?;

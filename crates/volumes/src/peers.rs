@@ -114,10 +114,8 @@ impl Volumes {
     }
 
     pub(crate) async fn ask_bytes(&self, node: &NodeId, request: &Request) -> Result<Bytes, Error> {
-        let (query, limit) = (
-            Bytes::from([PREFIX, &encode(request)].concat()),
-            request.time_limit(),
-        );
+        let query = Bytes::from([PREFIX, &encode(request)].concat());
+        let limit = request.time_limit();
         let answer = if *node == self.args.node_id {
             let answer = timeout(limit, self.answer(query)).await.ok().flatten();
             answer.ok_or_else(|| {

@@ -38,8 +38,8 @@ impl Volumes {
         let store = &*self.args.store;
         retry_on_conflict!("the volumes", {
             let mut records = Records::read(store).await?;
-            let (mut adopted, is_deleted) =
-                (None, records.notes.get(disk).map(|note| note.is_deleted));
+            let mut adopted = None;
+            let is_deleted = records.notes.get(disk).map(|note| note.is_deleted);
             match (records.with_disk(disk), label) {
                 (Some(record), Some(label)) if record.generation > label.generation => {
                     self.incoming.lock().remove(disk);

@@ -52,7 +52,8 @@ pub(crate) struct Status {
 
 impl Records {
     pub(crate) async fn read(store: &dyn Store) -> Result<Self, Error> {
-        let (mut notes, mut guard) = (BTreeMap::new(), Precondition::Absent);
+        let mut notes = BTreeMap::new();
+        let mut guard = Precondition::Absent;
         for entry in store.list(DISKS_PREFIX).await?.entries {
             if entry.key == GUARD {
                 guard = Precondition::At(entry.revision);

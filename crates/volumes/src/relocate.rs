@@ -13,7 +13,8 @@ impl Volumes {
         operation: &Arc<Operation>,
         node: &str,
     ) -> Result<(), Error> {
-        let (records, name) = (self.detach_unused(operation).await?, &operation.name);
+        let records = self.detach_unused(operation).await?;
+        let name = &operation.name;
         let volume = records.require(&operation.space, name)?;
         if self.live_id(node).as_ref() == Some(&volume.node_id) {
             operation.note(format!("nothing changed: volume {name} is on node {node}"));

@@ -86,7 +86,8 @@ impl Repository {
 
     /// Keeps the newest scheduled backups, and as many manual ones. A damaged marker ends that, since it may name any snapshot.
     pub(crate) async fn prune(&self, restic: &Restic, keep: u32) -> Result<(), Error> {
-        let (mut counts, mut kept) = ([0; 2], Vec::new());
+        let mut counts = [0; 2];
+        let mut kept = Vec::new();
         for (number, size) in self.numbers().await? {
             let backup = self.read_marker(number, size).await?.backup;
             let count = &mut counts[usize::from(backup.is_manual)];

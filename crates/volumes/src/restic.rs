@@ -85,7 +85,8 @@ impl Restic {
         let ended = self
             .spawn(&arguments, OwnedFd::from(stdin).into())?
             .wait_with_output();
-        let (mut bytes, mut is_whole) = (0, false);
+        let mut bytes = 0;
+        let mut is_whole = false;
         let write = async {
             is_whole = loop {
                 let Some(piece) = within(STALL_MAX, archive.try_next()).await? else {

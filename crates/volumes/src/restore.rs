@@ -29,7 +29,8 @@ impl Volumes {
         wanted: &VolumeRestore,
         is_admin: bool,
     ) -> Result<(), Error> {
-        let (records, space) = (self.detach_unused(operation).await?, &operation.space);
+        let records = self.detach_unused(operation).await?;
+        let space = &operation.space;
         if !is_admin {
             // The function may have become privileged while this operation was queued. If that happens from now on, the volume's
             // record changes and the switch fails.
@@ -60,7 +61,8 @@ impl Volumes {
             .catalog
             .volume_quota_guards(space, &switch.charged())
             .await?;
-        let (password, mut hold) = (self.password().await?, None);
+        let password = self.password().await?;
+        let mut hold = None;
         let prepare = async {
             self.fetch_image_on_target(operation, &switch).await?;
             for (volume, source) in switch.after.iter().zip(&sources) {
@@ -143,12 +145,10 @@ impl Volumes {
         let found = self
             .choose_backups(operation, wanted.backup, &group)
             .await?;
-        let (disks, mut volumes, mut sources, mut replaced) = (
-            self.local_disks().await?,
-            Vec::new(),
-            Vec::new(),
-            Vec::new(),
-        );
+        let disks = self.local_disks().await?;
+        let mut volumes = Vec::new();
+        let mut sources = Vec::new();
+        let mut replaced = Vec::new();
         for (index, source) in found.into_iter().enumerate() {
             let volume = match (group.get(index), &source) {
                 (Some(old), Some((_, marker))) => Volume {
@@ -231,7 +231,9 @@ impl Volumes {
         number: Option<u64>,
         group: &[Volume],
     ) -> Result<Vec<Option<Source>>, Error> {
-        let (space, name, mut others) = (&operation.space, &operation.name, Vec::new());
+        let space = &operation.space;
+        let name = &operation.name;
+        let mut others = Vec::new();
         for other in group.iter().skip(1) {
             others.push((
                 &other.name,
@@ -240,7 +242,8 @@ impl Volumes {
         }
         for source in self.markers(space, name, usize::MAX).await? {
             let Marker { backup, group, .. } = &source.1;
-            let (mut sources, mut is_whole) = (vec![Some(source.clone())], true);
+            let mut sources = vec![Some(source.clone())];
+            let mut is_whole = true;
             for (name, markers) in &others {
                 let same = markers.iter().find(|(_, it)| {
                     (it.backup.number, it.backup.taken_at) == (backup.number, backup.taken_at)

@@ -106,11 +106,9 @@ impl Volumes {
         }
         reports.sort_by_key(|it| std::cmp::Reverse(it.available_bytes.as_ref().ok().copied()));
         let drained = self.args.control.catalog.drains().marks().await?.names;
-        let (function, needed, mut refusals) = (
-            self.function_of(&volumes[0]),
-            total_mb(volumes) << 20,
-            Vec::new(),
-        );
+        let function = self.function_of(&volumes[0]);
+        let needed = total_mb(volumes) << 20;
+        let mut refusals = Vec::new();
         for report in reports {
             let is_other = report.id != volumes[0].node_id;
             let why = match (&report.available_bytes, &function) {
@@ -147,7 +145,8 @@ impl Volumes {
         group: &[Volume],
         reason: &'static str,
     ) -> Result<Option<VolumeHold>, Error> {
-        let (local, mut hold) = (&self.args.control.volumes, None);
+        let local = &self.args.control.volumes;
+        let mut hold = None;
         if let Some(function) = &group[0].function_id {
             operation.step(format!("stopping function {function}"), 0);
             hold = Some(local.hold(&group[0].space, function, reason)?);
@@ -213,7 +212,8 @@ impl Volumes {
     }
 
     async fn commit_switch(&self, switch: &Switch) -> Result<(), Error> {
-        let (store, first) = (&*self.args.store, &switch.after[0]);
+        let store = &*self.args.store;
+        let first = &switch.after[0];
         retry_on_conflict!("the volumes", {
             let guards = self
                 .args

@@ -58,9 +58,12 @@ impl Volumes {
         let source = node_of(&operation)
             .ok_or_else(|| Error::Invalid(format!("operation {operation:?} names no node")))?;
         self.incoming.lock().insert(label.disk.clone(), operation);
-        let (this, disk) = (Arc::clone(self), label.disk.clone());
+        let this = Arc::clone(self);
+        let disk = label.disk.clone();
         let archive = stream::try_unfold(0, move |offset| {
-            let (this, source, disk) = (Arc::clone(&this), source.clone(), disk.clone());
+            let this = Arc::clone(&this);
+            let source = source.clone();
+            let disk = disk.clone();
             async move {
                 let piece = this
                     .ask_bytes(&source, &Request::Read { disk, offset })

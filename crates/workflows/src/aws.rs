@@ -65,7 +65,8 @@ impl Arns {
 
     /// The answer of `GetDurableExecution`.
     pub fn detail(&self, state: &State, includes_data: bool) -> Value {
-        let (head, outcome) = (&state.head, state.outcome());
+        let head = &state.head;
+        let outcome = state.outcome();
         let durable = head.durable.map(|spec| {
             json!({"ExecutionTimeout": spec.timeout_seconds(), "RetentionPeriodInDays": spec.retention_days()})
         });
@@ -152,7 +153,9 @@ impl State {
         unit: Unit,
     ) -> Value {
         let mut hides_children = Vec::with_capacity(self.operations.len());
-        let (mut page, mut bytes, mut next) = (Vec::new(), 0, None);
+        let mut page = Vec::new();
+        let mut bytes = 0;
+        let mut next = None;
         for (position, operation) in self.operations.iter().enumerate() {
             let is_hidden = operation.is_discarded
                 || operation
@@ -180,11 +183,10 @@ impl State {
     }
 
     fn operation(&self, operation: &Operation, unit: Unit) -> Value {
-        let (identity, outcome) = (&operation.identity, &operation.outcome);
-        let (result, error) = (
-            ("Result", json!(outcome.result)),
-            ("Error", json!(outcome.error)),
-        );
+        let identity = &operation.identity;
+        let outcome = &operation.outcome;
+        let result = ("Result", json!(outcome.result));
+        let error = ("Error", json!(outcome.error));
         let details = match (identity.kind, &operation.options) {
             (OperationType::Execution, _) => {
                 ("ExecutionDetails", json!({"InputPayload": self.input()}))

@@ -186,7 +186,8 @@ impl Outcome {
 
     /// An error.
     pub fn error(error: ErrorObject) -> Self {
-        let (result, error) = (None, Some(Arc::new(error)));
+        let result = None;
+        let error = Some(Arc::new(error));
         Self { result, error }
     }
 

@@ -144,7 +144,8 @@ impl Workflows {
         checkpoint: &Checkpoint,
     ) -> Result<Value, Error> {
         self.admit_progress(space, id).await?;
-        let (registry, began) = (self.registry()?, Instant::now());
+        let registry = self.registry()?;
+        let began = Instant::now();
         let changed = self.change((space, id), Read::IfNeeded, |state, now_ms| {
             check_sender(&state.head, sender)?;
             let release = state.head.release_of_invocation().cloned();
@@ -235,7 +236,8 @@ impl Workflows {
             stopped => return stopped,
         }
         let (before, revision) = self.versioned_head(space, id).await?;
-        let (mut state, now_ms) = (State::without_history(before.clone()), now_ms());
+        let mut state = State::without_history(before.clone());
+        let now_ms = now_ms();
         state.stop(error.clone(), now_ms)?;
         self.conclude(&mut state, &before, now_ms);
         self.write(&mut state, Some((&before, revision)), 1).await?;

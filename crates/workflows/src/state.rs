@@ -156,7 +156,8 @@ impl State {
     }
 
     fn apply(&mut self, event: Event) -> Option<()> {
-        let (at_ms, position) = (event.at_ms, event.operation);
+        let at_ms = event.at_ms;
+        let position = event.operation;
         match &event.kind {
             EventKind::ExecutionStarted { .. } if self.operations.is_empty() => {
                 let identity = Identity {

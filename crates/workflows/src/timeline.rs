@@ -127,7 +127,8 @@ impl State {
     }
 
     fn resumptions(&self) -> Vec<TimelineResumption> {
-        let (mut resumptions, mut error) = (Vec::new(), None);
+        let mut resumptions = Vec::new();
+        let mut error = None;
         for event in &self.events {
             match &event.kind {
                 EventKind::ExecutionEnded(_, outcome) => error = error_text(outcome),
@@ -160,7 +161,8 @@ impl State {
     }
 
     fn timeline_operation(&self, operation: &Operation) -> TimelineOperation {
-        let (identity, result) = (&operation.identity, operation.outcome.result.as_deref());
+        let identity = &operation.identity;
+        let result = operation.outcome.result.as_deref();
         let (callback_id, call) = match &operation.options {
             Options::Callback { id, .. } => (Some(id.to_string()), None),
             Options::Call(call) => (None, Some(call)),

@@ -93,7 +93,8 @@ impl Checkpoint {
 
 impl Update {
     pub(crate) fn outcome(&self) -> Outcome {
-        let (result, error) = (self.payload.clone(), self.error.clone());
+        let result = self.payload.clone();
+        let error = self.error.clone();
         Outcome { result, error }
     }
 
@@ -115,7 +116,8 @@ impl Update {
             _ => PAYLOAD_BYTES_MAX,
         };
         check_size("Payload or Error", self.outcome().bytes(), bytes_max)?;
-        let (has_payload, has_error) = (self.payload.is_some(), self.error.is_some());
+        let has_payload = self.payload.is_some();
+        let has_error = self.error.is_some();
         match (self.kind, self.action) {
             (_, Action::Fail) if has_payload => {
                 Err("Payload is set, expected none with FAIL".into())

@@ -22,7 +22,9 @@ pub fn find<'a>(text: &'a str, path: &[&str]) -> Option<&'a str> {
 
 /// Where the value at the start of a text ends.
 fn end(text: &str) -> usize {
-    let (mut depth, mut in_string, mut is_escaped) = (0, false, false);
+    let mut depth = 0;
+    let mut in_string = false;
+    let mut is_escaped = false;
     for (at, byte) in text.bytes().enumerate() {
         match byte {
             _ if is_escaped => is_escaped = false,

@@ -40,7 +40,8 @@ pub unsafe extern "C" fn hearth_handle(message: *const u8, length: usize) -> u64
 fn handle(message: &str) -> String {
     let find = |path: &[&str]| json::find(message, path).unwrap_or("\"\"");
     if find(&["stage"]) != "\"gateway.event.received\"" {
-        let (function, error) = (find(&["about", "functionId"]), find(&["about", "error"]));
+        let function = find(&["about", "functionId"]);
+        let error = find(&["about", "error"]);
         let bare = |text: &str| text.trim_matches('"').to_owned();
         log_info(&format!("a call of {} failed: {}", bare(function), bare(error)));
         return String::new();

@@ -226,7 +226,8 @@ pub fn table() -> String {
             }
             Translation::Refused => String::new(),
         };
-        let (name, value) = (flag.name, value.unwrap_or_default());
+        let name = flag.name;
+        let value = value.unwrap_or_default();
         writeln!(table, "| `-{name}{value}` | {here} | {} |", flag.note)
             .expect("writing to a string never fails");
     }

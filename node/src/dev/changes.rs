@@ -48,7 +48,8 @@ impl File {
 impl Files {
     /// Reads a directory, and those of its functions elsewhere. Files that look the same as `before` are not read again.
     pub(super) async fn read(dir: &Path, before: &Self) -> Self {
-        let (dir, before) = (dir.to_owned(), before.clone());
+        let dir = dir.to_owned();
+        let before = before.clone();
         let read = tokio::task::spawn_blocking(move || Self::read_blocking(&dir, &before)).await;
         // The task fails only when the runtime ends.
         read.unwrap_or_default()
@@ -60,7 +61,8 @@ impl Files {
             found.extend(source_files(&outside));
         }
         let files = found.into_iter().map(|(path, metadata)| {
-            let (modified, len) = (metadata.modified().ok(), metadata.len());
+            let modified = metadata.modified().ok();
+            let len = metadata.len();
             let known = before.0.get(&path);
             let writes = known.map_or(0, |file| file.writes);
             let known = known.filter(|file| (file.modified, file.len) == (modified, len));
@@ -128,7 +130,8 @@ impl Files {
     /// Waits until files of a directory differ from these, and no more changes follow. Returns the files, and one that has changed.
     pub(super) async fn changed(&self, dir: &Path) -> (Self, PathBuf) {
         let mut last = self.clone();
-        let (mut took, mut busy_reads) = (Duration::ZERO, 0);
+        let mut took = Duration::ZERO;
+        let mut busy_reads = 0;
         loop {
             tokio::time::sleep(QUIET_PERIOD.max(took * COST_DIVISOR)).await;
             let began = Instant::now();

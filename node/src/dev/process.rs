@@ -114,11 +114,10 @@ impl GuardedProcess {
 /// # Errors
 /// When no port is free.
 pub(super) fn etcd_command(etcd: &Path, base: &Path) -> anyhow::Result<(String, Vec<OsString>)> {
-    let (client, peer) = (free_port()?, free_port()?);
-    let (client, peer) = (
-        format!("http://127.0.0.1:{client}"),
-        format!("http://127.0.0.1:{peer}"),
-    );
+    let client = free_port()?;
+    let peer = free_port()?;
+    let client = format!("http://127.0.0.1:{client}");
+    let peer = format!("http://127.0.0.1:{peer}");
     let texts = [
         "--data-dir".into(),
         base.join("etcd").into_os_string(),

@@ -34,7 +34,8 @@ impl NodeHandle {
         let begun = Instant::now();
         let mut report_at = begun + POLL_INTERVAL;
         loop {
-            let (jobs, has_batches) = (invoker.running_jobs(), self.event_sources.has_batches());
+            let jobs = invoker.running_jobs();
+            let has_batches = self.event_sources.has_batches();
             if jobs.is_empty() && !has_batches {
                 return;
             }

@@ -92,7 +92,8 @@ impl Node {
             None => wire::store(settings).await?,
         };
         Box::pin(wire::move_to_etcd(settings, &identity, &*store)).await?;
-        let (stop, tracker) = (CancellationToken::new(), TaskTracker::new());
+        let stop = CancellationToken::new();
+        let tracker = TaskTracker::new();
         let keyring = watch::Sender::new(keyring);
         let heartbeats = config::clock::start(
             settings,
@@ -160,7 +161,8 @@ impl Startup<'_> {
         plugins: wire::Plugins,
         ports: Ports,
     ) -> Result<NodeHandle, StartError> {
-        let (addresses, peer_address) = (ports.clients.addresses(), ports.peer.address);
+        let addresses = ports.clients.addresses();
+        let peer_address = ports.peer.address;
         let inner_address = ports.inner.address();
         let (vault, secret_check) = self.follow_store(&keyring, heartbeats).await?;
         let membership = self.join(ports.peer.gossip, peer_address, keyring).await?;
@@ -203,7 +205,8 @@ impl Startup<'_> {
         let monitor =
             self.start_monitor(control, &membership, &events, certificates.clone(), vault);
         self.spawn(self.metrics.clone().run_upkeep());
-        let (store, tracker) = (&self.store, &self.tracker);
+        let store = &self.store;
+        let tracker = &self.tracker;
         let access = Access {
             admin_token,
             accounts: Some(accounts),
@@ -330,7 +333,8 @@ impl Startup<'_> {
         let membership = membership.await.map_err(wire::cluster_error)?;
         // Also without a secret file: another node may be started with a copy of the generated secret.
         if self.settings.store.etcd.is_used() && !self.is_drill {
-            let (store, node_id) = (Arc::clone(&self.store), self.identity.node_id().clone());
+            let store = Arc::clone(&self.store);
+            let node_id = self.identity.node_id().clone();
             membership.discover_peers(store, node_id, &self.settings.node.data_dir);
         }
         let watch = Keyring::watch_secret_file(settings.clone(), keyring, self.stop.clone());
@@ -346,7 +350,9 @@ impl Startup<'_> {
         queues: &Queues,
         callers: &Callers,
     ) -> Result<(RunningControlPlane, Accounts, Destinations), StartError> {
-        let (settings, tracker, stop) = (self.settings, &self.tracker, &self.stop);
+        let settings = self.settings;
+        let tracker = &self.tracker;
+        let stop = &self.stop;
         let outbound = wire::outbound(settings, membership);
         let blocked = wire::blocked_destinations(settings, membership, queues.custom()).await?;
         let messages = Arc::new(wire::Messages(self.aws.clone()));
@@ -474,7 +480,8 @@ impl Startup<'_> {
         control
             .invoker
             .set_workflows(Arc::downgrade(&workflows) as _);
-        let (maintained, invoker) = (Arc::clone(&workflows), control.invoker.clone());
+        let maintained = Arc::clone(&workflows);
+        let invoker = control.invoker.clone();
         self.spawn(Box::pin(async move {
             tokio::join!(
                 maintained.run_maintenance(paused),
@@ -529,7 +536,8 @@ impl Startup<'_> {
         if self.is_drill {
             return None;
         }
-        let (node_id, packages) = (self.identity.node_id(), control.catalog.packages()?);
+        let node_id = self.identity.node_id();
+        let packages = control.catalog.packages()?;
         let (sender, machines) = watch::channel(backups::Machines::default());
         let backups = wire::backups::open(
             (self.settings, self.settings_file.as_deref()),
@@ -631,7 +639,8 @@ impl Startup<'_> {
     }
 
     fn log_start(&self, addresses: gateway::Addresses, peer: SocketAddr, inner: SocketAddr) {
-        let (node, identity) = (&self.settings.node, self.identity);
+        let node = &self.settings.node;
+        let identity = self.identity;
         tracing::info!(
             node = %node.name, id = %identity.node_id(), generation = %identity.generation(),
             functions = %addresses.functions, events = %addresses.events, config = %addresses.config, %peer, %inner,

@@ -77,7 +77,8 @@ fn dir_of(mounts: &[Mount], controller: &str, group: &Path) -> Option<PathBuf> {
 /// Reads a quota and its period in microseconds, as processors and period. `max` and -1 stand for no quota.
 fn parse_quota(text: &str) -> Option<(f64, Duration)> {
     let mut numbers = text.split_ascii_whitespace().map(str::parse::<u64>);
-    let (quota, period) = (numbers.next()?.ok()?, numbers.next()?.ok()?);
+    let quota = numbers.next()?.ok()?;
+    let period = numbers.next()?.ok()?;
     let processors = quota as f64 / period as f64;
     (quota > 0 && period > 0).then_some((processors, Duration::from_micros(period)))
 }

@@ -137,7 +137,8 @@ async fn without_timers(calls: impl Future<Output = ()>) {
 
 /// The lines between each two requests of the client, without its own.
 fn split_trace(trace: &str, client: RawFd) -> Vec<Vec<String>> {
-    let (send, receive) = (format!("\nsendto({client},"), format!("recvfrom({client},"));
+    let send = format!("\nsendto({client},");
+    let receive = format!("recvfrom({client},");
     let lines_of_nodes = |part: &str| {
         let lines = part.lines().skip(1);
         let lines = lines.filter(|line| !line.starts_with(&receive));
@@ -151,7 +152,8 @@ fn split_trace(trace: &str, client: RawFd) -> Vec<Vec<String>> {
 /// Makes one call, which allocates only if it fails.
 async fn call(stream: &mut TcpStream, request: &str) -> Result<(), String> {
     stream.write_all(request.as_bytes()).await.unwrap();
-    let (mut buffer, mut len) = ([0; 2048], 0);
+    let mut buffer = [0; 2048];
+    let mut len = 0;
     loop {
         let read = stream.read(&mut buffer[len..]).await.unwrap();
         len += read;

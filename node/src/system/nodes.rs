@@ -31,7 +31,8 @@ pub(super) struct Nodes {
 impl Nodes {
     pub(super) async fn start() -> Self {
         let _ = rustls::crypto::ring::default_provider().install_default();
-        let (etcd, ports) = (Etcd::temporary().await, Ports::reserve());
+        let etcd = Etcd::temporary().await;
+        let ports = Ports::reserve();
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("token"), TOKEN).unwrap();
         std::fs::write(dir.path().join("secret"), TOKEN.repeat(2)).unwrap();
@@ -61,7 +62,8 @@ impl Nodes {
             });
             Settings::load(None, &serde_json::from_value(flags).unwrap()).unwrap()
         };
-        let (home, other) = (settings("home", &seed), settings("other", &address()));
+        let home = settings("home", &seed);
+        let other = settings("other", &address());
         let metrics = Telemetry::install(&home).unwrap().metrics;
         let nodes = Self {
             home: Box::pin(Node::new(home).start(&metrics)).await.unwrap(),
@@ -81,7 +83,8 @@ impl Nodes {
     async fn deploy(&self) {
         assert!(Path::new(HELLO).exists(), "run scripts/examples.sh");
         let function = |id: &str| {
-            let (provider, limits) = (json!({"command": [HELLO]}), json!({"concurrency": 16}));
+            let provider = json!({"command": [HELLO]});
+            let limits = json!({"concurrency": 16});
             json!({"functionId": id, "type": "process", "provider": provider, "limits": limits})
         };
         let mut site = function("site");

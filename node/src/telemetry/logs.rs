@@ -137,7 +137,8 @@ impl LogQueue {
 
 impl LineSink for LogQueue {
     fn offer(&self, batch: LineBatch) {
-        let (bytes, line_count) = (queued_size(&batch), batch.line_count);
+        let bytes = queued_size(&batch);
+        let line_count = batch.line_count;
         let bytes_max = if bytes <= SMALL_BATCH_BYTES {
             SMALL_BYTES_MAX
         } else {
@@ -155,7 +156,9 @@ impl Worker {
     /// Runs until the queue is dropped.
     fn run(mut self, messages: &Receiver<Message>) {
         while let Ok(first) = messages.recv() {
-            let (mut batches, mut line_count, mut bytes) = (Vec::new(), 0, 0);
+            let mut batches = Vec::new();
+            let mut line_count = 0;
+            let mut bytes = 0;
             let mut flush = None;
             for message in std::iter::once(first).chain(messages.try_iter()) {
                 match message {
@@ -191,7 +194,8 @@ impl Worker {
         }
         let scope = InstrumentationScope::builder("hearth").build();
         let scoped: Vec<_> = records.iter().map(|record| (record, &scope)).collect();
-        let (collector, mut backoff) = (&self.collector, RETRY_BACKOFF);
+        let collector = &self.collector;
+        let mut backoff = RETRY_BACKOFF;
         let deadline = Instant::now() + RETRY_TIME_MAX;
         let export = || futures_executor::block_on(self.exporter.export(LogBatch::new(&scoped)));
         while let Err(error) = export() {

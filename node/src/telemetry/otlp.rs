@@ -92,10 +92,8 @@ mod tests {
             assert_eq!(endpoint.as_deref(), expected, "{variables:?}");
         };
         let base = ("OTEL_EXPORTER_OTLP_ENDPOINT", "http://c/base/");
-        let (own, joined) = (
-            "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT",
-            Some("http://c/base/v1/traces"),
-        );
+        let own = "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT";
+        let joined = Some("http://c/base/v1/traces");
         check(&[], None);
         check(&[base], joined);
         check(&[base, (own, "")], joined);

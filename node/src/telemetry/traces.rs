@@ -80,7 +80,8 @@ impl SpanExporter for LoggingExporter {
 
 impl LoggingExporter {
     fn log(&self, outcome: OTelSdkResult) {
-        let (collector, mut failures) = (&self.collector, self.failures.lock());
+        let collector = &self.collector;
+        let mut failures = self.failures.lock();
         let Err(error) = outcome else {
             if let Some(seconds) = failures.reset(Instant::now()) {
                 tracing::info!(%collector, seconds, "export of traces works again");

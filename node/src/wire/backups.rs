@@ -58,10 +58,8 @@ pub(crate) async fn fetch(
     location: &str,
     into: &Path,
 ) -> anyhow::Result<FetchedBackup> {
-    let (location, s3) = (
-        resolve(location).await?,
-        backup_storage(&aws_client(settings)?),
-    );
+    let location = resolve(location).await?;
+    let s3 = backup_storage(&aws_client(settings)?);
     let packages_dir = settings.node.data_dir.join(PACKAGES_DIR);
     Ok(Box::pin(backups::fetch(&location, &s3, into, &packages_dir)).await?)
 }
@@ -74,10 +72,8 @@ pub(crate) async fn is_single_node_backup(
     settings: &Settings,
     location: &str,
 ) -> anyhow::Result<bool> {
-    let (location, s3) = (
-        resolve(location).await?,
-        backup_storage(&aws_client(settings)?),
-    );
+    let location = resolve(location).await?;
+    let s3 = backup_storage(&aws_client(settings)?);
     Ok(Box::pin(backups::is_single_node_backup(&location, &s3)).await?)
 }
 
@@ -89,10 +85,8 @@ pub(crate) async fn of_volumes(
     settings: &Settings,
     location: &str,
 ) -> anyhow::Result<Vec<volumes::LastBackup>> {
-    let (location, s3) = (
-        resolve(location).await?,
-        backup_storage(&aws_client(settings)?),
-    );
+    let location = resolve(location).await?;
+    let s3 = backup_storage(&aws_client(settings)?);
     let directories = Box::pin(backups::directories_of(&location, &s3)).await?;
     Ok(volumes::last_backups(&directories).await?)
 }

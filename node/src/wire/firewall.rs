@@ -84,7 +84,8 @@ impl ClusterEndpoints for Cluster {
         let resolved = join_all(servers.iter().map(Server::endpoints)).await;
         let members = Arc::clone(&self.members.borrow());
         let peers = members.values().flat_map(|member| {
-            let (peer, state) = (member.peer.address, &member.state);
+            let peer = member.peer.address;
+            let state = &member.state;
             let addresses = [peer, state.functions_address, state.config_address];
             node_endpoints(&addresses, peer.port(), &self.machine_ports)
         });

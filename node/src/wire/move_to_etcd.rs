@@ -104,7 +104,8 @@ impl Move<'_> {
         }
         tracing::info!("moving this node's records and queue to etcd");
         let content = self.read().await?;
-        let (deadline, mut backoff) = (Instant::now() + WAIT_MAX, OUTAGE_BACKOFF);
+        let deadline = Instant::now() + WAIT_MAX;
+        let mut backoff = OUTAGE_BACKOFF;
         while let Err(error) = self.attempt(content.as_ref()).await {
             if !error.is_transient() || Instant::now() >= deadline {
                 return Err(error);
@@ -147,7 +148,8 @@ impl Move<'_> {
     }
 
     async fn attempt(&self, content: Option<&Content>) -> Result<(), Error> {
-        let (store, node) = (self.store, self.identity.node_id().as_str());
+        let store = self.store;
+        let node = self.identity.node_id().as_str();
         if let Some(content) = content
             && exists(&self.path(STORE))?
         {

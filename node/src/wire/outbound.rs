@@ -21,7 +21,8 @@ pub(crate) fn outbound(
     if settings.auth.mode == AuthMode::Off {
         return None;
     }
-    let (members, advertised) = (membership.members(), membership.advertised());
+    let members = membership.members();
+    let advertised = membership.advertised();
     let own: OwnAddresses = Arc::new(move || {
         let members = Arc::clone(&members.borrow());
         let known = members.values().flat_map(|member| {

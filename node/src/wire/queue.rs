@@ -68,7 +68,8 @@ pub(super) async fn import(
 ) -> Result<(), transfer::Error> {
     match settings.queue.backend_for(&settings.store) {
         QueueBackend::Etcd => {
-            let (cluster_id, node) = (&settings.cluster.id, identity.node_id());
+            let cluster_id = &settings.cluster.id;
+            let node = identity.node_id();
             etcd::import(members, &settings.store.etcd, cluster_id, node, export).await
         }
         #[cfg(feature = "jetstream")]
@@ -173,7 +174,8 @@ async fn in_etcd(parts: &QueueParts<'_>) -> Result<Arc<dyn Queue>, StartError> {
 
 #[cfg(feature = "jetstream")]
 fn nats_options(settings: &Settings, identity: &Identity) -> queue::backend::jetstream::Options {
-    let (cluster, settings) = (settings.cluster.id.clone(), &settings.queue);
+    let cluster = settings.cluster.id.clone();
+    let settings = &settings.queue;
     queue::backend::jetstream::Options {
         limits: queue_limits(settings),
         settings: settings.jetstream.clone(),

@@ -54,7 +54,8 @@ impl ApplicationSpec {
                 "commit is {commit:?}, expected at most {COMMIT_LEN_MAX} bytes without control characters"
             )));
         }
-        let (mut functions, mut keys) = (BTreeMap::new(), BTreeSet::new());
+        let mut functions = BTreeMap::new();
+        let mut keys = BTreeSet::new();
         for (id, spec) in &self.functions {
             let invalid =
                 |(field, why): FieldError| Invalid(format!("functions.{id}.{field}: {why}"));
@@ -200,7 +201,8 @@ fn require_unique<R: Record>(
 ) -> Result<(), FieldError> {
     for record in records {
         if !keys.insert(record.key()) {
-            let (noun, id) = (R::NOUN, record.id());
+            let noun = R::NOUN;
+            let id = record.id();
             return Err((field, format!("{noun} \"{id}\" is named twice")));
         }
     }

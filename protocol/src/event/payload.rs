@@ -185,10 +185,8 @@ mod tests {
             for (before, after) in
                 (0..20).flat_map(|before| (0..20).map(move |after| (before, after)))
             {
-                let (text, mut json) = (
-                    "a".repeat(before) + special + &"a".repeat(after),
-                    Vec::new(),
-                );
+                let text = "a".repeat(before) + special + &"a".repeat(after);
+                let mut json = Vec::new();
                 write_text(&text, &mut json);
                 assert_eq!(json, serde_json::to_vec(&text).unwrap());
             }

@@ -116,7 +116,8 @@ pub(super) fn check_credentials(
     credentials: &AwsCredentials,
     unknown: &[UnknownField],
 ) -> Result<(), Invalid> {
-    let (id, secret) = ("awsAccessKeyId", "awsSecretAccessKey");
+    let id = "awsAccessKeyId";
+    let secret = "awsSecretAccessKey";
     let key = (
         &credentials.aws_access_key_id,
         &credentials.aws_secret_access_key,

@@ -47,7 +47,8 @@ impl BackoffSpec {
     }
 
     pub(super) fn check(self) -> Result<(), Invalid> {
-        let (initial, max) = (self.initial_seconds, self.max_seconds);
+        let initial = self.initial_seconds;
+        let max = self.max_seconds;
         check_range("delivery.backoff.initialSeconds", initial, 1, SECONDS_MAX)?;
         let least = initial.unwrap_or(1);
         check_range("delivery.backoff.maxSeconds", max, least, SECONDS_MAX)

@@ -81,13 +81,15 @@ impl ServiceAccountKey {
     fn check(&self) -> Result<(), Invalid> {
         let field = |name: &str| format!("provider.serviceAccountKey.{name}");
         if self.text("type") != "service_account" {
-            let (field, value) = (field("type"), self.0.get("type").unwrap_or(&Value::Null));
+            let field = field("type");
+            let value = self.0.get("type").unwrap_or(&Value::Null);
             return Err(Invalid(format!(
                 "{field} is {value}, expected \"service_account\": the key of a service account, as Google issues it"
             )));
         }
         if !self.client_email().contains('@') {
-            let (field, value) = (field("client_email"), self.client_email());
+            let field = field("client_email");
+            let value = self.client_email();
             return Err(Invalid(format!(
                 "{field} is \"{value}\", expected the account's address"
             )));

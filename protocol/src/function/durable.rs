@@ -57,7 +57,8 @@ impl Function {
         let Some(spec) = self.durable else {
             return Ok(());
         };
-        let (seconds, days) = (spec.execution_timeout_seconds, spec.retention_days);
+        let seconds = spec.execution_timeout_seconds;
+        let days = spec.retention_days;
         check_range(
             "durable.executionTimeoutSeconds",
             seconds,

@@ -64,7 +64,8 @@ pub(super) fn read_headers(sent: Option<Value>) -> Result<BTreeMap<String, Heade
             "has {count} entries, expected at most {HEADERS_MAX}"
         ));
     }
-    let (mut headers, mut seen) = (BTreeMap::new(), BTreeSet::new());
+    let mut headers = BTreeMap::new();
+    let mut seen = BTreeSet::new();
     for (name, value) in sent {
         let lower = name.to_ascii_lowercase();
         if !is_name(&name) {

@@ -14,7 +14,8 @@ impl Function {
     }
 
     pub(super) fn check_needs(&self) -> Result<(), Invalid> {
-        let (id, count) = (&self.function_id, self.needs.len());
+        let id = &self.function_id;
+        let count = self.needs.len();
         if count > NEEDS_MAX {
             return Err(Invalid(format!(
                 "needs has {count} entries, expected at most {NEEDS_MAX}"

@@ -222,7 +222,8 @@ impl Function {
             // The upper bound is the highest process id of Linux.
             check_range("limits.threads", limits.threads, 8, 4_194_304)?;
             check_range("limits.timeoutMs", limits.timeout_ms, 1, 86_400_000)?;
-            let (start, stop) = (limits.start_timeout_seconds, limits.stop_timeout_seconds);
+            let start = limits.start_timeout_seconds;
+            let stop = limits.stop_timeout_seconds;
             check_range("limits.startTimeoutSeconds", start, 1, 3600)?;
             check_range("limits.stopTimeoutSeconds", stop, 1, 3600)?;
             check_range("limits.concurrency", limits.concurrency, 1, 10_000)?;

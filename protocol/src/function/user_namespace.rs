@@ -79,7 +79,8 @@ mod tests {
     #[test]
     fn default_applies_unless_the_stored_container_lacks_the_field() {
         let webhook = parse(&json!({"type": "http", "provider": {"url": "https://example.com"}}));
-        let (on, off) = (Some(true), Some(false));
+        let on = Some(true);
+        let off = Some(false);
         for (sent, previous, is_supported, expected) in [
             (None, None, true, on),
             (None, None, false, None),

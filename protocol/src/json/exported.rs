@@ -119,7 +119,8 @@ mod tests {
 
     #[test]
     fn errors_name_the_field_and_its_value() {
-        let (image, none) = (json!({"image": "a"}), json!({}));
+        let image = json!({"image": "a"});
+        let none = json!({});
         let fraction = function(&image, &json!({"memoryMb": 1.5}));
         check::<Function>(
             fraction,

@@ -251,7 +251,8 @@ proptest! {
         changes in prop::collection::vec((any::<bool>(), path()), 0..24),
         requests in prop::collection::vec(request(), 0..12),
     ) {
-        let (mut tree, mut model) = (PathTree::default(), Model::default());
+        let mut tree = PathTree::default();
+        let mut model = Model::default();
         for (is_added, path) in changes {
             if is_added {
                 let is_admitted = model.admits(&path);

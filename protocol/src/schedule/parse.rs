@@ -358,7 +358,8 @@ mod tests {
             let body = format!(r#"{{"scheduleId":"{id}","every":"1s","functionId":"f"}}"#);
             ScheduleRecord::parse("default", None, body.as_bytes()).unwrap()
         };
-        let (a, b) = (record("a"), record("b"));
+        let a = record("a");
+        let b = record("b");
         assert_eq!(
             a.derive_slot_id(1000, "x"),
             record("a").derive_slot_id(1000, "x")

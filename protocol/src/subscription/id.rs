@@ -49,7 +49,8 @@ impl SubscriptionId {
         path: &str,
         method: Method,
     ) -> Self {
-        let (event, path) = (event.escaped(), escape_segment(path));
+        let event = event.escaped();
+        let path = escape_segment(path);
         let text = match mode {
             Mode::Sync => format!("sync,{event},{path},{method}"),
             Mode::Async => format!("async,{event},{function},{path},{method}"),

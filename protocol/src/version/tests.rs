@@ -12,7 +12,9 @@ fn target(body: serde_json::Value) -> Target {
 }
 
 fn alias(body: &serde_json::Value) -> Result<Alias, Invalid> {
-    let (space, id, name) = ("default", "f", "prod");
+    let space = "default";
+    let id = "f";
+    let name = "prod";
     let body = serde_json::to_vec(body).unwrap();
     Alias::parse(
         space.parse().unwrap(),

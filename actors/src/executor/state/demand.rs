@@ -114,8 +114,10 @@ impl State {
             return;
         };
         let function = &entry.registered.function;
-        let (memory, planned) = (&mut self.memory_use, &mut entry.demand);
-        let (now, memory_mb) = (memory.swept_at, function.limits().memory_mb);
+        let memory = &mut self.memory_use;
+        let planned = &mut entry.demand;
+        let now = memory.swept_at;
+        let memory_mb = function.limits().memory_mb;
         let watched_since = *planned.watched_since.get_or_insert(now);
         let need = pool.take_need();
         let up = pool.status().open.saturating_add(coming);

@@ -52,7 +52,8 @@ impl State {
             && let Some(frozen) = in_state(FreezeState::Frozen)
             && let Some(transition) = frozen.pool.begin_reclaim(&frozen.instance.id)
         {
-            let (kind, task) = (frozen.kind, FreezerTask::Reclaim(transition));
+            let kind = frozen.kind;
+            let task = FreezerTask::Reclaim(transition);
             return vec![Action::Freezer { kind, task }];
         }
         let idle = candidates
@@ -99,7 +100,8 @@ impl State {
 
     /// What a pool lacks for one more running instance; `None` if it has so much that it may take nothing from others.
     fn shortage(&self, key: InstanceKey) -> Option<Room> {
-        let (entry, budget) = (self.entries.get(&key)?, &self.dependencies.budget);
+        let entry = self.entries.get(&key)?;
+        let budget = &self.dependencies.budget;
         let memory_mb = u64::from(entry.registered.function.limits().memory_mb);
         let mut reclaimed = entry
             .pool

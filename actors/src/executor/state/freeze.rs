@@ -26,7 +26,8 @@ impl State {
         is_available: impl Fn(Kind) -> bool,
     ) -> Vec<Action> {
         let idle_min = self.dependencies.settings.freeze_after;
-        let (mut actions, mut frozen) = (Vec::new(), 0);
+        let mut actions = Vec::new();
+        let mut frozen = 0;
         for (_, entry) in self.active_entries() {
             let Some(pool) = entry.pool.pool() else {
                 continue;

@@ -80,7 +80,8 @@ const HTTP: &str = "http";
 /// Whether a function was deleted, or replaced by one that shares only the id, such as one of another type or a webhook with
 /// another URL. A published version is not the current record of its function, and says nothing about that.
 fn is_gone(old: &RegisteredFunction, registry: &Registry) -> bool {
-    let (function, type_name) = (&old.function, old.function.type_name());
+    let function = &old.function;
+    let type_name = old.function.type_name();
     let newest = registry.function(&function.space, &function.function_id);
     let same_type = newest.filter(|newest| newest.function.type_name() == type_name);
     function.version.is_none()

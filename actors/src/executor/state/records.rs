@@ -27,7 +27,8 @@ impl State {
             outdated.insert(registered.key);
             self.clear_history_if_deleted(registered);
         }
-        let (mut current, mut opened) = (Vec::new(), Vec::new());
+        let mut current = Vec::new();
+        let mut opened = Vec::new();
         for registered in &changes.added {
             if registered.function.contract().is_some() {
                 outdated.remove(&registered.key);

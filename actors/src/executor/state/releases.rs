@@ -180,7 +180,8 @@ impl State {
         let pools = || {
             keys.iter().filter_map(|key| {
                 let entry = self.entries.get(key)?;
-                let (pool, min) = (entry.pool.pool()?, entry.registered.function.scaling().min);
+                let pool = entry.pool.pool()?;
+                let min = entry.registered.function.scaling().min;
                 (below_min || pool.status().open > min).then_some((*key, pool))
             })
         };
@@ -220,11 +221,10 @@ impl State {
 
     /// The `scaling.max` of the version in service.
     fn shared_max(&self, key: InstanceKey) -> u32 {
-        let (registry, own) = (
-            self.known.registry(),
-            &self.entries[&key].registered.function,
-        );
-        let (space, id) = (&own.space, &own.function_id);
+        let registry = self.known.registry();
+        let own = &self.entries[&key].registered.function;
+        let space = &own.space;
+        let id = &own.function_id;
         let version = registry
             .application_of(space, id)
             .and_then(|it| it.functions.get(id));

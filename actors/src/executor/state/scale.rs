@@ -72,7 +72,8 @@ impl State {
         else {
             return Vec::new();
         };
-        let (mut scaling, role) = (entry.registered.function.scaling(), self.role(key));
+        let mut scaling = entry.registered.function.scaling();
+        let role = self.role(key);
         if role == Role::Superseded {
             scaling.idle = Some(
                 scaling
@@ -175,7 +176,8 @@ impl State {
             }
             return actions;
         }
-        let (coming, role) = (self.coming(&key), self.role(key));
+        let coming = self.coming(&key);
+        let role = self.role(key);
         let Some(entry) = self.entries.get_mut(&key).filter(|entry| entry.is_current) else {
             return actions;
         };

@@ -25,7 +25,8 @@ impl State {
     }
 
     fn is_replaced_gradually(&self, registered: &RegisteredFunction) -> bool {
-        let (registry, function) = (self.known.registry(), &registered.function);
+        let registry = self.known.registry();
+        let function = &registered.function;
         let has_domain = || {
             let mut domains = registry.table::<Domain>().of_space(function.space.as_str());
             domains.any(|it| it.record.function_id == function.function_id)

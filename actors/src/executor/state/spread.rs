@@ -115,7 +115,8 @@ impl State {
         now: Instant,
         placement: &dyn InstancePlacement,
     ) -> Vec<Action> {
-        let (mut actions, mut helped) = (Vec::new(), 0);
+        let mut actions = Vec::new();
+        let mut helped = 0;
         for key in placement.keys_of_peers_in_need() {
             let Some(for_peer) = self.plan_of(key, placement).for_peer else {
                 continue;
@@ -206,7 +207,8 @@ mod tests {
 
     #[test]
     fn short_waits_that_go_on_get_instances_beyond_the_quota() {
-        let (mut spread, now) = (Spread::default(), Instant::now());
+        let mut spread = Spread::default();
+        let now = Instant::now();
         let plan = Plan {
             quota: 2,
             ..Plan::default()
@@ -218,7 +220,8 @@ mod tests {
 
     #[test]
     fn node_makes_up_for_missing_instances_in_its_turn() {
-        let (mut spread, now) = (Spread::default(), Instant::now());
+        let mut spread = Spread::default();
+        let now = Instant::now();
         let plan = Plan {
             below_min: Some((2, 1)),
             ..Plan::default()

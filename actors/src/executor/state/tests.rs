@@ -33,7 +33,8 @@ impl InstancePlacement for FakePlacement {
     }
 
     fn plan(&self, registered: &RegisteredFunction, pool: &PoolKind, adopting: u32) -> Plan {
-        let (scaling, status) = (registered.function.scaling(), pool.status());
+        let scaling = registered.function.scaling();
+        let status = pool.status();
         let kept = if self.is_home { scaling.min } else { 0 };
         let present = status.open + status.starting + adopting + self.instances;
         Plan {
@@ -115,7 +116,8 @@ impl StateFixture {
     async fn wait(&mut self, record: &RegisteredFunction, count: usize) {
         let pool = self.pool(record);
         for _ in 0..count {
-            let (pool, until) = (Arc::clone(&pool), self.now + Duration::from_secs(3600));
+            let pool = Arc::clone(&pool);
+            let until = self.now + Duration::from_secs(3600);
             self.waits.push(
                 self.tracker
                     .spawn(async move { pool.checkout(until).await }),

@@ -34,10 +34,8 @@ impl State {
         let Some(entry) = self.entry_with_volumes(key) else {
             return Vec::new();
         };
-        let (reason, pool) = (
-            self.stop_reason(entry, placement),
-            entry.pool.pool().cloned(),
-        );
+        let reason = self.stop_reason(entry, placement);
+        let pool = entry.pool.pool().cloned();
         let (Some(pool), Some(entry)) = (pool, self.entries.get_mut(&key)) else {
             return Vec::new();
         };

@@ -64,7 +64,8 @@ impl State {
         else {
             return false;
         };
-        let (worker, name) = (&entry.registered.function, name_of(&entry.registered));
+        let worker = &entry.registered.function;
+        let name = name_of(&entry.registered);
         let is_here = || {
             let mut own = self
                 .active_entries()

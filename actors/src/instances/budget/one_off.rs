@@ -146,7 +146,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn open_shells_do_not_block_a_check() {
-        let (budget, mut shells) = (Budget::new(1000, 100), Vec::new());
+        let budget = Budget::new(1000, 100);
+        let mut shells = Vec::new();
         for _ in 0..PER_SPACE_MAX {
             shells.push(reserve(&budget, false, 10).await.unwrap());
         }

@@ -47,7 +47,8 @@ impl Pool {
 
     /// Like [`Pool::try_checkout`], with any running instance that has a free slot.
     pub(crate) fn try_checkout_any(self: &Arc<Self>) -> Option<Checkout> {
-        let (mut slots, now) = (self.slots.lock(), Instant::now());
+        let mut slots = self.slots.lock();
+        let now = Instant::now();
         let instances = slots.instances.iter().enumerate();
         let free = instances.filter(|(_, it)| {
             it.state == PooledInstanceState::Open

@@ -72,7 +72,8 @@ impl Checkout {
 
     /// Returns a check whether the instance drains or is gone.
     pub(crate) fn retirement_check(&self) -> impl Fn() -> bool + Send + use<> {
-        let (pool, id) = (Arc::clone(&self.pool), self.id.clone());
+        let pool = Arc::clone(&self.pool);
+        let id = self.id.clone();
         move || {
             let slots = pool.slots.lock();
             let instance = slots.instances.iter().find(|instance| instance.id == id);

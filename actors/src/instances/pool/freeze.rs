@@ -141,7 +141,8 @@ impl Pool {
 impl Transition {
     /// Freezes the instance.
     pub(crate) async fn freeze(mut self, launch: &dyn Launch) {
-        let (pool, id) = (&self.pool, &self.id);
+        let pool = &self.pool;
+        let id = &self.id;
         let invoke = pool
             .slots
             .lock()
@@ -173,7 +174,8 @@ impl Transition {
 
     /// Takes memory back from the instance, and returns it to the budget.
     pub(crate) async fn reclaim(mut self, launch: &dyn Launch) {
-        let (pool, id) = (&self.pool, &self.id);
+        let pool = &self.pool;
+        let id = &self.id;
         let Ok(resident) = timeout(TRANSITION_TIMEOUT, launch.reclaim_memory(id)).await else {
             return pool.record_failure(id, "reclaim", "timed out");
         };
@@ -238,7 +240,8 @@ impl Checkout {
         let Some(thaw) = &self.thaw else {
             return Ok(());
         };
-        let (pool, id) = (&self.pool, &self.id);
+        let pool = &self.pool;
+        let id = &self.id;
         let once = || async {
             launch.thaw(id).await.map_err(|error| error.to_string())?;
             metrics::counter!("hearth_freezer_operations_total", "operation" => "thaw")

@@ -133,7 +133,8 @@ impl HealthCheck {
         let Some(instance) = slots.find(&self.id) else {
             return false;
         };
-        let (health, is_frozen) = (&mut instance.health, instance.frozen.is_some());
+        let health = &mut instance.health;
+        let is_frozen = instance.frozen.is_some();
         health.has_timed_out &= !has_passed;
         let was_failing = health.is_failing();
         health.failures = if has_passed {

@@ -179,7 +179,8 @@ impl Model {
         for checkout in &self.held {
             *busy.entry(checkout.instance_id().clone()).or_default() += 1;
         }
-        let (status, instances) = (self.pool.status(), self.pool.instances());
+        let status = self.pool.status();
+        let instances = self.pool.instances();
         let mut free = 0;
         for instance in &instances {
             let held = busy.get(&instance.id).copied().unwrap_or(0);

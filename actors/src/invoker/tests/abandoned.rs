@@ -106,7 +106,8 @@ async fn abandoned_call_is_stopped_at_its_timeout() {
 #[tokio::test(start_paused = true)]
 async fn abandoned_nested_call_is_stopped_at_the_deadline_of_its_caller() {
     let (node, invoker, _) = holding(web_server(1)).await;
-    let (mut request, mut chain) = (node.request("echo", ""), Chain::default());
+    let mut request = node.request("echo", "");
+    let mut chain = Chain::default();
     let until = Instant::now() + 4 * PATIENCE;
     chain.caller_deadline = Some(Deadline::at(until.into_std()));
     request.trace.chain = Some(Arc::new(chain));

@@ -8,7 +8,8 @@ use super::*;
 
 /// The lines of the node about a function, with the instance and the invocations that they name.
 async fn notices(node: &TestNode, id: &str) -> Vec<(String, String, Vec<String>)> {
-    let (space, id): (_, FunctionId) = (Space::default_space(), id.parse().unwrap());
+    let space = Space::default_space();
+    let id: FunctionId = id.parse().unwrap();
     let output = node.running.control.output.read_here(&space, &id, false);
     let lines = output.map(|line| serde_json::from_slice::<Line>(&line.unwrap()).unwrap());
     let notices = lines.filter(|line| std::future::ready(line.stream == "hearth"));

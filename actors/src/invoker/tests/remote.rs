@@ -42,7 +42,8 @@ fn idempotent() -> serde_json::Value {
 
 #[tokio::test(start_paused = true)]
 async fn lambda_call_waits_up_to_aws_limit() {
-    let (node, cloud) = (TestNode::start().await, FakeProvider::new(Generation(2)));
+    let node = TestNode::start().await;
+    let cloud = FakeProvider::new(Generation(2));
     let invoker = invoker_of(&node, &cloud, &lambda(&json!({})));
     cloud.delay_runs(Duration::from_secs(899));
     assert!(invoker.invoke(node.request("f", "1")).await.is_ok());
@@ -51,7 +52,8 @@ async fn lambda_call_waits_up_to_aws_limit() {
 /// The function continues at its provider, so a queue must not call it again unless it is idempotent.
 #[tokio::test(start_paused = true)]
 async fn timed_out_lambda_call_is_not_retried() {
-    let (node, cloud) = (TestNode::start().await, FakeProvider::new(Generation(2)));
+    let node = TestNode::start().await;
+    let cloud = FakeProvider::new(Generation(2));
     cloud.delay_runs(Duration::from_secs(1000));
     for (record, is_last) in [
         (lambda(&json!({})), true),
@@ -72,7 +74,8 @@ async fn timed_out_lambda_call_is_not_retried() {
 
 #[tokio::test(start_paused = true)]
 async fn interrupted_remote_call_is_retried_if_function_is_idempotent() {
-    let (node, cloud) = (TestNode::start().await, FakeProvider::new(Generation(2)));
+    let node = TestNode::start().await;
+    let cloud = FakeProvider::new(Generation(2));
     let cut = || ProviderError::Interrupted {
         why: "connection reset".into(),
     };

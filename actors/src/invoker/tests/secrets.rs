@@ -14,7 +14,8 @@ fn plain(text: &str) -> Plaintext {
 async fn instances_are_replaced_only_when_secret_value_changes() {
     let node = TestNode::start().await;
     let catalog = &node.running.control.catalog;
-    let (space, secret) = (Space::default_space(), "s".parse::<SecretName>().unwrap());
+    let space = Space::default_space();
+    let secret = "s".parse::<SecretName>().unwrap();
     catalog
         .set_secret(&space, &secret, &plain("1"))
         .await

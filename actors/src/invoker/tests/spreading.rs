@@ -68,7 +68,8 @@ async fn node_starts_an_instance_for_a_saturated_peer_and_for_one_that_leaves() 
 async fn leaving_node_waits_until_a_peer_has_an_instance() {
     let (node, key) = warm_node(json!({"scaling": {"idleSeconds": 600}})).await;
     node.set_members([member("n2", &[])]).await;
-    let (handoff, begun) = (&node.running.handoff, Instant::now());
+    let handoff = &node.running.handoff;
+    let begun = Instant::now();
     let patience = Duration::from_secs(10);
     handoff.run(begun + patience).await;
     assert_eq!(begun.elapsed(), patience);
@@ -85,10 +86,8 @@ async fn call_stops_waiting_for_a_slow_start_when_a_peer_has_a_free_slot() {
     let key = node.register("echo", json!({})).await;
     node.peers.script(&node_id("n2"), [PeerStep::reply("peer")]);
     node.set_members([full("n2", &[(key, 0, 1)])]).await;
-    let (invoker, request) = (
-        node.running.control.invoker.clone(),
-        node.request("echo", ""),
-    );
+    let invoker = node.running.control.invoker.clone();
+    let request = node.request("echo", "");
     let begun = Instant::now();
     let waiting = TaskTracker::new().spawn(async move { invoker.invoke(request).await });
     let pools = &node.running.control.invoker.parts.pools;
@@ -192,7 +191,8 @@ async fn reply_does_not_hide_a_call_that_it_has_crossed() {
 #[tokio::test(start_paused = true)]
 async fn drained_node_stops_its_instances_and_forwards_until_it_is_undrained() {
     let (node, key) = warm_node(json!({"scaling": {"min": 1, "idleSeconds": 600}})).await;
-    let (handoff, view) = (&node.running.handoff, &node.running.control.view);
+    let handoff = &node.running.handoff;
+    let view = &node.running.control.view;
     handoff.set_drain(Some(DrainProgress::default()));
     assert_eq!(view.readiness(), Readiness::Drained);
     assert_eq!(view.cluster().nodes[0].state, "drained");

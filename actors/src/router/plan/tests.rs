@@ -15,7 +15,8 @@ fn settle(mut sites: Vec<Site>, needs: Needs, load: impl Fn(&mut Site)) -> Vec<u
     for _ in 0..20 {
         sites.iter_mut().for_each(&load);
         let next = (0..sites.len()).map(|at| {
-            let (plan, site) = (plan_of(at, &sites, &needs), &sites[at]);
+            let plan = plan_of(at, &sites, &needs);
+            let site = &sites[at];
             let started = plan.for_min.max(plan.for_peer.unwrap_or_default().0);
             let left = site.instances
                 - (plan.surplus.unwrap_or_default().0).max(plan.is_in_way_of_min.into());
@@ -108,7 +109,8 @@ fn home_keeps_all_of_min_during_an_upgrade() {
 
 #[test]
 fn node_with_instances_is_first_to_make_up_for_missing_ones() {
-    let (sites, needs) = (with_instances(8.0, &[0, 1]), Needs { min: 2, ..NEEDS });
+    let sites = with_instances(8.0, &[0, 1]);
+    let needs = Needs { min: 2, ..NEEDS };
     let below = [0, 1].map(|at| plan_of(at, &sites, &needs).below_min);
     assert_eq!(below, [Some((1, 1)), Some((1, 0))]);
 }

@@ -59,7 +59,8 @@ impl Cgroup {
     }
 
     fn create_in(mounts: &Mounts, cores: f64) -> anyhow::Result<Self> {
-        let (period, quota) = (PERIOD.as_micros(), PERIOD.mul_f64(cores).as_micros());
+        let period = PERIOD.as_micros();
+        let quota = PERIOD.mul_f64(cores).as_micros();
         let (roots, limits) = match mounts {
             Mounts::V1(roots) => {
                 let period = ("cpu.cfs_period_us", period.to_string());
@@ -110,7 +111,9 @@ impl Mounts {
         let mount = |wanted_type: &str, wanted_option: &str| {
             table.lines().find_map(|line| {
                 let mut fields = line.split(' ').skip(1);
-                let (path, file_system, options) = (fields.next()?, fields.next()?, fields.next()?);
+                let path = fields.next()?;
+                let file_system = fields.next()?;
+                let options = fields.next()?;
                 let has_option = options.split(',').any(|option| option == wanted_option);
                 (file_system == wanted_type && has_option).then(|| PathBuf::from(path))
             })

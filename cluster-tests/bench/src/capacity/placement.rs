@@ -48,7 +48,8 @@ pub(super) async fn light_load() -> anyhow::Result<Row> {
     let nodes = sandbox.nodes();
     let mut pace = tokio::time::interval(Duration::from_secs(1) / LIGHT_CALLS_PER_SECOND);
     pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let (mut calls, mut most) = (0, 0);
+    let mut calls = 0;
+    let mut most = 0;
     for _ in 0..LIGHT_SECONDS {
         for _ in 0..LIGHT_CALLS_PER_SECOND {
             pace.tick().await;
@@ -75,7 +76,8 @@ pub(super) async fn join() -> anyhow::Result<Row> {
 async fn join_once() -> anyhow::Result<f64> {
     let machines = machines(NODES)?;
     let sandbox = cluster::start(&machines[..NODES - 1]).await?;
-    let (entry, calls) = (sandbox.node(0), RefCell::new(Vec::new()));
+    let entry = sandbox.node(0);
+    let calls = RefCell::new(Vec::new());
     // Not tasks, which would go on calling after a failure of this part.
     let mut callers: FuturesUnordered<_> = (0..JOIN_CALLERS)
         .map(|_| call_until_failure(&entry, &calls))
@@ -119,10 +121,8 @@ async fn add_node_at_max(sandbox: &Sandbox, machine: &Cgroup) -> (Node, Instant)
 /// The share that `node` ran of the calls that ended within `window`.
 fn share(calls: &[Call], node: &str, window: &Range<Instant>) -> anyhow::Result<f64> {
     let counted = || calls.iter().filter(|call| window.contains(&call.ended));
-    let (all, own) = (
-        counted().count(),
-        counted().filter(|call| call.node == node),
-    );
+    let all = counted().count();
+    let own = counted().filter(|call| call.node == node);
     ensure!(all > 0, "no call completed in the measured time");
     Ok(own.count() as f64 / all as f64)
 }

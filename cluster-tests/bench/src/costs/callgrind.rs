@@ -79,7 +79,8 @@ async fn take_counts(servers: &Servers, way: Way) -> anyhow::Result<Counts> {
 
 fn parse(profile: &str) -> anyhow::Result<Counts> {
     let mut counts = Counts::new();
-    let (mut caller, mut target) = ("", "");
+    let mut caller = "";
+    let mut target = "";
     for (key, value) in profile
         .lines()
         .filter_map(|line| line.split_once(['=', ':']))

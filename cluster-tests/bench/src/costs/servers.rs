@@ -31,7 +31,8 @@ impl Servers {
     /// Starts them under the command `wrapper`, in which `{dir}` stands for the directory of [`Self::file`].
     pub(super) async fn start(wrapper: &[&str], cores: &Cores) -> anyhow::Result<Self> {
         Cores::pin(cores.servers)?;
-        let (dir, ports) = (tempfile::tempdir()?, Ports::reserve());
+        let dir = tempfile::tempdir()?;
+        let ports = Ports::reserve();
         let path = dir.path().to_string_lossy();
         let wrapper: Vec<_> = wrapper
             .iter()

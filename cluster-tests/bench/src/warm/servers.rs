@@ -43,7 +43,8 @@ impl Servers {
         round: usize,
         cores: &Cores,
     ) -> anyhow::Result<Self> {
-        let (dir, ports) = (tempfile::tempdir()?, Ports::reserve());
+        let dir = tempfile::tempdir()?;
+        let ports = Ports::reserve();
         let function = Upstream::start(dir.path(), &ports).await?;
         let way = comparison.ours;
         let hearth = async |side: usize| {

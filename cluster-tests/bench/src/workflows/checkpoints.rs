@@ -34,7 +34,8 @@ pub(crate) async fn measure(selection: &Selection, report: &mut Report) -> anyho
     for node in &nodes {
         execute(node, json!({ "steps": 100 })).await?;
     }
-    let (mut early, mut late) = (Vec::new(), Vec::new());
+    let mut early = Vec::new();
+    let mut late = Vec::new();
     for node in nodes.iter().cycle().take(selection.rounds * nodes.len()) {
         let times = checkpoint_times_us(node).await?;
         early.push(median_around(&times, EARLY));

@@ -54,7 +54,8 @@ impl Restate {
         let package =
             format!("restate/node_modules/@restatedev/restate-server-linux-{architecture}");
         let mut server = command(&installed(&package).join("bin/restate-server"))?;
-        let (admin_port, ingress_port) = (ports.take(), ports.take());
+        let admin_port = ports.take();
+        let ingress_port = ports.take();
         server
             // Variables would override the file.
             .env_clear()

@@ -185,15 +185,14 @@ async fn fill(file: &Path, sizes: Sizes) -> anyhow::Result<Samples> {
 }
 
 async fn measure_idle(rows: &mut Rows<'_>, node: &Node) -> anyhow::Result<()> {
-    let (id, length) = (
-        node.process_id(),
-        IDLE_TIME * rows.selection.size_percent / 100,
-    );
+    let id = node.process_id();
+    let length = IDLE_TIME * rows.selection.size_percent / 100;
     progress("waiting for the end of the start-up work, then measuring the idle time");
     let until = Instant::now() + 3 * IDLE_TIME;
     outage(length).await;
     while busy_percent(&[id], Duration::from_secs(2)).await?[0] > 25.0 && Instant::now() < until {}
-    let (mut names, mut ids) = (vec!["node"], vec![id]);
+    let mut names = vec!["node"];
+    let mut ids = vec![id];
     if rows.store == Store::Etcd {
         names.push("server");
         ids.push(processor_time::child_named(id, "etcd").context("the node runs no etcd")?);

@@ -160,7 +160,8 @@ impl Store {
 }
 
 async fn run_hearth(store: &Store, workflows: u32) -> anyhow::Result<Sample> {
-    let (program, script) = (node_js(), source("hearth-function.js"));
+    let program = node_js();
+    let script = source("hearth-function.js");
     let libraries = installed("workflow-clients/node_modules");
     let record = Record::command(FUNCTION, [existing(&program)?, existing(&script)?])
         .env("NODE_PATH", existing(&libraries)?)
@@ -169,7 +170,8 @@ async fn run_hearth(store: &Store, workflows: u32) -> anyhow::Result<Sample> {
         .min(CALLERS)
         .max(CALLERS);
 
-    let (directory, ports) = (data_directory()?, Ports::reserve());
+    let directory = data_directory()?;
+    let ports = Ports::reserve();
     let etcd = if store.is_etcd {
         Some(Etcd::start(directory.path(), "127.0.0.1", ports.take(), ports.take()).await)
     } else {
@@ -194,7 +196,8 @@ async fn run_hearth(store: &Store, workflows: u32) -> anyhow::Result<Sample> {
 }
 
 async fn run_restate(workflows: u32) -> anyhow::Result<Sample> {
-    let (directory, ports) = (data_directory()?, Ports::reserve());
+    let directory = data_directory()?;
+    let ports = Ports::reserve();
     let restate = Restate::start(directory.path(), &ports).await?;
     let system = System {
         subject: restate.subject(),

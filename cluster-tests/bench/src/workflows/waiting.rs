@@ -121,7 +121,8 @@ async fn describe_compacted_etcd(sandbox: &Sandbox, filled: &Reading) -> anyhow:
     let after = Reading::after(IDLE_TIME, sandbox).await?;
     let seconds = after.time.duration_since(before.time).as_secs_f64();
     let percent = 100.0 * (after.etcd.processor_seconds - before.etcd.processor_seconds) / seconds;
-    let (etcd, node) = (sandbox.etcd(), sandbox.node(0));
+    let etcd = sandbox.etcd();
+    let node = sandbox.node(0);
     let used = etcd_metric(etcd, "etcd_mvcc_db_total_size_in_use_in_bytes").await? / MIB;
     let size = etcd_metric(etcd, "etcd_mvcc_db_total_size_in_bytes").await? / MIB;
     let counted = node.metric("hearth_workflow_store_bytes", "").await / MIB;
@@ -177,7 +178,9 @@ async fn start_executions(nodes: &[Node]) -> anyhow::Result<()> {
 
 /// Checks that each execution has sent its one checkpoint, and that none has ended or is queued.
 async fn check_waiting(nodes: &[Node]) -> Result<(), String> {
-    let (mut checkpoints, mut queued, mut ended) = (0.0, 0.0, 0.0);
+    let mut checkpoints = 0.0;
+    let mut queued = 0.0;
+    let mut ended = 0.0;
     for node in nodes {
         checkpoints += node.metric("hearth_workflow_checkpoints_total", "").await;
         queued += node.metric("gateway_events_backlog", "").await;

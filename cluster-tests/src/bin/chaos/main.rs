@@ -113,7 +113,8 @@ fn evaluate(record: &Path) -> anyhow::Result<history::Report> {
 
 /// Runs the scenarios in their order, some at a time. One that panics is reported, and the next one runs.
 async fn run_scenarios(options: &Options) -> history::Report {
-    let (tasks, seed) = (TaskTracker::new(), options.seed);
+    let tasks = TaskTracker::new();
+    let seed = options.seed;
     let permits = Arc::new(Semaphore::new(options.parallel));
     let sizes = Size::full(
         &options.scenarios,

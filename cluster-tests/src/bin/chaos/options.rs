@@ -76,9 +76,15 @@ pub(crate) struct Options {
 /// Parses the command line; `None` for `--help`.
 pub(crate) fn parse() -> anyhow::Result<Option<Options>> {
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH)?;
-    let (mut minutes, mut scenarios, mut seed) = (None, None, now.as_secs());
-    let (mut record, mut events, mut parallel) = (None, None, 1);
-    let (mut workflows, mut life_minutes, mut life) = (None, None, None);
+    let mut minutes = None;
+    let mut scenarios = None;
+    let mut seed = now.as_secs();
+    let mut record = None;
+    let mut events = None;
+    let mut parallel = 1;
+    let mut workflows = None;
+    let mut life_minutes = None;
+    let mut life = None;
     let mut grouped_jobs = None;
     let mut instances = Instances::Processes;
     let mut report = PathBuf::from("target/chaos/chaos.md");

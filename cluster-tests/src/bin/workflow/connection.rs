@@ -47,7 +47,9 @@ impl Connection {
                 BufReader::new(stream)
             }
         };
-        let (host, prefix, length) = (&self.authority, &self.prefix, body.len());
+        let host = &self.authority;
+        let prefix = &self.prefix;
+        let length = body.len();
         let request = format!(
             "{method} {prefix}{path} HTTP/1.1\r\nhost: {host}\r\ncontent-type: application/json\r\ncontent-length: {length}\r\n\r\n{body}"
         );
@@ -59,7 +61,9 @@ impl Connection {
             status: status.parse()?,
             ..Response::default()
         };
-        let (mut length, mut is_chunked, mut is_closed) = (0, false, false);
+        let mut length = 0;
+        let mut is_chunked = false;
+        let mut is_closed = false;
         while let Some((name, value)) = read_line(&mut stream)?.split_once(':') {
             let value = value.trim();
             match name.to_ascii_lowercase().as_str() {

@@ -50,7 +50,8 @@ impl DatabaseHistory {
                 writes.count()
             )
         });
-        let (counts, starts) = (Vec::from_iter(counts).concat(), self.starts.len());
+        let counts = Vec::from_iter(counts).concat();
+        let starts = self.starts.len();
         format!(
             "{counts}; {starts} starts with a volume; volumes: {}",
             self.operations.join(", ")
@@ -60,7 +61,8 @@ impl DatabaseHistory {
     fn check_rows(&self) -> Vec<(Check, String)> {
         let mut broken = Vec::new();
         for (database, table) in &self.tables {
-            let (stored, mut numbers) = (BTreeSet::from_iter(table.lines()), BTreeSet::new());
+            let stored = BTreeSet::from_iter(table.lines());
+            let mut numbers = BTreeSet::new();
             for write in self.writes.iter().filter(|it| it.database == *database) {
                 let Ok(row) = &write.row else { continue };
                 if !stored.contains(row.trim_end()) {

@@ -22,7 +22,8 @@ async fn command_runs_here_or_on_a_peer_and_ends_with_its_client() {
         .node(labelled)
         .start()
         .await;
-    let (other, own) = (sandbox.node(0), sandbox.node(1));
+    let other = sandbox.node(0);
+    let own = sandbox.node(1);
     let owner = format!("{}/command/", sandbox.dir().display());
     let record = Record::command("web", ["false"])
         .env("RELEASE", "one")
@@ -76,7 +77,8 @@ async fn command_runs_here_or_on_a_peer_and_ends_with_its_client() {
 async fn command_ends_when_its_user_loses_access() {
     let builder = Sandbox::builder().nodes(1).embedded().auth_required();
     let sandbox = Box::pin(builder.start()).await;
-    let (node, client) = (sandbox.node(0), sandbox.client());
+    let node = sandbox.node(0);
+    let client = sandbox.client();
     let record = sandbox.record(&Record::command("web", ["false"]));
     let functions = "/v1/spaces/default/functions";
     let made = node.config(Method::POST, functions, Some(&record)).await;
@@ -142,7 +144,8 @@ async fn secret_is_stored_only_if_an_instance_passes_with_it() {
     web["function"]["provider"]["secrets"] = json!([{"name": "password", "env": "PASSWORD"}, {"name": "user", "env": "USER_OF_PASSWORD"}]);
     site.deploy(json!({"web": web})).await;
     site.wait_served("one").await;
-    let (page, secrets) = (site.page("/password").await, stored().await);
+    let page = site.page("/password").await;
+    let secrets = stored().await;
 
     refused(
         secret(&["set", "password", "--file", "-"], "b"),

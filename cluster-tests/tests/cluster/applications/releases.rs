@@ -124,10 +124,8 @@ async fn release_changes_a_hundred_functions_in_the_embedded_store() {
 #[tokio::test(flavor = "multi_thread")]
 async fn release_that_is_too_large_for_an_external_etcd_is_refused_in_its_dry_run() {
     let sandbox = Sandbox::processes(1).await;
-    let (node, spec) = (
-        sandbox.node(0),
-        json!({"functions": hundred_functions("one")}),
-    );
+    let node = sandbox.node(0);
+    let spec = json!({"functions": hundred_functions("one")});
     for query in ["?dryRun=true", ""] {
         let path = format!("{APPLICATION}/releases{query}");
         let refused = node.config(Method::POST, &path, Some(&spec)).await;

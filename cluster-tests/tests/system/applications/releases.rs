@@ -36,7 +36,8 @@ struct Visits {
 /// Writes an edition of the shop. Its number is in the site's code, the worker's record, a domain and the schedule.
 fn write_edition(shop: &Shop, dir: &str, edition: u64) {
     shop.check_out(dir);
-    let (user, manifest) = (&shop.user, format!("{dir}/hearth.toml"));
+    let user = &shop.user;
+    let manifest = format!("{dir}/hearth.toml");
     let cents = (edition * 100).to_string();
     user.edit(&format!("{dir}/web/catalog.py"), "2900", &cents);
     let domains = format!("[\"{HOST}\", \"e{edition}.example.com\"]");
@@ -49,7 +50,8 @@ fn write_edition(shop: &Shop, dir: &str, edition: u64) {
 /// Like [`write_edition`], with a release command that takes as long as a small migration.
 fn write_slow_edition(shop: &Shop, dir: &str, edition: u64) {
     write_edition(shop, dir, edition);
-    let (manifest, usual) = (format!("{dir}/hearth.toml"), r#"["python3", "catalog.py"]"#);
+    let manifest = format!("{dir}/hearth.toml");
+    let usual = r#"["python3", "catalog.py"]"#;
     let slow = r#"["sh", "-c", "sleep 3 && python3 catalog.py"]"#;
     shop.user.edit(&manifest, usual, slow);
 }
@@ -124,7 +126,8 @@ async fn visit_until(node: &Node, stop: &CancellationToken) -> Visits {
 
 /// Deploys editions 2 to 11, fails with two more, and returns to edition 10.
 async fn release_ten_times_and_roll_back(shop: &Shop) {
-    let (sandbox, user) = (&shop.sandbox, &shop.user);
+    let sandbox = &shop.sandbox;
+    let user = &shop.user;
     for edition in 2..=11 {
         write_edition(shop, "shop", edition);
         let began = Instant::now();
@@ -159,7 +162,8 @@ async fn start() -> Shop {
 #[tokio::test(flavor = "multi_thread")]
 async fn long_ten_releases_broken_ones_and_a_rollback_fail_no_request() {
     let shop = start().await;
-    let (nodes, stop) = (shop.sandbox.nodes(), CancellationToken::new());
+    let nodes = shop.sandbox.nodes();
+    let stop = CancellationToken::new();
     let callers = nodes.iter().cycle().take(CALLERS);
     let callers = join_all(callers.map(|node| visit_until(node, &stop)));
     let deploys = async {
@@ -216,7 +220,8 @@ async fn interrupt(shop: &Shop, number: u64, step: &str, kills_node: bool) -> Va
     let has_ended = |release: &Value| release["status"] == "live" || release["status"] == "failed";
     let release = wait_release(&observer, number, has_ended).await;
     let killed = if kills_node { "node" } else { "command" };
-    let (status, elapsed) = (&release["status"], began.elapsed());
+    let status = &release["status"];
+    let elapsed = began.elapsed();
     println!(
         "kill -9 of the {killed} at {step:?}: release {number} is {status} after {elapsed:.1?}"
     );

@@ -79,7 +79,8 @@ impl Shop {
     }
 
     async fn build_base_image(&self) {
-        let (user, dir) = (&self.user, self.user.dir.join("base"));
+        let user = &self.user;
+        let dir = self.user.dir.join("base");
         user.create("base/install.sh", &example_file("web/install.sh"));
         let lists = ["web/requirements.txt", "checkout/requirements.txt"].map(example_file);
         user.create("base/requirements.txt", &lists.concat());

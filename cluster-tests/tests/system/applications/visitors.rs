@@ -104,7 +104,8 @@ async fn long_browser_uses_production_and_staging_over_https_through_each_node()
 #[tokio::test(flavor = "multi_thread")]
 async fn long_traceback_of_a_scheduled_run_is_found_after_a_restart_of_all_nodes() {
     let shop = Box::pin(Shop::start(Sandbox::builder().nodes(3))).await;
-    let (user, nodes) = (&shop.user, shop.sandbox.nodes());
+    let user = &shop.user;
+    let nodes = shop.sandbox.nodes();
     let nightly = r#"cron = "0 3 * * *", timeZone = "Europe/Berlin""#;
     user.edit("shop/hearth.toml", nightly, r#"every = "5s""#);
     user.edit("shop/hearth.toml", "orders = 12", "orders = 0");

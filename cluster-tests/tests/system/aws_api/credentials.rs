@@ -97,7 +97,8 @@ impl Sources {
 
     /// How many requests for credentials the server got.
     async fn requests(&self) -> u32 {
-        let (client, url) = (cluster_tests::client(), format!("{}/requests", self.url));
+        let client = cluster_tests::client();
+        let url = format!("{}/requests", self.url);
         eventually("the server responds", BOUND, || async {
             client.get(&url).send().await?.json::<u32>().await
         })

@@ -72,7 +72,8 @@ async fn function_urls_check_signatures_under_own_domain() {
         .start()
         .await;
     let person = Person::sign_up(&sandbox).await;
-    let (node, record) = (sandbox.node(0), javascript("echo", "probe.echo"));
+    let node = sandbox.node(0);
+    let record = javascript("echo", "probe.echo");
     let path = format!("/v1/spaces/{SPACE}/functions");
     let registered = node.config(Method::POST, &path, Some(record.json())).await;
     assert_eq!(registered.status, 201, "{}", registered.summary());

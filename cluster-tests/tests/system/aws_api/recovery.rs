@@ -111,14 +111,16 @@ impl Drill {
         let record = Record::command(id, ["sh", "-c", r#"printf '"%s"' "$VALUE""#]).stdio();
         let mut record = self.sandbox.record(&record);
         record["provider"]["secrets"] = json!([{"name": "db", "env": "VALUE"}]);
-        let (node, path) = (self.sandbox.node(0), "/v1/spaces/default/functions");
+        let node = self.sandbox.node(0);
+        let path = "/v1/spaces/default/functions";
         let created = node.config(Method::POST, path, Some(&record)).await;
         assert_eq!(created.status, 201, "{created:?}");
         self.sandbox.wait_known(id).await;
     }
 
     async fn set_secret(&self, value: &str) {
-        let (node, body) = (self.sandbox.node(0), json!({ "value": value }));
+        let node = self.sandbox.node(0);
+        let body = json!({ "value": value });
         let path = "/v1/spaces/default/secrets/db";
         let set = node.config(Method::PUT, path, Some(&body)).await;
         assert!(set.status < 300, "{set:?}");

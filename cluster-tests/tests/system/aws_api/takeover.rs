@@ -65,7 +65,8 @@ async fn check_extensions(runtime: &str) {
         .env("HEARTH_EXECUTOR__SWEEP_INTERVAL", "50ms")
         .env("HEARTH_LAMBDA__LOG_WAIT", "1s");
     let sandbox = builder.start().await;
-    let (dir, image) = (sandbox.dir().join("image"), format!("extension:{runtime}"));
+    let dir = sandbox.dir().join("image");
+    let image = format!("extension:{runtime}");
     let write = || {
         fs::create_dir_all(dir.join("root/opt/extensions"))?;
         fs::create_dir_all(dir.join("root/var/task"))?;

@@ -88,7 +88,8 @@ async fn code_survives_a_killed_node_and_moves_with_a_backup() {
     assert_eq!(count(&source.node(1), "archives"), 3);
     step(&source.node(1), &["verify"]).await;
 
-    let (target, file) = (one_node().start().await, source.dir().join("backup.json"));
+    let target = one_node().start().await;
+    let file = source.dir().join("backup.json");
     let run = async |node: Node, words: &[&str]| {
         let mut command = Command::from(hearth());
         command

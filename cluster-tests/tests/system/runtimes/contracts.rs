@@ -42,7 +42,8 @@ pub(crate) async fn all_contracts_answer(host: &Host) {
 }
 
 pub(crate) async fn failed_starts_name_their_cause(host: &Host) {
-    let (image, ghost) = (host.image(&[]).await, host.image(&["USER ghost"]).await);
+    let image = host.image(&[]).await;
+    let ghost = host.image(&["USER ghost"]).await;
     for (id, provider, cause) in [
         ("empty", json!({"image": image}), "o command"),
         (

@@ -138,7 +138,8 @@ pub(crate) async fn lambda_image_keeps_its_variables(host: &Host) {
 }
 
 pub(crate) async fn read_only_root_keeps_tmp_volumes_and_secrets(host: &Host) {
-    let (path, secret) = ("/v1/spaces/default/secrets/db", json!({"value": "s3cret"}));
+    let path = "/v1/spaces/default/secrets/db";
+    let secret = json!({"value": "s3cret"});
     assert_eq!(
         host.node
             .config(Method::PUT, path, Some(&secret))

@@ -32,7 +32,8 @@ async fn engine_containers_reach_their_node_but_not_the_cluster() {
 async fn check(runtime: &str) {
     let ports = Ports::reserve();
     let network = Network::create(ports.number(), 2);
-    let (here, there) = (network.place(0), network.place(1));
+    let here = network.place(0);
+    let there = network.place(1);
     let shell = |script: &str| run_in(&here.namespace, script);
     let other = there.peer_address;
     // ufw and others end these chains in this way.
@@ -61,7 +62,8 @@ async fn check(runtime: &str) {
         .env("HEARTH_DOCKER__FIREWALL_INTERVAL", "300ms")
         .env("HEARTH_DOCKER__FIREWALL_ALLOW", OPENED_LINK_LOCAL);
     if runtime == "engine" {
-        let (dir, namespace) = (work.path().join("engine"), here.namespace.clone());
+        let dir = work.path().join("engine");
+        let namespace = here.namespace.clone();
         let started = PrivateEngine::start_in(&dir, &[&image("hello")], Some(namespace), "").await;
         builder = builder.engine(engine.insert(started).engine());
     }
@@ -103,7 +105,8 @@ async fn check(runtime: &str) {
         format!("{OPENED_LINK_LOCAL}:80"),
     ];
     let check_ports = async |id: &str, closed: &[String]| {
-        let (open, closed) = (connect(&open), connect(closed));
+        let open = connect(&open);
+        let closed = connect(closed);
         let cases = [
             (&*open, "open"),
             (&*closed, "closed"),
@@ -154,7 +157,8 @@ async fn native_containers_have_the_same_rules_on_a_machine_with_only_ipv6() {
     const METADATA: &str = "fd00:ec2::213";
     let ports = Ports::reserve();
     let network = Network::create(ports.number(), 2);
-    let (here, there) = (network.place(0), network.place(1));
+    let here = network.place(0);
+    let there = network.place(1);
     let add = |address: &str| format!("ip address add {address}/64 dev peers nodad");
     run_in(
         &here.namespace,

@@ -49,7 +49,8 @@ impl Fixture {
                 ..NodeOptions::default()
             });
         }
-        let (sandbox, ports) = (builder.start().await, Ports::reserve());
+        let sandbox = builder.start().await;
+        let ports = Ports::reserve();
         let registry = format!("127.0.0.1:{}", ports.take());
         let image = format!("{registry}/{}:1", sandbox.id());
         // For its file `shell.tar`.
@@ -90,7 +91,8 @@ impl Fixture {
 
     /// Returns the id and an untagged archive of an image that the engine does not have.
     async fn archive(&self, version: &str) -> (String, Vec<u8>) {
-        let (id, file) = (self.build(version).await, self.path("image.tar"));
+        let id = self.build(version).await;
+        let file = self.path("image.tar");
         self.docker(&["save", "--output", &file, &id]).await;
         self.docker(&["rmi", &id]).await;
         (id, std::fs::read(file).expect("docker wrote it"))
@@ -152,7 +154,8 @@ async fn import(node: &Node, archive: &[u8], name: &str) -> Answer {
 async fn cold_start_goes_to_the_node_that_imported_the_image() {
     for owner in [("native", false), ("engine", true)] {
         let fixture = Fixture::start(&[("native", false), owner]).await;
-        let (entry, owner) = (fixture.sandbox.node(0), fixture.sandbox.node(1));
+        let entry = fixture.sandbox.node(0);
+        let owner = fixture.sandbox.node(1);
         let (id, archive) = fixture.archive("imported").await;
         let images = json!([{"name": fixture.image, "digest": id}]);
         assert_eq!(

@@ -22,7 +22,8 @@ async fn long_hundred_kills_leave_nothing() {
 
 async fn check_kills(kills: usize) {
     let host = Host::start("native").await;
-    let (node, image) = (&host.node, host.image(&[]).await);
+    let node = &host.node;
+    let image = host.image(&[]).await;
     let records = [
         Record::shell("stdio", &image, "cat"),
         Record::container("http", "sleep"),

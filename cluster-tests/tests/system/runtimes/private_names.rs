@@ -154,7 +154,8 @@ impl Scene {
     /// A release command reaches what it needs on the first deploy, and a worker that does not listen fails its release.
     async fn check_release(&self) {
         let up = |command: &str, start_seconds: u32| {
-            let (image, dir) = (&self.image, self.host.sandbox.dir().join("app"));
+            let image = &self.image;
+            let dir = self.host.sandbox.dir().join("app");
             let manifest = format!(
                 r#"app = "shop"
                 [functions.db]

@@ -67,7 +67,8 @@ impl Host {
         );
         change(&archive);
         let tag = root.path().file_name().expect("it has a name").display();
-        let (engine, name) = (self.sandbox.engine(), format!("conformance:t{tag}"));
+        let engine = self.sandbox.engine();
+        let name = format!("conformance:t{tag}");
         engine.docker(&["import", &archive, &name]).await;
         if !instructions.is_empty() {
             let dockerfile = format!("FROM {name}\n{}", instructions.join("\n"));

@@ -72,7 +72,8 @@ impl Scene {
     }
 
     async fn check_releases(&self) {
-        let (user, is_done) = (&self.user, AtomicBool::new(false));
+        let user = &self.user;
+        let is_done = AtomicBool::new(false);
         let visits = async {
             while !is_done.load(Ordering::Relaxed) {
                 self.page().await;
@@ -116,7 +117,8 @@ impl Scene {
     }
 
     async fn check_refusals(&self) {
-        let (user, before) = (&self.user, self.page().await);
+        let user = &self.user;
+        let before = self.page().await;
         for (from, to, expected) in [
             ("sizeMb = 64", "sizeMb = 16", "more than its content"),
             ("sizeMb = 64", "sizeMb = 101", "quotas.space_volumes_mb"),
@@ -136,7 +138,8 @@ impl Scene {
     }
 
     async fn check_absent_node(&self) {
-        let (owner, before) = (self.host.sandbox.node(1), self.page().await);
+        let owner = self.host.sandbox.node(1);
+        let before = self.page().await;
         owner.kill9();
         self.wait_for_failure("runs only on node n2").await;
         owner.restart();
@@ -151,7 +154,8 @@ impl Scene {
 
     /// Without the store, an instance restarts on a volume that was confirmed in this boot, and on no other.
     async fn check_boot(&mut self) {
-        let (owner, before) = (self.host.sandbox.node(1), self.page().await);
+        let owner = self.host.sandbox.node(1);
+        let before = self.page().await;
         self.host.sandbox.etcd().kill9();
         self.user.stdout("", "run web --volumes -- true").await;
         let restarted = format!("{before} stop-v1 start-v1");

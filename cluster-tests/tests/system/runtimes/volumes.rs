@@ -15,7 +15,8 @@ const WORKER: &str = r#"dd if=/dev/zero of=/data/large bs=1M count=24
     while :; do cat /data/message 2>/dev/null; sleep 0.2; done"#;
 
 pub(crate) async fn instance_outlives_restarts_and_stops_at_ctrl_c(host: &Host) {
-    let (node, secret) = (&host.node, json!({"value": "stop "}));
+    let node = &host.node;
+    let secret = json!({"value": "stop "});
     node.config(
         Method::PUT,
         "/v1/spaces/default/secrets/word",

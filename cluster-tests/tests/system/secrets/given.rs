@@ -312,7 +312,8 @@ async fn containers_hold_only_own_secrets_in_memory() {
         .env("HEARTH_LOGS__LEVEL", "trace,bollard=trace")
         .start()
         .await;
-    let (node, other) = (sandbox.node(0), sandbox.node(1));
+    let node = sandbox.node(0);
+    let other = sandbox.node(1);
     let image = sandbox.engine().shell_image(sandbox.dir()).await;
     set(&node, "db", FIRST).await;
     // Root without capabilities can read world-readable files, and write none.

@@ -21,7 +21,8 @@ async fn collector() -> (String, Arc<Mutex<Vec<u8>>>) {
     let address = listener.local_addr().expect("an address");
     let collected = Arc::new(Mutex::new(Vec::new()));
     let tasks = tokio_util::task::TaskTracker::new();
-    let (all, inner) = (Arc::clone(&collected), tasks.clone());
+    let all = Arc::clone(&collected);
+    let inner = tasks.clone();
     tasks.spawn(async move {
         while let Ok((mut connection, _)) = listener.accept().await {
             let all = Arc::clone(&all);

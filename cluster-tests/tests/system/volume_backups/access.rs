@@ -19,7 +19,8 @@ async fn member_restores_from_s3_within_its_space_and_quota() {
         .env("AWS_ACCESS_KEY_ID", "test")
         .env("AWS_SECRET_ACCESS_KEY", "test");
     let sandbox = builder.containers().auth_required().nodes(1).start().await;
-    let (node, key) = (sandbox.node(0), dir.path().join("key"));
+    let node = sandbox.node(0);
+    let key = dir.path().join("key");
     sandbox
         .client()
         .put(format!("{}/backups", moto.url()))

@@ -81,10 +81,8 @@ async fn long_disks_return_to_a_store_that_lost_their_records() {
 
 /// Returns when an operation has copied its first bytes.
 async fn begin_copy(machine: &Machine, action: &str) {
-    let (node, path) = (
-        machine.node(),
-        format!("/v1/spaces/default/volumes/data/{action}"),
-    );
+    let node = machine.node();
+    let path = format!("/v1/spaces/default/volumes/data/{action}");
     let mut answer = node
         .config(Method::POST, &path, Some(&json!({"node": "n3"})))
         .await;

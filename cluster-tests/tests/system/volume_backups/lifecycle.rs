@@ -97,7 +97,8 @@ async fn long_target_of_a_move_or_restore_has_the_image_before_the_start() {
 #[tokio::test(flavor = "multi_thread")]
 async fn long_drill_reads_volumes_and_recovered_cluster_restores_them() {
     let cluster = start().await;
-    let (n1, [spare]) = (&cluster.machines[0], cluster.site.machines());
+    let n1 = &cluster.machines[0];
+    let [spare] = cluster.site.machines();
     let (destination, password) = schedule(&cluster, 1).await;
     ok(n1, "cluster backup now").await;
     let [backup] = &backups(n1).await[..] else {

@@ -42,7 +42,8 @@ async fn long_backups_under_pgbench_restore_also_after_the_machine_is_lost() {
         ok(n1, "volume backup data").await;
     }
     cluster.up(DATABASE).await.assert_ok();
-    let (taken, mut last) = (backups(n1).await, 0);
+    let taken = backups(n1).await;
+    let mut last = 0;
     for backup in taken[..BACKUPS].iter().rev() {
         ok(
             n1,

@@ -95,11 +95,10 @@ pub(super) async fn wait_for(
 
 /// Schedules backups, and takes one. Returns the destination, and the file with the password.
 pub(super) async fn schedule(cluster: &Cluster, keep: u32) -> (String, PathBuf) {
-    let (machine, dir) = (&cluster.machines[0], cluster.site.dir());
-    let (destination, password) = (
-        dir.join("backups").display().to_string(),
-        dir.join("password"),
-    );
+    let machine = &cluster.machines[0];
+    let dir = cluster.site.dir();
+    let destination = dir.join("backups").display().to_string();
+    let password = dir.join("password");
     ok(
         machine,
         &format!("cluster backup schedule {destination} --keep {keep}"),

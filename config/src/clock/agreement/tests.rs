@@ -122,12 +122,14 @@ fn new_and_restarted_nodes_get_an_answer() {
 
 #[test]
 fn jump_of_a_single_clock_deletes_nothing_for_a_day_also_after_a_restart() {
-    let (jump, mut node) = (3 * DAY_US, Node::among(TRUE, &[]));
+    let jump = 3 * DAY_US;
+    let mut node = Node::among(TRUE, &[]);
     assert_eq!(node.decide(TRUE + jump), (jump, 0));
     assert_eq!(node.decide(TRUE), (0, 0), "it was corrected");
     assert_eq!(node.decide(TRUE + jump), (jump, 0));
     // Its new boot begins when the time was saved.
-    let (saved, passed) = (node.agreement.saved(node.boot_us), node.boot_us);
+    let saved = node.agreement.saved(node.boot_us);
+    let passed = node.boot_us;
     let own = TRUE + jump + passed;
     let mut node = Node::start(own, Some(saved));
     assert_eq!(node.decide(own), (jump + passed, passed));
@@ -138,7 +140,8 @@ fn jump_of_a_single_clock_deletes_nothing_for_a_day_also_after_a_restart() {
 #[test]
 fn start_long_after_the_last_run_is_suspect_unless_others_confirm_it() {
     let saved = Node::among(TRUE, &[]).agreement.saved(0);
-    let (weekend, year) = (3 * DAY_US, 365 * DAY_US);
+    let weekend = 3 * DAY_US;
+    let year = 365 * DAY_US;
     let mut node = Node::start(TRUE + weekend, Some(saved));
     assert_eq!(node.decide(TRUE + weekend), (weekend, weekend));
     let mut node = Node::start(TRUE + year, Some(saved));

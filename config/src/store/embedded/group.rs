@@ -77,7 +77,8 @@ impl CommitQueue {
             }
             return;
         }
-        let (mut commits, mut callers) = (Vec::new(), Vec::new());
+        let mut commits = Vec::new();
+        let mut callers = Vec::new();
         for Waiter {
             transaction,
             answer,
@@ -103,7 +104,8 @@ impl CommitQueue {
 
     fn take_batch(&self) -> Vec<Waiter> {
         let waiting = &mut self.0.lock().waiters;
-        let (mut keys, mut batch) = (HashSet::new(), Vec::new());
+        let mut keys = HashSet::new();
+        let mut batch = Vec::new();
         while batch.len() < BATCH_LEN_MAX {
             let Some(next) = waiting.front() else { break };
             let own_keys: Vec<String> = next.transaction.keys().map(str::to_owned).collect();

@@ -189,7 +189,8 @@ fn refused_key(transaction: &Transaction, found: &[TxnOpResponse]) -> String {
 
 /// Whether a transaction removes records, and writes little else.
 fn is_deletion(transaction: &Transaction) -> bool {
-    let (mut deletes, mut put_bytes) = (false, 0);
+    let mut deletes = false;
+    let mut put_bytes = 0;
     for write in &transaction.writes {
         match write {
             Write::Put(_, value) => put_bytes += value.len(),

@@ -38,7 +38,8 @@ mod tests {
 
     #[test]
     fn watches_that_lose_a_member_one_after_another_log_it_once() {
-        let (mut log, begun) = (OutageLog::default(), Instant::now());
+        let mut log = OutageLog::default();
+        let begun = Instant::now();
         for watch in 0..20 {
             let now = begun + Duration::from_millis(100) * watch;
             assert_eq!(log.record(now).is_some(), watch == 0);

@@ -270,7 +270,8 @@ impl Watcher {
 
     /// Ends the epoch if etcd lacks what the node knows. This watch may know more than the node's last checkpoint.
     async fn verify_history(&self) -> Result<(), Error> {
-        let (cluster, history) = (&self.cluster, &self.cluster.history);
+        let cluster = &self.cluster;
+        let history = &self.cluster.history;
         let compare = |known| cluster.compare_history(known);
         let revision = history.verify_with(compare).await?;
         let is_kept = match &self.last_change {

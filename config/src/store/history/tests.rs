@@ -11,7 +11,8 @@ async fn store_with_commits(count: usize) -> Arc<dyn Store> {
 
 /// Starts and stops the history of a node, and returns when it last changed.
 async fn run_node(data_dir: &Path, store: Arc<dyn Store>) -> Option<u64> {
-    let (history, stop) = (History::open(data_dir).await, CancellationToken::new());
+    let history = History::open(data_dir).await;
+    let stop = CancellationToken::new();
     stop.cancel();
     history.clone().run(store, stop).await;
     history.epoch().began_at_ms

@@ -47,7 +47,8 @@ impl AuditLog {
         space: &Space,
         name: &str,
     ) -> Result<Option<(String, Value)>, Error> {
-        let (prefix, mut after) = (entry::prefix_of(Some(space)), None::<String>);
+        let prefix = entry::prefix_of(Some(space));
+        let mut after = None::<String>;
         loop {
             let page = self.0.store.list_page(&prefix, after.as_deref(), PAGE_LEN);
             let page = page.await?;

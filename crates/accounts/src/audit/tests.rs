@@ -73,7 +73,9 @@ fn of_space(name: &str) -> AuditFilter {
 
 #[tokio::test]
 async fn stopping_node_stores_entries_in_batches_for_all_nodes() {
-    let (store, ada, stop) = (store(), member(), CancellationToken::new());
+    let store = store();
+    let ada = member();
+    let stop = CancellationToken::new();
     let log = log_of(&store, 1_000);
     let before = store.list("").await.unwrap().revision;
     for number in 0..250 {
@@ -91,7 +93,8 @@ async fn stopping_node_stores_entries_in_batches_for_all_nodes() {
 
 #[tokio::test]
 async fn space_reads_only_requests_of_those_with_access() {
-    let (log, ada) = (log_of(&store(), 100), member());
+    let log = log_of(&store(), 100);
+    let ada = member();
     log.record(request(&ada, "team", "own", 200));
     log.record(request(&ada, "other", "foreign", 403));
     log.record(request(&Caller::operator(), "other", "admin", 200));
@@ -109,7 +112,9 @@ async fn space_reads_only_requests_of_those_with_access() {
 
 #[tokio::test(start_paused = true)]
 async fn flood_displaces_only_its_own_entries() {
-    let (store, ada, eve) = (store(), member(), member());
+    let store = store();
+    let ada = member();
+    let eve = member();
     let log = log_of(&store, 10);
     log.record(request(&ada, "team", "of ada", 200));
     log.record(request(&eve, "team", "of eve", 200));
@@ -135,11 +140,9 @@ async fn flood_displaces_only_its_own_entries() {
 #[tokio::test]
 async fn entries_are_selected_and_removed_by_time() {
     let store = store();
-    let (log, now, day_ms) = (
-        log_of(&store, 100),
-        support::clock::now_ms(),
-        86_400_000_u64,
-    );
+    let log = log_of(&store, 100);
+    let now = support::clock::now_ms();
+    let day_ms = 86_400_000_u64;
     log.record(request(&member(), "team", "0", 200));
     let mut template = log
         .list(&of_space("team"), 1)

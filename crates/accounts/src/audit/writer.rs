@@ -46,7 +46,8 @@ impl AuditLog {
     }
 
     async fn maintain(&self) {
-        let (mut failures, mut backoff) = (FailureLog::default(), OUTAGE_BACKOFF);
+        let mut failures = FailureLog::default();
+        let mut backoff = OUTAGE_BACKOFF;
         let mut expiry_at = Instant::now() + with_jitter(EXPIRY_INTERVAL);
         loop {
             let _ = time::timeout_at(expiry_at, self.0.has_pending.notified()).await;

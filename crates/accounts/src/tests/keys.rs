@@ -14,10 +14,8 @@ use crate::{CredentialError, Error, NewKey, Scope};
 #[tokio::test]
 async fn key_works_within_its_scopes_until_revoked() {
     let store = store();
-    let (one, other) = (
-        node(&store, settings()).await,
-        node(&store, settings()).await,
-    );
+    let one = node(&store, settings()).await;
+    let other = node(&store, settings()).await;
     let user = sign_up(&one.accounts, EMAIL).await;
     let token = login(&one.accounts, EMAIL).await.token;
     let owner = check(&one.accounts, &token).await.unwrap();
@@ -118,10 +116,8 @@ async fn keys_and_sessions_per_user_are_bounded() {
 #[tokio::test]
 async fn access_key_secret_is_same_on_all_nodes() {
     let store = store();
-    let (one, other) = (
-        node(&store, settings()).await,
-        node(&store, settings()).await,
-    );
+    let one = node(&store, settings()).await;
+    let other = node(&store, settings()).await;
     let user = sign_up(&one.accounts, EMAIL).await;
     let token = login(&one.accounts, EMAIL).await.token;
     let owner = check(&one.accounts, &token).await.unwrap();
@@ -194,7 +190,8 @@ async fn access_key_is_unreadable_with_another_cluster_secret() {
     };
     let (key, _) = one.accounts.create_key(&owner, new).await.unwrap();
 
-    let (data_dir, stop) = (tempfile::tempdir().unwrap(), CancellationToken::new());
+    let data_dir = tempfile::tempdir().unwrap();
+    let stop = CancellationToken::new();
     let secret = "another secret of enough bytes";
     let restored = start_with_secret(&store, settings(), &data_dir, &stop, secret).await;
     let denied = restored.access_key(&key.access_key_id.unwrap()).await;

@@ -13,10 +13,8 @@ use crate::{CredentialError, Error, Scope, UserState};
 #[tokio::test]
 async fn token_works_on_all_nodes_until_logout() {
     let store = store();
-    let (one, other) = (
-        node(&store, settings()).await,
-        node(&store, settings()).await,
-    );
+    let one = node(&store, settings()).await;
+    let other = node(&store, settings()).await;
     let user = sign_up(&one.accounts, EMAIL).await;
     let tokens = login(&other.accounts, "Ada@EXAMPLE.com").await;
     for node in [&one, &other] {
@@ -69,9 +67,11 @@ async fn a_new_password_ends_every_session() {
     let node = node(&store, settings()).await;
     let accounts = &node.accounts;
     sign_up(accounts, EMAIL).await;
-    let (one, other) = (login(accounts, EMAIL).await, login(accounts, EMAIL).await);
+    let one = login(accounts, EMAIL).await;
+    let other = login(accounts, EMAIL).await;
     let caller = check(accounts, &one.token).await.unwrap();
-    let (old, new) = (Secret::new(PASSWORD), Secret::new("another-password"));
+    let old = Secret::new(PASSWORD);
+    let new = Secret::new("another-password");
     let wrong = accounts.change_password(&caller, &new, &new, HERE).await;
     assert!(matches!(wrong, Err(Error::WrongCredentials)));
     accounts
@@ -92,10 +92,8 @@ async fn a_new_password_ends_every_session() {
 #[tokio::test]
 async fn deleted_user_is_refused_and_email_is_freed() {
     let store = store();
-    let (one, other) = (
-        node(&store, settings()).await,
-        node(&store, settings()).await,
-    );
+    let one = node(&store, settings()).await;
+    let other = node(&store, settings()).await;
     let user = sign_up(&one.accounts, EMAIL).await;
     let tokens = login(&one.accounts, EMAIL).await;
     let caller = check(&other.accounts, &tokens.token).await.unwrap();
@@ -136,10 +134,8 @@ async fn deleted_user_is_refused_and_email_is_freed() {
 #[tokio::test]
 async fn concurrent_sign_up_with_one_email_conflicts() {
     let store = store();
-    let (one, other) = (
-        node(&store, settings()).await,
-        node(&store, settings()).await,
-    );
+    let one = node(&store, settings()).await;
+    let other = node(&store, settings()).await;
     let password = Secret::new(PASSWORD);
     let (first, second) = tokio::join!(
         one.accounts.sign_up(None, EMAIL, &password),
@@ -162,10 +158,8 @@ async fn failed_logins_throttle_the_next_ones() {
         login_delay: Duration::from_secs(30),
         ..AuthSettings::default()
     };
-    let (one, other) = (
-        node(&store, settings.clone()).await,
-        node(&store, settings).await,
-    );
+    let one = node(&store, settings.clone()).await;
+    let other = node(&store, settings).await;
     sign_up(&one.accounts, EMAIL).await;
     let wrong = Secret::new("a wrong password");
     let address = |last| IpAddr::V4(Ipv4Addr::new(192, 0, 2, last));
@@ -215,10 +209,8 @@ async fn failed_logins_throttle_the_next_ones() {
 #[tokio::test]
 async fn new_signing_key_keeps_sessions_valid() {
     let store = store();
-    let (one, other) = (
-        node(&store, settings()).await,
-        node(&store, settings()).await,
-    );
+    let one = node(&store, settings()).await;
+    let other = node(&store, settings()).await;
     sign_up(&one.accounts, EMAIL).await;
     let token = login(&one.accounts, EMAIL).await.token;
     one.accounts.rotate_signing_key().await.unwrap();

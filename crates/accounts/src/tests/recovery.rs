@@ -20,17 +20,16 @@ fn offer(node: &Node, token: &str, age: Duration) {
 }
 
 async fn recover(node: &Node, token: &str, password: &str) -> Result<(User, Recovery), Error> {
-    let (token, password) = (Secret::new(token), Secret::new(password));
+    let token = Secret::new(token);
+    let password = Secret::new(password);
     node.accounts.recover_admin(&token, EMAIL, &password).await
 }
 
 #[tokio::test]
 async fn only_a_fresh_long_token_of_this_node_works_and_only_once() {
     let store = store();
-    let (one, other) = (
-        node(&store, settings()).await,
-        node(&store, settings()).await,
-    );
+    let one = node(&store, settings()).await;
+    let other = node(&store, settings()).await;
     let is_refused = async |node: &Node, token: &str| {
         matches!(
             recover(node, token, PASSWORD).await,

@@ -12,10 +12,8 @@ use crate::{Caller, CredentialError, Error, Events, Role, Scope, SpaceSettings};
 #[tokio::test]
 async fn role_and_space_changes_apply_immediately() {
     let store = store();
-    let (one, other) = (
-        node(&store, settings()).await,
-        node(&store, settings()).await,
-    );
+    let one = node(&store, settings()).await;
+    let other = node(&store, settings()).await;
     let user = sign_up(&one.accounts, EMAIL).await;
     let token = login(&one.accounts, EMAIL).await.token;
     let team = "team".parse().unwrap();
@@ -53,7 +51,8 @@ async fn recheck_follows_membership_key_and_session_but_not_the_token() {
     let store = store();
     let node = node(&store, settings()).await;
     let accounts = &node.accounts;
-    let (id, team) = (sign_up(accounts, EMAIL).await.id, "team".parse().unwrap());
+    let id = sign_up(accounts, EMAIL).await.id;
+    let team = "team".parse().unwrap();
     accounts.join_space(&id, &team).await.unwrap();
     let token = login(accounts, EMAIL).await.token;
     let with_token = check(accounts, &token).await.unwrap();
@@ -155,7 +154,8 @@ async fn only_the_one_time_token_creates_first_admin() {
     let node = node(&store, settings).await;
     let accounts = &node.accounts;
     offered(&store).await;
-    let (password, wrong) = (Secret::new(PASSWORD), Secret::new("guessed"));
+    let password = Secret::new(PASSWORD);
+    let wrong = Secret::new("guessed");
     let closed = accounts.sign_up(None, EMAIL, &password).await;
     assert!(matches!(closed, Err(Error::SignUpClosed)));
     let guessed = accounts.init_admin(&wrong, EMAIL, &password).await;
@@ -171,10 +171,8 @@ async fn only_the_one_time_token_creates_first_admin() {
 #[tokio::test]
 async fn space_can_be_opened_to_events() {
     let store = store();
-    let (one, other) = (
-        node(&store, settings()).await,
-        node(&store, settings()).await,
-    );
+    let one = node(&store, settings()).await;
+    let other = node(&store, settings()).await;
     let space = "team".parse().unwrap();
     assert!(!one.accounts.events_are_open(&space));
     let mut settings = SpaceSettings {

@@ -50,7 +50,8 @@ async fn equal_email_takes_over_no_account() {
 
 #[tokio::test]
 async fn each_sign_in_sets_the_access_of_all_sessions_and_keys() {
-    let ((node, _), shop) = (team(&store()).await, "shop".parse().unwrap());
+    let (node, _) = team(&store()).await;
+    let shop = "shop".parse().unwrap();
     let (user, tokens) = sign_in(&node, "1", "ops").await.unwrap();
     let caller = check(&node.accounts, &tokens.token).await.unwrap();
     assert!(caller.is_admin());
@@ -119,7 +120,8 @@ async fn neither_refresh_nor_key_outlasts_twelve_hours() {
 
 #[tokio::test]
 async fn without_passwords_only_a_recovered_admin_logs_in() {
-    let (store, password) = (store(), Secret::new(PASSWORD));
+    let store = store();
+    let password = Secret::new(PASSWORD);
     let (_first, before) = team(&store).await;
     let node = node(
         &store,

@@ -65,7 +65,8 @@ impl Cluster {
     }
 
     async fn fetch(&self, location: &str) -> Result<FetchedBackup, Error> {
-        let (into, packages) = (self.root.join("into"), self.root.join("packages"));
+        let into = self.root.join("into");
+        let packages = self.root.join("packages");
         fetch(location, &no_s3(), &into, &packages).await
     }
 
@@ -121,7 +122,8 @@ async fn backup_is_private_and_fetched_by_each_form_of_location() {
 #[tokio::test]
 async fn retention_removes_only_own_old_backups_and_unused_code() {
     let dir = TempDir::new().unwrap();
-    let (cluster, other) = (Cluster::new(&dir), Cluster::new(&dir));
+    let cluster = Cluster::new(&dir);
+    let other = Cluster::new(&dir);
     let others = other.take("other", &["old"]).await.location.to_string();
     let first = path(&cluster.take("1", &["old", "shared"]).await.location);
     let second = path(&cluster.take("2", &["shared"]).await.location);

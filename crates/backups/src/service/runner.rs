@@ -39,7 +39,8 @@ impl Backups {
     }
 
     async fn take_due_backups(&self, changed: &Notify) {
-        let (mut due, mut failing) = (None, FailureLog::default());
+        let mut due = None;
+        let mut failing = FailureLog::default();
         loop {
             let pause = match self.step(&mut due).await {
                 Ok(pause) => {
@@ -167,7 +168,8 @@ impl Backups {
     async fn hold_claim(&self, mut renewed_at: Instant) -> Error {
         loop {
             sleep(RENEW_INTERVAL).await;
-            let (began, expiry) = (Instant::now(), renewed_at + CLAIM_VALID);
+            let began = Instant::now();
+            let expiry = renewed_at + CLAIM_VALID;
             if began >= expiry {
                 return expired();
             }

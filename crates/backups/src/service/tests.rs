@@ -74,8 +74,10 @@ fn schedule(dir: &TempDir) -> BackupSchedule {
 
 #[tokio::test(start_paused = true)]
 async fn one_node_takes_the_backups_until_it_dies() {
-    let (dir, store) = (TempDir::new().unwrap(), Arc::new(MemoryStore::new()));
-    let (first, second) = (Node::start("n1", &store), Node::start("n2", &store));
+    let dir = TempDir::new().unwrap();
+    let store = Arc::new(MemoryStore::new());
+    let first = Node::start("n1", &store);
+    let second = Node::start("n2", &store);
     second.backups.schedule(&schedule(&dir)).await.unwrap();
     first.until(|status| status.node.is_some()).await;
     let status = first.back_up().await;
@@ -90,8 +92,10 @@ async fn one_node_takes_the_backups_until_it_dies() {
 
 #[tokio::test(start_paused = true)]
 async fn slow_backup_keeps_its_claim_and_that_of_a_dead_node_is_taken_over() {
-    let (dir, store) = (TempDir::new().unwrap(), Arc::new(MemoryStore::new()));
-    let (first, second) = (Node::start("n1", &store), Node::start("n2", &store));
+    let dir = TempDir::new().unwrap();
+    let store = Arc::new(MemoryStore::new());
+    let first = Node::start("n1", &store);
+    let second = Node::start("n2", &store);
     first.source.set("snapshot", &["endless"]);
     first.backups.schedule(&schedule(&dir)).await.unwrap();
     let later = Instant::now() + TAKEOVER_AFTER * 2;
@@ -107,8 +111,10 @@ async fn slow_backup_keeps_its_claim_and_that_of_a_dead_node_is_taken_over() {
 
 #[tokio::test(start_paused = true)]
 async fn backup_of_a_removed_node_is_taken_over_at_once() {
-    let (dir, store) = (TempDir::new().unwrap(), Arc::new(MemoryStore::new()));
-    let (first, second) = (Node::start("n1", &store), Node::start("n2", &store));
+    let dir = TempDir::new().unwrap();
+    let store = Arc::new(MemoryStore::new());
+    let first = Node::start("n1", &store);
+    let second = Node::start("n2", &store);
     first.source.set("snapshot", &["endless"]);
     first.backups.schedule(&schedule(&dir)).await.unwrap();
     second.until(|status| status.running_on.is_some()).await;
@@ -124,7 +130,8 @@ async fn backup_of_a_removed_node_is_taken_over_at_once() {
 
 #[tokio::test(start_paused = true)]
 async fn finished_rotation_is_followed_by_one_backup() {
-    let (dir, store) = (TempDir::new().unwrap(), Arc::new(MemoryStore::new()));
+    let dir = TempDir::new().unwrap();
+    let store = Arc::new(MemoryStore::new());
     let node = Node::start("n2", &store);
     node.remove_others(Some(1));
     node.backups.schedule(&schedule(&dir)).await.unwrap();
@@ -142,8 +149,10 @@ async fn finished_rotation_is_followed_by_one_backup() {
 
 #[tokio::test(start_paused = true)]
 async fn status_record_has_the_last_error_and_ends_with_the_schedule() {
-    let (dir, store) = (TempDir::new().unwrap(), Arc::new(MemoryStore::new()));
-    let (node, schedule) = (Node::start("n1", &store), schedule(&dir));
+    let dir = TempDir::new().unwrap();
+    let store = Arc::new(MemoryStore::new());
+    let node = Node::start("n1", &store);
+    let schedule = schedule(&dir);
     node.source.set("", &[]);
     node.backups.schedule(&schedule).await.unwrap();
     node.until(|status| status.last_error.is_some()).await;
@@ -170,7 +179,8 @@ async fn status_record_has_the_last_error_and_ends_with_the_schedule() {
 
 #[tokio::test(start_paused = true)]
 async fn backup_that_lacks_code_is_repeated_early_once() {
-    let (dir, store) = (TempDir::new().unwrap(), Arc::new(MemoryStore::new()));
+    let dir = TempDir::new().unwrap();
+    let store = Arc::new(MemoryStore::new());
     let node = Node::start("n1", &store);
     node.backups.schedule(&schedule(&dir)).await.unwrap();
     node.until(|status| status.node.is_some()).await;
@@ -185,7 +195,8 @@ async fn backup_that_lacks_code_is_repeated_early_once() {
 
 #[tokio::test(start_paused = true)]
 async fn restored_cluster_keeps_the_backups_of_the_original() {
-    let (dir, store) = (TempDir::new().unwrap(), Arc::new(MemoryStore::new()));
+    let dir = TempDir::new().unwrap();
+    let store = Arc::new(MemoryStore::new());
     let node = Node::start("n1", &store);
     let schedule = BackupSchedule {
         keep: Some(1),
@@ -200,14 +211,16 @@ async fn restored_cluster_keeps_the_backups_of_the_original() {
     assert!(restored.contains("/backup-000002-"), "{restored}");
     let original = std::path::PathBuf::from(original.location.unwrap());
     assert!(original.join("manifest.json").exists());
-    let (s3, into) = (no_s3(), dir.path().join("into"));
+    let s3 = no_s3();
+    let into = dir.path().join("into");
     let fetched = Box::pin(crate::fetch(&schedule.destination, &s3, &into, &into)).await;
     assert!(fetched.unwrap().snapshot_origin.starts_with(&restored));
 }
 
 #[tokio::test(start_paused = true)]
 async fn invalid_schedule_is_refused_with_its_cause() {
-    let (dir, store) = (TempDir::new().unwrap(), Arc::new(MemoryStore::new()));
+    let dir = TempDir::new().unwrap();
+    let store = Arc::new(MemoryStore::new());
     let node = Node::start("n1", &store);
     std::fs::write(dir.path().join("backups"), "a file").unwrap();
     for (every_ms, keep, expected) in [

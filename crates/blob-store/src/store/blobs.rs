@@ -282,7 +282,8 @@ impl Packages {
         if self.has_blob(space, blob).await {
             return Ok(());
         }
-        let (packages, space) = (self.clone(), space.cloned());
+        let packages = self.clone();
+        let space = space.cloned();
         self.detached(Box::pin(async move {
             let _guards = (lease, creation);
             packages.download_from_peers(space.as_ref(), blob).await

@@ -108,7 +108,8 @@ impl Packages {
 
     /// Makes the compiled copies that a function lacks, in tasks that nothing waits for.
     pub fn compile_in_background(&self, function: &Function, compiler: impl Compiler) {
-        let (compilations, compiler) = (&self.0.compilations, Arc::new(compiler));
+        let compilations = &self.0.compilations;
+        let compiler = Arc::new(compiler);
         for copy in self.compiled_trees(function) {
             let lease = self.0.trees.lease(&copy.name);
             let Ok(place) = Arc::clone(&compilations.waiting).try_acquire_owned() else {
@@ -117,8 +118,10 @@ impl Packages {
             if lease.path.exists() || !compilations.begin(&copy.name) {
                 continue;
             }
-            let (packages, compiler) = (self.clone(), Arc::clone(&compiler));
-            let (space, id) = (function.space.clone(), function.function_id.clone());
+            let packages = self.clone();
+            let compiler = Arc::clone(&compiler);
+            let space = function.space.clone();
+            let id = function.function_id.clone();
             let work = async move {
                 let _place = place;
                 let compiled = packages.compile(&space, copy, lease, &*compiler).await;

@@ -78,10 +78,12 @@ impl Packages {
     /// When the config store fails.
     pub async fn list_code(&self) -> Result<Vec<Code>, Error> {
         let records = self.read_pages::<ArchiveRecord>(ArchiveRecord::PREFIX);
-        let (records, mut code) = (records.await?, Vec::new());
+        let records = records.await?;
+        let mut code = Vec::new();
         for record in records {
             if !record.deleting {
-                let (space, archive) = (record.space, record.archive);
+                let space = record.space;
+                let archive = record.archive;
                 code.push(Code::Archive { space, archive });
             }
         }
@@ -116,7 +118,8 @@ impl Packages {
         &self,
         prefix: &str,
     ) -> Result<Vec<R>, Error> {
-        let (mut records, mut after) = (Vec::new(), None::<String>);
+        let mut records = Vec::new();
+        let mut after = None::<String>;
         loop {
             let store = &self.0.args.store;
             let page = store.list_page(prefix, after.as_deref(), PAGE_LEN).await?;

@@ -40,8 +40,8 @@ impl Packages {
     pub async fn read_content(&self, space: &Space, archive: Archive) -> Result<Vec<u8>, Error> {
         let file = self.open(space, archive).await?;
         let read = self.blocking(move |_| {
-            let (mut zip, mut content) =
-                (ZipArchive::new(file).map_err(io::Error::from)?, Vec::new());
+            let mut zip = ZipArchive::new(file).map_err(io::Error::from)?;
+            let mut content = Vec::new();
             let entry = zip.by_index(0).map_err(io::Error::from)?;
             entry
                 .take(archive.unpacked_size)

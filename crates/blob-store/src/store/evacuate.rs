@@ -56,7 +56,8 @@ impl Packages {
             .read_all::<ArchiveRecord>(ArchiveRecord::PREFIX)
             .await?
         {
-            let (space, archive) = (record.space, record.archive);
+            let space = record.space;
+            let archive = record.archive;
             if !record.in_bucket && present.contains(&file_name(&space, &archive)) {
                 let what = format!("archive {} of space {space}", archive.sha256);
                 let query = Query::CopyArchive { space, archive };
@@ -94,7 +95,8 @@ impl Packages {
     }
 
     async fn find_missing(&self, peers: &[NodeId], counts_own: bool) -> Result<Vec<String>, Error> {
-        let (uses, stored) = (self.read_code_uses().await?, self.index_images().await?);
+        let uses = self.read_code_uses().await?;
+        let stored = self.index_images().await?;
         let mut in_bucket = HashSet::new();
         for (record, _) in self
             .read_all::<ArchiveRecord>(ArchiveRecord::PREFIX)
@@ -104,7 +106,8 @@ impl Packages {
                 in_bucket.insert(file_name(&record.space, &record.archive));
             }
         }
-        let (mut known, mut missing) = (HashMap::<PathBuf, bool>::new(), Vec::new());
+        let mut known = HashMap::<PathBuf, bool>::new();
+        let mut missing = Vec::new();
         for used in uses {
             let mut files = Vec::new();
             for archive in &used.archives {
@@ -168,7 +171,8 @@ impl Packages {
         let needed = self.settings().copies_min.min(peers.len());
         let mut peers = peers.to_vec();
         peers.sort_by_cached_key(|peer| entry_name(peer.as_str(), [sha256]));
-        let (mut copies, mut errors) = (0, Vec::new());
+        let mut copies = 0;
+        let mut errors = Vec::new();
         for peer in &peers {
             match self
                 .ask(peer, query, self.settings().transfer_timeout)
@@ -198,7 +202,8 @@ impl Packages {
             .read_all::<PublishedVersion>(PublishedVersion::PREFIX)
             .await?
         {
-            let (function, version) = (&published.function, published.version);
+            let function = &published.function;
+            let version = published.version;
             let description = format!(
                 "version {}/{}:{version}",
                 function.space, function.function_id
@@ -217,7 +222,8 @@ impl Packages {
     }
 
     async fn index_images(&self) -> Result<ImageIndex, Error> {
-        let (mut images, mut positions) = (Vec::new(), HashMap::new());
+        let mut images = Vec::new();
+        let mut positions = HashMap::new();
         for (image, _) in self.read_all::<StoredImage>(StoredImage::PREFIX).await? {
             for sha256 in digests_of(&image) {
                 positions.insert((image.space.clone(), sha256), images.len());

@@ -199,7 +199,8 @@ impl Packages {
 
     /// Moves the revision of an image's record, which postpones its removal. Returns whether it exists.
     async fn touch_image(&self, space: Option<&Space>, sha256: Digest) -> Result<bool, Error> {
-        let (store, key) = (&self.0.args.store, StoredImage::key_for(space, sha256));
+        let store = &self.0.args.store;
+        let key = StoredImage::key_for(space, sha256);
         let Some(entry) = store.get(&key).await? else {
             return Ok(false);
         };

@@ -170,7 +170,8 @@ impl Packages {
         let timeout = self.settings().transfer_timeout;
         let mut waiting = peers.into_iter();
         let mut answers = FuturesUnordered::<BoxFuture<'_, (Result<Bytes, Error>, NodeId)>>::new();
-        let (mut holders, mut errors) = (Vec::new(), Vec::new());
+        let mut holders = Vec::new();
+        let mut errors = Vec::new();
         while holders.len() + 1 < needed {
             while holders.len() + answers.len() < copies_max {
                 let Some(peer) = waiting.next() else { break };

@@ -45,7 +45,8 @@ impl Packages {
     }
 
     async fn maintain_archives(&self) {
-        let (mut unused, mut failing) = (UnusedSince::default(), FailureLog::default());
+        let mut unused = UnusedSince::default();
+        let mut failing = FailureLog::default();
         let mut uses = KnownUses::default();
         let mut keeping = FailureLog::every(KEPT_LOG_INTERVAL);
         loop {
@@ -62,7 +63,8 @@ impl Packages {
     }
 
     async fn maintain_images(&self) {
-        let (mut state, mut failing) = (ImageSweep::default(), FailureLog::default());
+        let mut state = ImageSweep::default();
+        let mut failing = FailureLog::default();
         loop {
             tokio::time::sleep(self.settings().sweep_interval).await;
             let Err(error) = self.sweep_images(&mut state).await else {
@@ -88,7 +90,9 @@ impl Packages {
         }
         let in_use = self.update_uses(&records, uses).await?;
         let present = self.blocking(|shared| Ok(shared.archives.names()?)).await?;
-        let (mut kept, mut missing, mut unused) = (HashSet::new(), Vec::new(), HashMap::new());
+        let mut kept = HashSet::new();
+        let mut missing = Vec::new();
+        let mut unused = HashMap::new();
         for (record, revision) in records {
             let name = file_name(&record.space, &record.archive);
             if !record.in_bucket {
@@ -163,7 +167,8 @@ impl Packages {
             names.push(file_name(&record.space, &record.archive));
         }
         let age_max = self.settings().keep_unused / READS_PER_KEEP;
-        let (mut before, mut all) = (std::mem::take(&mut known.0), InUse::default());
+        let mut before = std::mem::take(&mut known.0);
+        let mut all = InUse::default();
         for (space, names) in spaces {
             let recent = before.remove(&space).filter(|(in_use, read_at)| {
                 read_at.elapsed() < age_max && names.iter().all(|it| in_use.archives.contains(it))
@@ -210,7 +215,8 @@ impl Packages {
     }
 
     async fn remove(&self, record: ArchiveRecord, mut revision: Revision) -> Result<(), Error> {
-        let (store, mut key) = (&self.0.args.store, record.key());
+        let store = &self.0.args.store;
+        let mut key = record.key();
         if record.in_bucket {
             let (bucket, object) = self.object(&record.space, &record.archive)?;
             // The tombstone holds off uploads of the same archive, whose object would be deleted too.

@@ -84,7 +84,8 @@ const FUNCTION: &str = "functions/default/f";
 fn nodes<const N: usize>(settings: &PackagesSettings) -> [Node; N] {
     let store: Arc<dyn Store> = Arc::new(MemoryStore::new());
     std::array::from_fn(|_| {
-        let (dir, network) = (TempDir::new().unwrap(), Arc::<Network>::default());
+        let dir = TempDir::new().unwrap();
+        let network = Arc::<Network>::default();
         let packages = Packages::new(Args {
             settings: settings.clone(),
             blob_bytes_max: u64::MAX,
@@ -191,7 +192,8 @@ async fn upload_needs_a_second_copy_and_new_nodes_catch_up() {
 #[tokio::test(start_paused = true)]
 async fn digest_gives_another_space_nothing() {
     let [node] = nodes(&PackagesSettings::default());
-    let (package, other) = (node.deploy("1").await, "other".parse().unwrap());
+    let package = node.deploy("1").await;
+    let other = "other".parse().unwrap();
     assert_eq!(node.read(&package).await, "1");
     assert_eq!(
         node.packages
@@ -346,7 +348,8 @@ fn on_image(package: &Package, digest: &str) -> protocol::Function {
 async fn bytecode_is_compiled_once_for_an_archive_and_an_image() {
     for (path, is_used) in [("__pycache__/app.pyc", true), ("../app.pyc", false)] {
         let [node] = nodes(&PackagesSettings::default());
-        let (packages, package) = (&node.packages, node.upload("source").await.unwrap());
+        let packages = &node.packages;
+        let package = node.upload("source").await.unwrap();
         let function = on_image(&package, "sha256:1");
         let compiler = FakeCompiler(zip(&[(path, "compiled")]), Arc::default());
         let tasks = &packages.0.args.tasks;

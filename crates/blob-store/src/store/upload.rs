@@ -88,10 +88,8 @@ impl Packages {
 
     /// Creates the record or moves its revision, unless a concurrent change does.
     async fn put_record(&self, space: &Space, archive: Archive) -> Result<ArchiveRecord, Error> {
-        let (store, key) = (
-            &self.0.args.store,
-            ArchiveRecord::key_for(space, archive.sha256),
-        );
+        let store = &self.0.args.store;
+        let key = ArchiveRecord::key_for(space, archive.sha256);
         let (record, value, precondition) = match store.get(&key).await? {
             Some(entry) => (decode(&entry)?, entry.value, Precondition::Present),
             None => {
@@ -126,7 +124,8 @@ impl Packages {
     async fn new_record(&self, space: &Space, archive: Archive) -> Result<ArchiveRecord, Error> {
         let bytes = self.stored_bytes(space).await? + archive.size;
         let bytes = bytes + self.blob_sizes(Some(space)).await?.values().sum::<u64>();
-        let (space, max) = (space.clone(), self.settings().space_max.as_u64());
+        let space = space.clone();
+        let max = self.settings().space_max.as_u64();
         if bytes > max {
             return Err(Error::SpaceFull { space, bytes, max });
         }

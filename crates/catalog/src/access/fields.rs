@@ -180,7 +180,8 @@ fn words(text: &str) -> impl Iterator<Item = &str> {
 
 /// Relies on the layout of rustfmt.
 fn definitions(file: &str, text: &str) -> Vec<Definition> {
-    let (mut found, mut lines) = (Vec::new(), text.lines());
+    let mut found = Vec::new();
+    let mut lines = text.lines();
     while let Some(line) = lines.next() {
         let mut head = words(line).skip_while(|word| !["struct", "enum"].contains(word));
         let Some(name) = head.nth(1) else { continue };
@@ -239,7 +240,8 @@ fn every_field_of_every_record_has_a_decision() {
     let decided = DECISIONS
         .iter()
         .flat_map(|(path, _, fields)| words(fields).map(move |field| format!("{path}.{field}")));
-    let (decided, fields) = (decided.collect::<BTreeSet<_>>(), record_fields());
+    let decided = decided.collect::<BTreeSet<_>>();
+    let fields = record_fields();
     let undecided: Vec<_> = fields.difference(&decided).collect();
     assert!(
         undecided.is_empty(),

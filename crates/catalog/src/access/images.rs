@@ -80,7 +80,8 @@ impl Catalog {
     /// # Errors
     /// [`Error::NotFound`] when it is not shared.
     pub async fn unshare_image(&self, image: &str) -> Result<(), Error> {
-        let (noun, id) = ("Shared image", with_tag(image));
+        let noun = "Shared image";
+        let id = with_tag(image);
         let key = shared_key(&id);
         let mut change = Change::default();
         change.require(key.clone(), Error::NotFound { noun, id });

@@ -87,7 +87,8 @@ impl Scene {
 
     /// Stores a user, and returns its own space.
     async fn user(&self, role: &str) -> String {
-        let (id, record) = (UserId::random(), json!({ "role": role }).to_string());
+        let id = UserId::random();
+        let record = json!({ "role": role }).to_string();
         let store: &dyn Store = &*self.admin.store;
         let key = format!("users/{id}");
         store.put(&key, record.into(), None).await.unwrap();
@@ -155,10 +156,8 @@ async fn only_admins_switch_the_user_namespace_off() {
         function.sandbox.get_or_insert_default().user_namespace = value;
         function
     };
-    let (off, why) = (
-        |image| function(image, Some(false)),
-        "userNamespace is false",
-    );
+    let off = |image| function(image, Some(false));
+    let why = "userNamespace is false";
     check_refused(member.create(off("app")).await, why);
     let created = member.create(function("app", None)).await.unwrap();
     assert!(created.record.has_user_namespace());
@@ -180,7 +179,8 @@ async fn settings_let_members_grant_more() {
         |settings| settings.auth.mode = AuthMode::Off,
     ];
     for change in changes {
-        let (scene, function) = (Scene::start(change), with_capabilities("f", &["NET_RAW"]));
+        let scene = Scene::start(change);
+        let function = with_capabilities("f", &["NET_RAW"]);
         scene.member.create(function).await.unwrap();
     }
 }
@@ -276,7 +276,8 @@ fn members_change_only_listed_fields_of_a_privileged_function() {
 #[tokio::test]
 async fn members_cannot_set_secrets_of_privileged_functions() {
     let Scene { admin, member, .. } = &Scene::start(|_| {});
-    let (space, name) = ("team".parse().unwrap(), "s".parse().unwrap());
+    let space = "team".parse().unwrap();
+    let name = "s".parse().unwrap();
     let value = b"value".to_vec().into();
     let set = || member.set_secret(&space, &name, &value);
     set().await.unwrap();
@@ -298,7 +299,8 @@ async fn members_cannot_set_secrets_of_privileged_functions() {
 async fn processes_and_system_events_are_for_admins() {
     let Scene { admin, member, .. } = &Scene::start(|_| {});
     let record = json!({"functionId": "f", "type": "process", "provider": {"command": ["a"]}});
-    let (process, subscription) = (parse("team", &record), system_subscription("team"));
+    let process = parse("team", &record);
+    let subscription = system_subscription("team");
     check_refused(member.create(process.clone()).await, "process");
     admin.create(process.clone()).await.unwrap();
     check_refused(member.update(process, None).await, "process");
@@ -316,7 +318,8 @@ async fn private_images_serve_only_the_named_spaces() {
     ] {
         let named: Vec<_> = named.iter().map(ToString::to_string).collect();
         let scene = Scene::start(|settings| settings.docker.spaces.clone_from(&named));
-        let (of_admin, of_member) = (scene.user("admin").await, scene.user("member").await);
+        let of_admin = scene.user("admin").await;
+        let of_member = scene.user("member").await;
         let of_nobody = UserId::random().own_space().to_string();
         let spaces = ["team", "u-boat", &of_admin, &of_member, &of_nobody];
         for (space, expected) in spaces.into_iter().zip(expected) {
@@ -329,7 +332,8 @@ async fn private_images_serve_only_the_named_spaces() {
 #[tokio::test]
 async fn every_space_uses_public_local_base_and_shared_images() {
     let scene = Scene::start(|settings| settings.packages.image_prefix = "base/".into());
-    let (admin, space) = (&scene.admin, scene.user("member").await);
+    let admin = &scene.admin;
+    let space = scene.user("member").await;
     let imported = admin.import_image(stream::empty().boxed(), Some("loaded"));
     imported.await.unwrap();
     assert_eq!(admin.share_image("tool").await.unwrap(), "tool:latest");

@@ -88,7 +88,8 @@ impl Catalog {
         &self,
         request: &ReleaseRequest,
     ) -> Result<(ReleasePlan, Option<Deploy>), Error> {
-        let (space, name) = (&request.space, &request.name);
+        let space = &request.space;
+        let name = &request.name;
         self.require_features([Feature::Applications])?;
         let mut of_spec = None;
         if let ReleaseSource::Spec(spec) = &request.source {
@@ -177,7 +178,8 @@ impl Catalog {
 
     /// Ends the release that is under way, unless the rollback would be refused.
     async fn cancel_release(&self, request: &ReleaseRequest) -> Result<(), Error> {
-        let (space, name) = (&request.space, &request.name);
+        let space = &request.space;
+        let name = &request.name;
         retry_on_conflict!(describe::<Application>(name.as_str()), {
             let owners = Owners::read(self, (space, name), false).await?;
             let (Some(entry), Some(number)) = (&owners.entry, owners.application.deploying())
@@ -198,7 +200,8 @@ impl Catalog {
 
     /// Ends a deploy that has not switched yet, and returns its number. A dry run only returns the number.
     async fn cancel_deploy(&self, request: &ReleaseRequest) -> Result<Option<u64>, Error> {
-        let (space, name) = (&request.space, &request.name);
+        let space = &request.space;
+        let name = &request.name;
         retry_on_conflict!(describe::<Application>(name.as_str()), {
             let owners = Owners::read(self, (space, name), false).await?;
             let (Some(entry), Some(number)) = (&owners.entry, owners.application.deploying())
@@ -330,7 +333,8 @@ impl Catalog {
     /// Assumes that an image with the name of the stored one is the same, and so is one that is not built. Otherwise that would
     /// count as a change, for which the caller may lack the rights, or the transaction the room.
     async fn reuse_digest(&self, function: &mut Function) -> Result<(), Error> {
-        let (space, id) = (function.space.as_str(), function.function_id.as_str());
+        let space = function.space.as_str();
+        let id = function.function_id.as_str();
         let stored = self.read::<Function>(space, id).await?;
         if let Some(Provider::Container(stored)) = stored.map(|stored| stored.provider)
             && let Provider::Container(container) = &mut function.provider
@@ -348,7 +352,8 @@ impl Catalog {
         request: &ReleaseRequest,
         owners: &Owners,
     ) -> Result<Release, Error> {
-        let (space, name) = (request.space.as_str(), request.name.as_str());
+        let space = request.space.as_str();
+        let name = request.name.as_str();
         if owners.entry.is_none() {
             return Err(Error::not_found::<Application>(name));
         }
@@ -460,7 +465,8 @@ impl Catalog {
 
         for id in dropped_functions(&owners.application, release) {
             // Nothing may block a rollback, and workflows block no deploy: the function is retained for them.
-            let (space, is_rollback) = (release.space.as_str(), release.restores.is_some());
+            let space = release.space.as_str();
+            let is_rollback = release.restores.is_some();
             if !is_rollback
                 && !self
                     .has_workflows(&running_prefix(space, id.as_str()))

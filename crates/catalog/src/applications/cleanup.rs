@@ -119,7 +119,8 @@ impl Catalog {
     }
 
     async fn delete_releases(&self, application: &Application) -> Result<(), Error> {
-        let (space, name) = (application.space.as_str(), application.name.as_str());
+        let space = application.space.as_str();
+        let name = application.name.as_str();
         for release in self.stored_releases(space, name).await? {
             self.delete_release(&release).await?;
         }
@@ -134,8 +135,10 @@ impl Catalog {
 
     /// Deletes the oldest releases, and forgets the versions that only those ran. Returns the numbers of those that are kept.
     async fn prune_releases(&self, application: &mut Application) -> Result<BTreeSet<u64>, Error> {
-        let (space, name) = (application.space.as_str(), application.name.as_str());
-        let (mut served, mut failed) = (BTreeSet::new(), 0);
+        let space = application.space.as_str();
+        let name = application.name.as_str();
+        let mut served = BTreeSet::new();
+        let mut failed = 0;
         for release in self.stored_releases(space, name).await? {
             if release.has_served && served.len() < SERVED_KEPT {
                 served.insert(release.number);
@@ -153,7 +156,8 @@ impl Catalog {
 
     /// Deletes the versions of a function that releases have published, and that no kept release, workflow or alias needs.
     async fn prune_versions(&self, application: &Application, id: &str) -> Result<(), Error> {
-        let (space, kept) = (application.space.as_str(), application.versions.get(id));
+        let space = application.space.as_str();
+        let kept = application.versions.get(id);
         for stored in self.versions(space, id).await? {
             let version = stored.record.version;
             let mut releases = application.releases.values();
@@ -186,7 +190,8 @@ impl Catalog {
 impl Lease {
     /// Removes what the application no longer needs, and ends its claim.
     pub(super) async fn end(&self) -> Result<(), Error> {
-        let (catalog, name) = (&self.catalog, self.name.as_str());
+        let catalog = &self.catalog;
+        let name = self.name.as_str();
         let key = Application::key_of(self.space.as_str(), name);
         let entry = catalog.store.get(&key).await?;
         let entry = entry.ok_or_else(|| Error::not_found::<Application>(name))?;
@@ -207,7 +212,8 @@ impl Lease {
     }
 
     async fn clean_up(&self, application: &mut Application) -> Result<(), Error> {
-        let (catalog, space) = (&self.catalog, self.space.as_str());
+        let catalog = &self.catalog;
+        let space = self.space.as_str();
         let Some(claim) = application.claim.clone() else {
             return Err(super::lost_lease());
         };

@@ -49,7 +49,8 @@ impl Deploy {
     }
 
     async fn release_or_reject<V: Verifier>(&self, verifier: &V) -> Result<(), Error> {
-        let (space, application) = (&self.release.space, &self.release.application);
+        let space = &self.release.space;
+        let application = &self.release.application;
         let number = self.release.number;
         let Err(rejection) = self.verify_and_switch(verifier).await else {
             tracing::info!(%space, %application, release = number, "release in service");
@@ -108,7 +109,8 @@ impl Deploy {
     /// Creates the aliases that nothing calls yet. Nodes watch each kind of record separately, and must know an alias before a
     /// route that names it.
     async fn create_aliases(&self, release: &Release) -> Result<(), Error> {
-        let (catalog, space) = (&self.lease.catalog, &release.space);
+        let catalog = &self.lease.catalog;
+        let space = &release.space;
         for (id, version) in release.versions() {
             let alias_id = Alias::id_of(id.as_str(), LIVE_ALIAS);
             if !self.in_service.contains_key(&id)
@@ -122,7 +124,8 @@ impl Deploy {
 
     /// Puts the release into service with one transaction. Returns whether functions are left to delete.
     async fn switch(&self, release: &Release) -> Result<bool, Error> {
-        let (catalog, place) = (&self.lease.catalog, (&release.space, &release.application));
+        let catalog = &self.lease.catalog;
+        let place = (&release.space, &release.application);
         let served = Release {
             has_served: true,
             ..release.clone()

@@ -104,7 +104,8 @@ impl Lease {
 
     /// False if the lease is gone.
     async fn renew(&self) -> bool {
-        let (value, present) = (self.value().into(), Some(Precondition::Present));
+        let value = self.value().into();
+        let present = Some(Precondition::Present);
         let renewed = self.catalog.store.put(&self.key, value, present).await;
         !matches!(renewed, Err(StoreError::Precondition { .. }))
     }

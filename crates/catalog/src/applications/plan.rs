@@ -150,7 +150,8 @@ impl Owners {
         exists: bool,
         is_owner: impl Fn(&Application) -> bool,
     ) -> Result<bool, Error> {
-        let (noun, is_own) = (R::NOUN, is_owner(&self.application));
+        let noun = R::NOUN;
+        let is_own = is_owner(&self.application);
         let why = match self.others.iter().find(|other| is_owner(other)) {
             Some(other) => format!("{noun} \"{label}\" belongs to application {}.", other.name),
             None if exists && !is_own && !self.replace => format!(
@@ -174,7 +175,8 @@ impl Catalog {
         claim: &mut ApplicationClaim,
     ) -> Result<Option<RecordChange>, Error> {
         let function_id = wanted.record.function_id.clone();
-        let (space, id) = (owners.application.space.as_str(), function_id.as_str());
+        let space = owners.application.space.as_str();
+        let id = function_id.as_str();
         let current = self.read::<Function>(space, id).await?;
         let is_own = owners.require_free::<Function>(id, current.is_some(), |application| {
             application.has_function(id)
@@ -229,9 +231,11 @@ impl Catalog {
         release: &Release,
     ) -> Result<Vec<RecordChange>, Error> {
         let resize = release.restores.map_or(Resize::Exact, |_| Resize::Never);
-        let (mut changes, mut users) = (Vec::new(), BTreeMap::new());
+        let mut changes = Vec::new();
+        let mut users = BTreeMap::new();
         for (id, wanted) in &release.functions {
-            let (record, at_field) = (&wanted.record, |error| in_field(id, "function", error));
+            let record = &wanted.record;
+            let at_field = |error| in_field(id, "function", error);
             if !record.has_volumes() {
                 continue;
             }
@@ -371,7 +375,9 @@ impl Catalog {
         owners: &Owners,
         wanted: &R,
     ) -> Result<Option<RecordChange>, Error> {
-        let (space, record_id, label) = (wanted.space().as_str(), wanted.id(), wanted.label());
+        let space = wanted.space().as_str();
+        let record_id = wanted.id();
+        let label = wanted.label();
         let id: &str = record_id.borrow();
         let stored = self.read::<R>(space, id).await?;
         let is_own = owners.require_free::<R>(&label, stored.is_some(), |application| {
@@ -381,7 +387,8 @@ impl Catalog {
             self.create(wanted.clone()).boxed().await?;
             return Ok(Some(record_change("create", R::KIND, &label, Vec::new())));
         };
-        let (mut before, mut wanted) = (stored.clone(), wanted.clone());
+        let mut before = stored.clone();
+        let mut wanted = wanted.clone();
         before.inherit(&stored);
         wanted.inherit(&stored);
         let fields = changed_fields(&before, &wanted);
@@ -465,7 +472,8 @@ pub(crate) fn record_change(
 
 /// The paths of the fields in which two records differ, two levels deep.
 pub(crate) fn changed_fields<R: Serialize>(before: &R, after: &R) -> BTreeSet<String> {
-    let (before, after) = (json!(before), json!(after));
+    let before = json!(before);
+    let after = json!(after);
     let mut fields = BTreeSet::new();
     for outer in changed_keys(&before, &after) {
         let inner = changed_keys(&before[outer.as_str()], &after[outer.as_str()]);

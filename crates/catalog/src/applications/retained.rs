@@ -56,8 +56,8 @@ impl Catalog {
             {
                 continue;
             }
-            let (mut next, mut change) =
-                (application.clone(), self.bounded(staging.transaction())?);
+            let mut next = application.clone();
+            let mut change = self.bounded(staging.transaction())?;
             next.retained.remove(id);
             owners.store(&next, &mut change);
             return self.commit(change).await.map(drop);
@@ -70,7 +70,8 @@ impl Catalog {
         &self,
         application: &Application,
     ) -> Result<BTreeSet<u64>, Error> {
-        let (mut held, mut count) = (BTreeSet::new(), 0);
+        let mut held = BTreeSet::new();
+        let mut count = 0;
         for (number, versions) in application.releases.iter().rev() {
             let prefix = release_prefix(&application.release_id(*number));
             if count < HELD_VERSIONS_MAX && self.has_workflows(&prefix).await? {
@@ -95,10 +96,8 @@ impl Catalog {
                 continue;
             }
             let release = application.release_id(*number);
-            let (prefix, after) = (
-                resumable_prefix(&release),
-                resumable_until(&release, now_ms()),
-            );
+            let prefix = resumable_prefix(&release);
+            let after = resumable_until(&release, now_ms());
             let first = self.store.list_page(&prefix, Some(&after), 1).await?;
             if !first.is_empty() {
                 resumable.insert(*number);

@@ -65,7 +65,8 @@ struct Images {
 impl Capabilities for Images {
     async fn resolve_image(&self, _: &str) -> Result<String, Failure> {
         if self.is_closed.load(Ordering::SeqCst) {
-            let (code, effect) = (ErrorCode::ImageNotFound, Effect::Refused);
+            let code = ErrorCode::ImageNotFound;
+            let effect = Effect::Refused;
             return Err(Failure::new(code, Component::Provider, effect, "closed"));
         }
         Ok(format!("sha256:{}", "0".repeat(64)))
@@ -156,8 +157,10 @@ impl Shop {
 
     /// The program that the alias `live` runs, by the node's registry.
     fn live(&self, id: &str) -> Value {
-        let (space, id): (Space, FunctionId) = (Space::default_space(), id.parse().unwrap());
-        let (registry, live) = (self.node.registry.get(), "live".parse().unwrap());
+        let space: Space = Space::default_space();
+        let id: FunctionId = id.parse().unwrap();
+        let registry = self.node.registry.get();
+        let live = "live".parse().unwrap();
         let version = registry.resolve(&space, &id, &live, |_| None, 0.0).unwrap();
         let function = &*registry.at(&space, &id, version).unwrap().function;
         json!(function)["provider"]["command"][0].clone()
@@ -362,7 +365,8 @@ async fn member_runs_no_release_command_of_a_process() {
 
 #[tokio::test]
 async fn manual_changes_are_reverted_without_a_new_version() {
-    let (shop, request) = (Shop::start(), deploy(json!({"web": serving("one", "/")})));
+    let shop = Shop::start();
+    let request = deploy(json!({"web": serving("one", "/")}));
     shop.apply(request.clone()).await;
     let catalog = &shop.node.catalog;
     catalog.update(unowned("web"), None).await.unwrap();
@@ -432,7 +436,8 @@ async fn release_of_a_lost_node_blocks_others_until_its_lease_ends_and_then_stor
         .begin(deploy(json!({"old": serving("old", "/")})))
         .await
         .unwrap();
-    let (lost, next) = (lost.unwrap(), deploy(json!({"web": serving("one", "/")})));
+    let lost = lost.unwrap();
+    let next = deploy(json!({"web": serving("one", "/")}));
     assert_eq!(shop.node.catalog.claimed_applications().len(), 1);
     assert!(shop.refusal(next.clone()).await.contains("is under way"));
 
@@ -454,7 +459,8 @@ async fn release_of_a_lost_node_blocks_others_until_its_lease_ends_and_then_stor
 
 #[tokio::test]
 async fn imported_application_is_deleted_with_its_own_records_only() {
-    let (from, shop) = (Shop::start(), Shop::start());
+    let from = Shop::start();
+    let shop = Shop::start();
     let mut web = serving("one", "/");
     web["domains"] = json!(["shop.localhost"]);
     web["schedules"] = json!([{"every": "1h", "data": {"a": 1}}]);

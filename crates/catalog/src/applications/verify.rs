@@ -181,7 +181,8 @@ impl Deploy {
         verb: &str,
         candidates: &[Candidate],
     ) -> Result<(), Rejection> {
-        let (mut names, mut checks) = (Vec::new(), Vec::new());
+        let mut names = Vec::new();
+        let mut checks = Vec::new();
         for candidate in candidates {
             if candidate.function.has_volumes() {
                 self.mark_started(&candidate.function).await?;

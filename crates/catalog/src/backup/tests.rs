@@ -35,7 +35,8 @@ fn backup() -> Backup {
 
 #[tokio::test]
 async fn exported_configuration_imports_into_empty_cluster_only() {
-    let (one, other) = (backup(), backup());
+    let one = backup();
+    let other = backup();
     assert_eq!(one.export().await.unwrap(), Records::new());
     assert_eq!(
         one.import(&document(), "test", None).await.unwrap().written,
@@ -121,7 +122,8 @@ async fn import_reseals_uploaded_keys_and_leaves_out_issued_ones() {
 
     const UPLOADED: &str = "certificates/uploaded/default/shop.dev";
     const SETTINGS: &str = "certificates/settings";
-    let (from, into) = (backup(), backup());
+    let from = backup();
+    let into = backup();
     let sealed = STANDARD.encode(from.vault.key().await.unwrap().seal(UPLOADED, b"key"));
     let uploaded = json!({"space": "default", "host": "shop.dev", "version": "1", "chain": "", "sealed": sealed});
     for (key, record) in [

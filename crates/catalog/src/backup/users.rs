@@ -35,7 +35,8 @@ impl Backup {
                 vault::RECORD
             )),
         };
-        let (mut keys, mut unknown) = (AccessKeys::default(), 0);
+        let mut keys = AccessKeys::default();
+        let mut unknown = 0;
         for (key, value) in records.iter_mut() {
             if !is_access_key(key, value) {
                 continue;

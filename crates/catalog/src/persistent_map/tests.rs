@@ -50,8 +50,10 @@ proptest! {
         steps in prop::collection::vec((0..200u32, prop::bool::weighted(0.7)), 0..400),
         cloned_at in 0..400usize,
     ) {
-        let (mut map, mut model) = (PersistentMap::<Key, usize>::default(), BTreeMap::new());
-        let (mut earlier, mut earlier_model) = (map.clone(), model.clone());
+        let mut map = PersistentMap::<Key, usize>::default();
+        let mut model = BTreeMap::new();
+        let mut earlier = map.clone();
+        let mut earlier_model = model.clone();
         for (step, (number, is_insert)) in steps.into_iter().enumerate() {
             if step == cloned_at {
                 (earlier, earlier_model) = (map.clone(), model.clone());

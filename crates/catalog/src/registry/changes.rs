@@ -24,7 +24,8 @@ impl Registry {
         names.extend(self.versions.changes_since(&earlier.versions));
         let mut changes = FunctionChanges::default();
         for (space, id) in names {
-            let (removed, added) = (&mut changes.removed, &mut changes.added);
+            let removed = &mut changes.removed;
+            let added = &mut changes.added;
             removed.extend(earlier.records_not_in(self, space, id));
             added.extend(self.records_not_in(earlier, space, id));
         }

@@ -84,7 +84,9 @@ impl Writer {
             let mut written = None;
             while newest.changed().await.is_ok() {
                 let snapshot = newest.borrow_and_update().clone();
-                let (path, cluster, before) = (path.clone(), cluster.clone(), written.take());
+                let path = path.clone();
+                let cluster = cluster.clone();
+                let before = written.take();
                 let writing = move || write(&path, &cluster, before, snapshot);
                 match tokio::task::spawn_blocking(writing).await {
                     Ok(Ok(after)) => written = Some(after),
@@ -125,7 +127,8 @@ fn append(path: &Path, before: &Written, snapshot: &Snapshot) -> io::Result<Opti
     if snapshot.revision < before.snapshot.revision {
         return Ok(None);
     }
-    let (mut changes, mut obsolete_bytes) = (Vec::new(), before.obsolete_bytes);
+    let mut changes = Vec::new();
+    let mut obsolete_bytes = before.obsolete_bytes;
     for change in snapshot.entries.changes_since(&before.snapshot.entries) {
         let line_bytes = |value_len: usize| (LINE_OVERHEAD + change.key.len() + value_len) as u64;
         obsolete_bytes += change.before.map_or(0, |old| line_bytes(old.value.len()));

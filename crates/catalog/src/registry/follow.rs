@@ -54,7 +54,8 @@ pub struct Updater {
 impl Updater {
     /// Creates an updater without records. Its task writes the last snapshot to the disk and ends when it is dropped.
     pub fn start(source: &Source, publisher: Publisher<Registry>, tracker: &TaskTracker) -> Self {
-        let (path, cluster) = (source.snapshot_path.clone(), source.cluster_id.clone());
+        let path = source.snapshot_path.clone();
+        let cluster = source.cluster_id.clone();
         Self {
             replica: Replica::default(),
             publisher,
@@ -115,7 +116,8 @@ where
         match tokio::time::timeout(STORE_TIMEOUT, &mut list).await {
             Ok(started) => started,
             Err(_) => {
-                let (path, cluster) = (source.snapshot_path.clone(), source.cluster_id.clone());
+                let path = source.snapshot_path.clone();
+                let cluster = source.cluster_id.clone();
                 if let Some(snapshot) = disk::read(path, cluster).await
                     && !send(Update::Restored(snapshot)).await
                 {

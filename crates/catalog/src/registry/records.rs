@@ -78,7 +78,8 @@ impl<T> Records<T> {
                 applied.keys.insert(change.key().to_owned());
                 let replaced = match change {
                     Change::Put(entry) => {
-                        let (key, record) = (entry.key.clone(), self.record(entry));
+                        let key = entry.key.clone();
+                        let record = self.record(entry);
                         self.records.insert(key, record)
                     }
                     Change::Deleted(key) => self.records.remove(&key),

@@ -85,7 +85,8 @@ impl Registry {
         &self,
         function: &Function,
     ) -> impl Iterator<Item = &Arc<RegisteredFunction>> + use<'_> {
-        let (space, id) = (&function.space, &function.function_id);
+        let space = &function.space;
+        let id = &function.function_id;
         let versions = self.versions_of(space, id).into_iter();
         let versions = versions.flat_map(|of_function| of_function.versions.values());
         self.function(space, id).into_iter().chain(versions)
@@ -94,7 +95,8 @@ impl Registry {
     /// What a record is to its application.
     pub fn role(&self, registered: &RegisteredFunction) -> Role {
         let function = &registered.function;
-        let (space, id) = (&function.space, &function.function_id);
+        let space = &function.space;
+        let id = &function.function_id;
         let Some(application) = self.application_of(space, id) else {
             return Role::Standalone;
         };
@@ -126,7 +128,8 @@ impl Registry {
 
     /// Whether a worker must stop, since a release starts another version of it that runs alone.
     pub fn is_displaced(&self, worker: &Function) -> bool {
-        let (space, id) = (&worker.space, &worker.function_id);
+        let space = &worker.space;
+        let id = &worker.function_id;
         let successor = self.application_of(space, id).and_then(|application| {
             application
                 .claim
@@ -151,7 +154,8 @@ impl Registry {
         version: Option<Version>,
         inherited: Option<ReleaseId>,
     ) -> Option<ReleaseId> {
-        let (version, application) = (version?, self.application_of(space, id)?);
+        let version = version?;
+        let application = self.application_of(space, id)?;
         let inherited =
             inherited.filter(|it| it.space == *space && it.application == application.name);
         let preferred = [inherited.map(|release| release.number), application.live];
@@ -182,7 +186,8 @@ impl Registry {
     }
 
     fn owner_of(&self, release: &ReleaseId) -> Option<&Application> {
-        let (space, name) = (release.space.as_str(), release.application.as_str());
+        let space = release.space.as_str();
+        let name = release.application.as_str();
         Some(&self.table::<Application>().get(space, name)?.record)
     }
 }

@@ -157,7 +157,8 @@ impl Replica {
         };
         let changed = kind.apply(events, &mut registry.tables);
         if prefix == Application::PREFIX {
-            let (before, after) = (self.registry.tables.get(), registry.tables.get());
+            let before = self.registry.tables.get();
+            let after = registry.tables.get();
             registry.switches.update(before, after, &changed);
         }
         if prefix == Domain::PREFIX {
@@ -284,10 +285,8 @@ pub(super) fn with_references(
     if function.secrets().is_empty() && !function.has_volumes() {
         return Arc::clone(registered);
     }
-    let (secrets, volumes) = (
-        tables.get::<SecretRecord>(),
-        volumes::of_function(function, tables.get()),
-    );
+    let secrets = tables.get::<SecretRecord>();
+    let volumes = volumes::of_function(function, tables.get());
     let known = |name: &str| secrets.get(function.space.as_str(), name);
     let names = function.secrets().iter().map(|secret| secret.name.as_str());
     let names: BTreeSet<&str> = names.collect();

@@ -333,7 +333,8 @@ impl Subscriptions {
                 group.clone(),
             ),
         }
-        let (space, mut count) = (&key.space, self.len_of(&key.space));
+        let space = &key.space;
+        let mut count = self.len_of(&key.space);
         if let Some(before) = self.groups.remove(space, &key.prefix) {
             count -= before.subscriptions.len();
             self.jwt_routes -= before.jwt_routes();
@@ -492,7 +493,8 @@ fn tree(by_age: Vec<Arc<Subscribed>>) -> PathTree<Arc<Subscribed>> {
     for subscribed in by_age {
         let subscription = Arc::clone(&subscribed.subscription);
         if let Err(error) = tree.add(&subscription.path, subscribed) {
-            let (space, id) = (&subscription.space, &subscription.subscription_id);
+            let space = &subscription.space;
+            let id = &subscription.subscription_id;
             tracing::error!(%space, %id, %error, "a subscription in the store is ignored");
         }
     }

@@ -106,7 +106,8 @@ impl<R: Indexed> Table<R> {
     pub fn insert(&mut self, entry: R::Entry) {
         let record = R::stored(&entry).record;
         self.remove(&record);
-        let (space, id) = (record.space(), record.id());
+        let space = record.space();
+        let id = record.id();
         let id: &str = id.borrow();
         if let Some(global_id) = R::global_id(&entry) {
             self.by_global_id.insert(global_id.into(), entry.clone());
@@ -119,7 +120,8 @@ impl<R: Indexed> Table<R> {
 
     /// Removes the record that has the space and the id of this one.
     fn remove(&mut self, record: &R) {
-        let (space, id) = (record.space(), record.id());
+        let space = record.space();
+        let id = record.id();
         let id: &str = id.borrow();
         let Some(entry) = self.entries.remove(space, id) else {
             return;

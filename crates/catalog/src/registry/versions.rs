@@ -201,7 +201,8 @@ impl Registry {
                 Ok(Some(*version))
             }
             Qualifier::Version(version) => {
-                let ((space, id), version) = (names(), *version);
+                let (space, id) = names();
+                let version = *version;
                 Err(QualifierError::Version { space, id, version })
             }
             Qualifier::Alias(name) => match self.alias(space, id, name) {
@@ -210,7 +211,8 @@ impl Registry {
                     Ok(target.map(|target| target.choose(header, dice)))
                 }
                 None => {
-                    let ((space, id), name) = (names(), name.clone());
+                    let (space, id) = names();
+                    let name = name.clone();
                     Err(QualifierError::Alias { space, id, name })
                 }
             },
@@ -223,7 +225,8 @@ impl Registry {
         functions
             .flat_map(|of_function| of_function.versions.values())
             .filter(move |registered| {
-                let (space, id) = (&registered.function.space, &registered.function.function_id);
+                let space = &registered.function.space;
+                let id = &registered.function.function_id;
                 self.function(space, id).is_some()
             })
     }
@@ -363,7 +366,8 @@ fn function_of(key: &str) -> Option<(Space, FunctionId)> {
         .strip_prefix(PublishedVersion::PREFIX)
         .or_else(|| key.strip_prefix(Alias::PREFIX))?;
     let mut parts = rest.splitn(3, '/');
-    let (space, id) = (parts.next()?, parts.next()?);
+    let space = parts.next()?;
+    let id = parts.next()?;
     parts.next()?;
     Some((space.parse().ok()?, id.parse().ok()?))
 }

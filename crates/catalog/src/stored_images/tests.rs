@@ -116,7 +116,8 @@ fn team() -> Space {
 }
 
 async fn upload(catalog: &Catalog, content: String) -> Digest {
-    let (sha256, space) = (Digest(Sha256::digest(&content).into()), team());
+    let sha256 = Digest(Sha256::digest(&content).into());
+    let space = team();
     let body = stream::iter([Ok(Bytes::from(content))]).boxed();
     let uploading = catalog
         .blobs()
@@ -138,10 +139,8 @@ async fn send(catalog: &Catalog, name: &str) -> String {
 }
 
 fn function(space: &str, image: &str, capabilities: &[&str]) -> Function {
-    let (provider, sandbox) = (
-        json!({"image": image}),
-        json!({"capabilities": capabilities}),
-    );
+    let provider = json!({"image": image});
+    let sandbox = json!({"capabilities": capabilities});
     let record = json!({"type": "container", "provider": provider, "sandbox": sandbox});
     Function::parse(space, Some("f"), record.to_string().as_bytes()).unwrap()
 }
@@ -215,9 +214,12 @@ fn exported_image_must_be_at_its_key() {
 #[tokio::test]
 async fn use_of_an_alias_keeps_the_name_of_an_image() {
     let Scene { admin, .. } = &Scene::start();
-    let (packages, own, alias) = (admin.blobs().unwrap(), Digest([1; 32]), Digest([2; 32]));
+    let packages = admin.blobs().unwrap();
+    let own = Digest([1; 32]);
+    let alias = Digest([2; 32]);
     let import = async |sha256: Digest, aliases: Vec<Digest>, name: &str| {
-        let (config, names) = (std::io::Cursor::new("config"), [name.to_owned()]);
+        let config = std::io::Cursor::new("config");
+        let names = [name.to_owned()];
         let written = packages.write_image(sha256, aliases, config, Vec::new());
         written.await.unwrap();
         packages.publish_import(sha256, &names).await.unwrap();

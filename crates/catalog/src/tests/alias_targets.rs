@@ -5,7 +5,8 @@ use protocol::{Alias, Feature, ScheduleRecord};
 use super::*;
 
 async fn set_live(node: &TestCatalog) {
-    let (id, name) = ("f".parse().unwrap(), "live".parse().unwrap());
+    let id = "f".parse().unwrap();
+    let name = "live".parse().unwrap();
     let alias = Alias::parse(Space::default_space(), id, name, br#"{"version":1}"#).unwrap();
     node.catalog
         .set_alias(alias, AliasPrecondition::Any)
@@ -64,7 +65,8 @@ async fn destination_needs_its_alias() {
     let body =
         json!({"type": "http", "provider": {"url": "http://a.example"}, "delivery": delivery});
     let notifying = Function::parse("default", Some("g"), body.to_string().as_bytes()).unwrap();
-    let (field, user) = ("delivery.onSuccess.alias", "a destination of function g");
+    let field = "delivery.onSuccess.alias";
+    let user = "a destination of function g";
     check_needs_alias(notifying, "g", field, user).await;
 }
 

@@ -164,7 +164,8 @@ async fn function_alias_and_authorizer_exist_as_long_as_their_domain() {
         .publish("default", "f", None, None)
         .await
         .unwrap();
-    let (space, id) = (record.space.clone(), record.function_id.clone());
+    let space = record.space.clone();
+    let id = record.function_id.clone();
     let alias = Alias::parse(space, id, "live".parse().unwrap(), br#"{"version":1}"#);
     node.catalog
         .set_alias(alias.unwrap(), AliasPrecondition::Any)
@@ -204,7 +205,8 @@ async fn imported_host_keeps_its_space() {
     let record = domain("default", "a.example");
     node.catalog.create(record.clone()).await.unwrap();
     let backup = |store: &Arc<dyn Store>| Backup::new(Arc::clone(store), vault(store));
-    let (old, new): (Arc<dyn Store>, Arc<dyn Store>) = (store, Arc::new(MemoryStore::new()));
+    let old: Arc<dyn Store> = store;
+    let new: Arc<dyn Store> = Arc::new(MemoryStore::new());
     let records = backup(&old).export().await.unwrap();
     assert!(records.contains_key(&record.key()));
     backup(&new).import(&records, "test", None).await.unwrap();

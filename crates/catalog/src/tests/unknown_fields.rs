@@ -47,9 +47,11 @@ async fn subscription_alias_and_secret_keep_unknown_fields() {
     catalog.create(function("f")).await.unwrap();
     catalog.publish("default", "f", None, None).await.unwrap();
     let subscription = catalog.create(custom("a", "f")).await.unwrap().record;
-    let (id, name) = ("f".parse().unwrap(), "live".parse().unwrap());
+    let id = "f".parse().unwrap();
+    let name = "live".parse().unwrap();
     let alias = Alias::parse(space.clone(), id, name, br#"{"version":1}"#).unwrap();
-    let (name, value) = ("s".parse().unwrap(), b"v".to_vec().into());
+    let name = "s".parse().unwrap();
+    let value = b"v".to_vec().into();
     let keys = [
         subscription.key(),
         alias.key(),

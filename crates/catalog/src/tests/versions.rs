@@ -13,7 +13,8 @@ fn version(number: u32) -> Version {
 }
 
 fn alias(name: &str, target: &Value) -> Alias {
-    let (space, id) = ("default".parse().unwrap(), "f".parse().unwrap());
+    let space = "default".parse().unwrap();
+    let id = "f".parse().unwrap();
     let body = serde_json::to_vec(target).unwrap();
     Alias::parse(space, id, name.parse().unwrap(), &body).unwrap()
 }
@@ -321,7 +322,8 @@ async fn concurrent_publishes_of_one_state_create_one_version() {
 #[tokio::test]
 async fn secret_named_by_version_can_not_be_deleted() {
     let (node, other, _) = two_nodes().await;
-    let (space, name) = (Space::default_space(), "db".parse().unwrap());
+    let space = Space::default_space();
+    let name = "db".parse().unwrap();
     let value = b"x".to_vec().into();
     node.catalog
         .set_secret(&space, &name, &value)

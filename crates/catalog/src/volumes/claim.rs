@@ -31,7 +31,8 @@ impl Catalog {
         if !function.has_volumes() {
             return Ok(Vec::new());
         }
-        let (space, id) = (&function.space, &function.function_id);
+        let space = &function.space;
+        let id = &function.function_id;
         let entries = self
             .store
             .list(&Volume::prefix_of(space.as_str()))
@@ -69,7 +70,8 @@ impl Catalog {
                 room.place(function, &own, size_mb).map_err(conflict)?
             }
         };
-        let (mut written, mut changes) = (Vec::new(), Vec::new());
+        let mut written = Vec::new();
+        let mut changes = Vec::new();
         for (name, spec) in &function.volumes {
             let stored = own.iter().find(|it| it.name == *name);
             let volume = match stored {
@@ -109,7 +111,8 @@ impl Catalog {
     /// Requires that existing volumes are on one node, and that no other function names them.
     async fn require_unshared(&self, function: &Function, volumes: &[Volume]) -> Result<(), Error> {
         for volume in volumes {
-            let (name, first) = (&volume.name, &volumes[0]);
+            let name = &volume.name;
+            let first = &volumes[0];
             if volume.function_id.as_ref() != Some(&function.function_id)
                 && let Some(other) = self.user_of_volume(volume).await?
             {

@@ -46,7 +46,8 @@ impl Room {
                 }
             });
         }
-        let (mut fitting, mut reasons) = (Vec::new(), Vec::new());
+        let mut fitting = Vec::new();
+        let mut reasons = Vec::new();
         for node in self
             .nodes
             .iter()

@@ -88,7 +88,8 @@ impl HttpClient for Client {
         &self,
         request: http::Request<BodyWrapper<Bytes>>,
     ) -> Pin<Box<dyn Future<Output = Result<BytesResponse, Error>> + Send>> {
-        let (client, (parts, mut body)) = (self.clone(), request.into_parts());
+        let client = self.clone();
+        let (parts, mut body) = request.into_parts();
         Box::pin(async move {
             // The body has at most one frame.
             let frame = body.frame().await.and_then(Result::ok);
@@ -166,8 +167,10 @@ mod tests {
 
     #[test]
     fn only_short_pauses_repeat_a_request_and_not_for_ever() {
-        let (mut state, busy) = (Throttling::default(), StatusCode::SERVICE_UNAVAILABLE);
-        let (short, long) = (Some(REPEAT_PAUSE_MAX), Some(REPEAT_PAUSE_MAX * 2));
+        let mut state = Throttling::default();
+        let busy = StatusCode::SERVICE_UNAVAILABLE;
+        let short = Some(REPEAT_PAUSE_MAX);
+        let long = Some(REPEAT_PAUSE_MAX * 2);
         assert_eq!(state.observe(StatusCode::TOO_MANY_REQUESTS, long), None);
         assert_eq!(state.requested_pause, long);
         assert_eq!(state.observe(StatusCode::OK, short), None);

@@ -83,7 +83,8 @@ mod tests {
             ("soon", "1970-01-01T00:00:01Z", None),
         ];
         for (start, end, expected) in cases {
-            let (start, end) = (start.to_owned(), end.to_owned());
+            let start = start.to_owned();
+            let end = end.to_owned();
             assert_eq!(Window { start, end }.to_range_ms(), expected);
         }
     }

@@ -41,7 +41,8 @@ async fn retry_after_sets_the_next_attempt_and_is_no_failure() {
 #[tokio::test(start_paused = true)]
 async fn deactivated_account_is_replaced_once() {
     let cluster = with_certificate().await;
-    let (node, first) = (&cluster.nodes[0], cluster.orders().remove(0).account_key);
+    let node = &cluster.nodes[0];
+    let first = cluster.orders().remove(0).account_key;
     *cluster.authority.deactivated.lock() = Some(first.clone());
     cluster.assign("a.dev", "one");
     cluster.assign("b.dev", "two");

@@ -76,7 +76,8 @@ pub(super) async fn run(
     let _ = fs::remove_file(file);
     let answer = answer?;
     if answer.status == StatusCode::FORBIDDEN {
-        let (url, dir) = (api.base(), dir.display());
+        let url = api.base();
+        let dir = dir.display();
         let message = format!("the node at {url} did not find the token in {dir}");
         let hint = "name one node with both --functions-api URL and --data-dir DIR";
         return Err(Failure::new(Exit::Unauthorised, message).hint(hint));

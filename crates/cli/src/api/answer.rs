@@ -58,7 +58,8 @@ impl Answer {
         if found == self.endpoint {
             return Ok(());
         }
-        let (found, needed) = (found.name(), self.endpoint.name());
+        let found = found.name();
+        let needed = self.endpoint.name();
         let message = format!("{base} is Hearth's {found}, but this request is for the {needed}");
         let mut failure = Failure::new(Exit::Failed, message).hint(self.endpoint.address_hint());
         failure.body = self.failure().body;

@@ -43,7 +43,8 @@ fn a_refused_connection_exits_69_and_says_which_url_and_what_to_try() {
 
 #[test]
 fn hint_for_a_url_without_a_port_has_the_default_port() {
-    let (refused, untrusted) = ("Connection refused", "invalid peer certificate");
+    let refused = "Connection refused";
+    let untrusted = "invalid peer certificate";
     for (endpoint, base, cause, expected) in [
         (Endpoint::Config, "https://a", refused, "port 443"),
         (Endpoint::Config, "https://a", refused, "https://a:4001/"),

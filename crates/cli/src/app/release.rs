@@ -136,7 +136,8 @@ async fn follow(
     mut release: ReleaseView,
     console: &mut Console<'_>,
 ) -> Result<ReleaseView, Failure> {
-    let (space, app) = (options.space.as_str(), name.as_str());
+    let space = options.space.as_str();
+    let app = name.as_str();
     let number = release.number.to_string();
     let path = [
         "v1",
@@ -154,7 +155,8 @@ async fn follow(
     };
     let api = Api::config(options)?;
     let began = Instant::now();
-    let (mut answered, mut shown) = (began, String::new());
+    let mut answered = began;
+    let mut shown = String::new();
     while release.status == ReleaseStatus::Checking {
         if let Some(step) = release.step.take().filter(|step| *step != shown) {
             writeln!(console.err, "release {number}: {step}")?;

@@ -68,7 +68,8 @@ impl Code {
     /// An invalid document lists none: the node says what is wrong with it.
     pub(super) fn of(document: &[u8]) -> Self {
         let Document { archives, records } = serde_json::from_slice(document).unwrap_or_default();
-        let (mut blobs, mut images) = (BTreeSet::new(), Vec::new());
+        let mut blobs = BTreeSet::new();
+        let mut images = Vec::new();
         let mut users = BTreeMap::<Digest, BTreeSet<Space>>::new();
         for (key, value) in records {
             if key.starts_with(StoredImage::PREFIX)
@@ -102,12 +103,14 @@ impl Code {
         let blob_file = |sha256: Digest| dir.join(format!("{sha256}.blob"));
         let mut errors = BTreeMap::new();
         for Listed { space, sha256 } in &self.archives {
-            let (file, sha256) = (zip_file(*sha256), sha256.to_string());
+            let file = zip_file(*sha256);
+            let sha256 = sha256.to_string();
             let path = ["v1", "spaces", space.as_str(), "archives", &sha256];
             download(api, &path, file, &mut errors).await?;
         }
         for (space, sha256) in &self.blobs {
-            let (file, sha256) = (blob_file(*sha256), sha256.to_string());
+            let file = blob_file(*sha256);
+            let sha256 = sha256.to_string();
             let path = blob_path(space.as_ref(), &sha256);
             download(api, &path, file, &mut errors).await?;
         }
@@ -125,7 +128,8 @@ impl Code {
         for image in &self.images {
             let mut blobs = image.blobs().into_iter();
             if let Some(why) = blobs.find_map(|blob| errors.get(&blob_file(blob.sha256))) {
-                let (digest, space) = (format_digest(image.sha256), owner(image.space.as_ref()));
+                let digest = format_digest(image.sha256);
+                let space = owner(image.space.as_ref());
                 missing.push(Missing {
                     message: format!("the export lacks image {digest} of space {space}: {why}"),
                     is_needed: self.is_used(image),
@@ -254,7 +258,8 @@ mod tests {
 
     #[test]
     fn blobs_of_images_are_exported_and_imported() {
-        let (config, layer) = ("1".repeat(64), "2".repeat(64));
+        let config = "1".repeat(64);
+        let layer = "2".repeat(64);
         let blob = |sha256: &str| json!({"sha256": sha256, "size": 4});
         let image = json!({"space": "team", "sha256": config, "config": blob(&config), "layers": [blob(&layer)]});
         let document = json!({"format": 1, "records": {"images/stored/team/1": image}}).to_string();
@@ -292,7 +297,9 @@ mod tests {
 
     #[test]
     fn export_goes_on_without_a_blob_and_fails_only_if_it_is_needed() {
-        let (config, layer, alias) = ("1".repeat(64), "2".repeat(64), "3".repeat(64));
+        let config = "1".repeat(64);
+        let layer = "2".repeat(64);
+        let alias = "3".repeat(64);
         let blob = |sha256: &str| json!({"sha256": sha256, "size": 4});
         let image = json!({"space": "team", "sha256": config, "config": blob(&config), "layers": [blob(&layer)], "aliases": [alias]});
         let function = |space: &str, sha256: &str| json!({"space": space, "provider": {"digest": format!("sha256:{sha256}")}});

@@ -146,7 +146,8 @@ async fn back_up(api: &Api, wait: Duration, console: &mut Console<'_>) -> Result
 
 fn describe_schedule(status: &BackupStatus) -> String {
     let every = humantime::format_duration(Duration::from_millis(status.every_ms));
-    let (destination, keep) = (&status.destination, status.keep);
+    let destination = &status.destination;
+    let keep = status.keep;
     format!("every {every} to {destination}, keeping {keep}")
 }
 
@@ -155,7 +156,9 @@ fn describe(status: &BackupStatus) -> String {
     if let (Some(at), Some(node), Some(location)) =
         (status.last_success_at, &status.node, &status.location)
     {
-        let (at, size, count) = (time(at), ByteSize(status.bytes), status.code_count);
+        let at = time(at);
+        let size = ByteSize(status.bytes);
+        let count = status.code_count;
         lines.push(format!("last backup: {at} by node {node}, {size}"));
         lines.push(format!("location:    {location}"));
         lines.push(format!("code files:  {count}"));

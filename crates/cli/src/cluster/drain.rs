@@ -54,7 +54,8 @@ pub(super) async fn run(
     args: &DrainArgs,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let (api, node) = (Api::config(options)?, &args.node);
+    let api = Api::config(options)?;
+    let node = &args.node;
     let drained = drain_and_wait(&api, node, args.force, args.wait, console).await?;
     if options.json {
         return Ok(console.json(&json!(drained).to_string())?);
@@ -74,7 +75,8 @@ pub(super) async fn undrain(
     args: &UndrainArgs,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let (api, node) = (Api::config(options)?, args.node.as_str());
+    let api = Api::config(options)?;
+    let node = args.node.as_str();
     let was_drained = delete_mark(&api, node).await?;
     if !was_drained {
         writeln!(console.err, "nothing changed: node {node} was not drained")?;
@@ -131,7 +133,8 @@ pub(crate) async fn drain_and_wait(
             "volume {volume} is down until the node is undrained, or `hearth volume move` takes it to another"
         )?;
     }
-    let (until, mut shown) = (Instant::now() + wait, String::new());
+    let until = Instant::now() + wait;
+    let mut shown = String::new();
     loop {
         let cluster: Cluster = api.get(&["v1", "cluster"]).await?.json()?;
         let Some(work) = waiting_for(&cluster, &requested)? else {
@@ -223,10 +226,8 @@ mod tests {
     fn refused_removal_undoes_only_its_own_drain() {
         let machine = |name: &str| json!({"name": name, "host": name, "role": "voter", "isUp": true, "isHealthy": true});
         let machines = json!({"node": "n1", "isEtcdShared": false, "isRotating": false, "machines": [machine("n1"), machine("n2")]});
-        let (machines, empty) = (
-            machines.to_string(),
-            cluster("drained", &json!({"revision": 9})),
-        );
+        let machines = machines.to_string();
+        let empty = cluster("drained", &json!({"revision": 9}));
         let refusal = r#"{"errors":[{"message":"no other node has the code"}]}"#;
         for (before, last_request) in [
             (
@@ -265,7 +266,8 @@ mod tests {
             let machine = |name: &str, is_healthy: bool| json!({"name": name, "host": "h", "role": "voter", "isUp": true, "isHealthy": is_healthy});
             let machines = [machine("n1", true), machine("n2", is_healthy)];
             let machines = json!({"node": "n1", "isEtcdShared": false, "isRotating": false, "machines": machines});
-            let (machines, nodes) = (machines.to_string(), cluster(state, &Value::Null));
+            let machines = machines.to_string();
+            let nodes = cluster(state, &Value::Null);
             let server = Server::new(&[("200 OK", &[], &machines), ("200 OK", &[], &nodes)]);
             let outcome = server.run("cluster machines");
             let rows = format!("n1    h     voter  healthy\nn2    h     voter  {expected}\n");

@@ -85,7 +85,8 @@ pub(super) async fn remove(
     args: &RemoveArgs,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let (api, node) = (Api::config(options)?, args.node.as_str());
+    let api = Api::config(options)?;
+    let node = args.node.as_str();
     let mut before: Machines = api.get(&PATH).await?.json()?;
     if before.is_rotating {
         before = wait_until(&api, |machines| !machines.is_rotating).await?;

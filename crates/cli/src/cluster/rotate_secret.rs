@@ -114,7 +114,8 @@ pub(super) async fn run(
         let (secrets, said) = match next(&secrets, begun.as_deref(), args.again, SystemTime::now())?
         {
             Step::Add => {
-                let (mut secrets, new) = (secrets, fresh());
+                let mut secrets = secrets;
+                let new = fresh();
                 note.write(&new)?;
                 secrets.push(new);
                 (secrets, "added a new secret; nodes decrypt with it")
@@ -219,10 +220,8 @@ fn next(
 }
 
 fn too_early(at: SystemTime, due: SystemTime) -> Failure {
-    let (at, due) = (
-        humantime::format_rfc3339_seconds(at),
-        humantime::format_rfc3339_seconds(due),
-    );
+    let at = humantime::format_rfc3339_seconds(at);
+    let due = humantime::format_rfc3339_seconds(due);
     let message = format!(
         "the cluster's secret was not replaced: it was created at {at}, less than an hour ago"
     );

@@ -16,7 +16,8 @@ fn result_is_escaped_only_on_a_terminal() {
     check_ok(&server.run("invoke f"), &format!("{FOREIGN}\n"));
     let shown = |line| run_against(&server.url, line, "", true).out;
     assert_eq!(shown("invoke f").trim(), ESCAPED);
-    let (json, yaml) = (shown("invoke f --json"), shown("invoke f -o yaml"));
+    let json = shown("invoke f --json");
+    let yaml = shown("invoke f -o yaml");
     assert!(json.is_ascii() && yaml.is_ascii(), "{json}{yaml}");
     assert_eq!(serde_json::from_str::<Value>(&json).unwrap(), answer);
 }

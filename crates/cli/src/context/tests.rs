@@ -72,7 +72,8 @@ fn requests(server: &Server) -> Vec<String> {
 #[test]
 fn selected_context_gives_address_and_space() {
     let home = Home::new();
-    let (staging, production) = (Server::new(&[FUNCTIONS]), Server::new(&[FUNCTIONS]));
+    let staging = Server::new(&[FUNCTIONS]);
+    let production = Server::new(&[FUNCTIONS]);
     home.add("staging", &staging.url, "--space team");
     home.add("production", &production.url, "");
     home.succeed("context use staging");
@@ -105,7 +106,8 @@ fn login_in_one_context_does_not_change_another() {
         )
     };
     let server = |token: &str| Server::new(&[("201 Created", &[], &issued(token)), FUNCTIONS]);
-    let (staging, production) = (server("first"), server("second"));
+    let staging = server("first");
+    let production = server("second");
     home.add("staging", &staging.url, "");
     home.add("production", &production.url, "");
     for (context, email) in [("staging", "a@b.c"), ("production", "d@e.f")] {

@@ -89,7 +89,8 @@ mod tests {
     fn due(server: &Server, seconds: u64) -> (Session, tempfile::TempDir) {
         install_provider();
         let dir = tempfile::tempdir().unwrap();
-        let (url, path) = (&server.url, dir.path().display());
+        let url = &server.url;
+        let path = dir.path().display();
         let line = format!("--functions-api {url} --credentials-file {path}/logins list");
         let options = parse(&line).unwrap().options.with_context(None);
         let login = login(&options, "a@b.c", "first", seconds);

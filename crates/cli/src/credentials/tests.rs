@@ -97,7 +97,8 @@ fn login_for_other_addresses_is_named_in_the_hint() {
     let server = Server::new(&[("201 Created", &[], GIVEN), EXECUTIONS, refusal]);
     let other = Server::new(&[refusal]);
     home.run(&server, "login a@b.c PASSWORD");
-    let (own, file) = (&server.url, home.file().display().to_string());
+    let own = &server.url;
+    let file = home.file().display().to_string();
     let expected = format!(
         "login of a@b.c was not used, because it is for other addresses; it needs both --api {own}/ and --functions-api {own}/"
     );

@@ -118,7 +118,8 @@ pub(super) fn print_summary(
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     let done = tally.outcomes.iter().filter(|is_done| **is_done).count();
-    let (gone, name) = (tally.outcomes.len() - done, what.name());
+    let gone = tally.outcomes.len() - done;
+    let name = what.name();
     console.text(&format!("{name}: {done}"))?;
     if gone > 0 {
         writeln!(console.err, "no longer there: {gone}")?;

@@ -82,7 +82,8 @@ pub(super) async fn run(
 
 impl SpaceLetters<'_> {
     async fn list(&mut self, options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {
-        let (mut letters, mut query) = (BTreeMap::new(), format!("limit={PAGE_LEN}"));
+        let mut letters = BTreeMap::new();
+        let mut query = format!("limit={PAGE_LEN}");
         loop {
             let found = self.search(&query).await?;
             let older = found.total.saturating_sub(found.dead_letters.len());
@@ -156,7 +157,8 @@ impl SpaceLetters<'_> {
         for ids in ids.chunks(PAGE_LEN) {
             self.change_matching(what, json!({ "ids": ids })).await?;
         }
-        let (space, unknown) = (self.space, ids.len().saturating_sub(self.changed));
+        let space = self.space;
+        let unknown = ids.len().saturating_sub(self.changed);
         let message = match (unknown, ids.as_slice()) {
             (0, _) => return Ok(()),
             (_, [id]) => format!("space {space} has no dead letter {id}"),

@@ -14,7 +14,8 @@ fn page(letters: &[&str], next: &str) -> String {
 
 #[test]
 fn dead_letters_are_listed_page_by_page() {
-    let (first, second) = (page(&[LETTER], "7"), page(&[], "null"));
+    let first = page(&[LETTER], "7");
+    let second = page(&[], "null");
     let server = Server::new(&[("200 OK", &[], &first), ("200 OK", &[], &second)]);
     let outcome = server.run("dead-letter list");
     let row = outcome.out.lines().nth(1).unwrap_or_default();
@@ -39,7 +40,8 @@ fn named_or_all_dead_letters_are_redriven_and_purged() {
     check_ok(&server.run("dead-letter redrive d1"), "redriven: 1\n");
     let line = "POST /v1/dead-letters/d1/redrive";
     assert_eq!(server.request().line, line);
-    let (first, second) = (page(&[LETTER; 2], "7"), page(&[LETTER], "null"));
+    let first = page(&[LETTER; 2], "7");
+    let second = page(&[LETTER], "null");
     let done = ("204 No Content", &[][..], "");
     let server = Server::new(&[("200 OK", &[], &first), ("200 OK", &[], &second), done]);
     check_ok(&server.run("dead-letter purge --all"), "purged: 3\n");
@@ -69,10 +71,8 @@ fn purge_by_id_names_the_space_of_the_dead_letter() {
 fn missing_dead_letter_fails_only_when_named() {
     let all = page(&[LETTER; 3], "null");
     let missing = r#"{"errors":[{"message":"node n1 has no dead letter d1"}]}"#;
-    let (done, gone) = (
-        ("204 No Content", &[][..], ""),
-        ("404 Not Found", &[][..], missing),
-    );
+    let done = ("204 No Content", &[][..], "");
+    let gone = ("404 Not Found", &[][..], missing);
     let server = Server::new(&[("200 OK", &[], &all), done, gone, done]);
     let outcome = server.run("dead-letter redrive --all");
     check_ok(&outcome, "redriven: 2\n");
@@ -122,7 +122,8 @@ async fn ctrl_c_stops_and_reports_the_count() {
     let tally = tally.await;
     let asked = server.requests().len();
     assert!(asked < 20, "{asked} were asked for");
-    let (mut out, mut err) = (Vec::new(), Vec::new());
+    let mut out = Vec::new();
+    let mut err = Vec::new();
     let mut console = Console {
         out: &mut out,
         err: &mut err,

@@ -73,7 +73,8 @@ pub(super) async fn run(
         return print_dry_run(found, TERMS.done, options, console);
     }
     if !args.yes && !found.is_empty() {
-        let (count, space) = (found.len(), &options.space);
+        let count = found.len();
+        let space = &options.space;
         let message = format!(
             "nothing was cancelled: the filter selects {count} in space {space}, whose work would be lost"
         );

@@ -144,7 +144,9 @@ impl Report {
         if self.refused.is_empty() || !self.fails_on_refusal {
             return Ok(());
         }
-        let (refused, count, done) = (self.refused.len(), self.count, self.terms.done);
+        let refused = self.refused.len();
+        let count = self.count;
+        let done = self.terms.done;
         let message = format!("{refused} of {count} could not be {done}");
         Err(Failure::new(Exit::Failed, message))
     }

@@ -79,7 +79,8 @@ impl FilterArgs {
             && found.is_empty()
         {
             // A misspelt name is not the same as nothing to do.
-            let (space, function) = (options.space.as_str(), function.as_str());
+            let space = options.space.as_str();
+            let function = function.as_str();
             let path = ["v1", "spaces", space, "functions", function];
             api.get(&path).await?;
         }

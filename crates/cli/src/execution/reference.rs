@@ -33,7 +33,8 @@ impl Reference {
             Self::Id(id) => return Ok(*id),
             Self::Name(function, key) => (function, key),
         };
-        let (space, name) = (&options.space, name_of_key(key));
+        let space = &options.space;
+        let name = name_of_key(key);
         let path = ["v1", "spaces", space.as_str(), "executions"];
         let query = format!("function={function}&name={name}");
         let answer = api.call(Call::get(&path).query(&query)).await?.accept()?;

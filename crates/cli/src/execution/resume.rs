@@ -89,7 +89,8 @@ pub(super) async fn run(
 
 /// How to go on after a workflow has failed; `None` for any other execution.
 pub(super) fn hint(execution: &Execution, options: &Options) -> Option<String> {
-    let (id, space) = (execution.id, space_option(options));
+    let id = execution.id;
+    let space = space_option(options);
     let is_settled = execution.workflow.as_ref().is_some_and(|it| !it.is_moving);
     (is_settled && FAILED.contains(&execution.status)).then(|| {
         format!(
@@ -132,9 +133,11 @@ async fn send(
     args: &ResumeArgs,
     id: ExecutionId,
 ) -> Result<Answer, Failure> {
-    let (space, id) = (options.space.as_str(), id.to_string());
+    let space = options.space.as_str();
+    let id = id.to_string();
     let path = ["v1", "spaces", space, "executions", &id, "resume"];
-    let (force, latest) = (args.force, args.latest);
+    let force = args.force;
+    let latest = args.latest;
     let body = serde_json::to_vec(&Resume { force, latest }).expect("options have a JSON form");
     api.call(Call::new(Method::POST, &path, Some(body))).await
 }

@@ -41,7 +41,8 @@ pub(super) async fn run(
     args: &RetryArgs,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let (mut ids, mut already_retried) = (args.named.clone(), 0);
+    let mut ids = args.named.clone();
+    let mut already_retried = 0;
     if ids.is_empty() {
         let mut found = args.filter.find(api, options, &FAILED, false).await?;
         let workflows = found.iter().filter(|it| it.workflow.is_some()).count();

@@ -40,7 +40,8 @@ fn an_invocation_is_queued_and_its_execution_named() {
 
 #[test]
 fn wait_polls_until_the_end_and_prints_the_result() {
-    let (running, succeeded) = (execution("running", ""), succeeded());
+    let running = execution("running", "");
+    let succeeded = succeeded();
     let server = Server::new(&[("200 OK", &[], &running), ("200 OK", &[], &succeeded)]);
     check_ok(&server.run(&format!("execution wait {ID}")), "six\n");
     let lines = server.requests().into_iter().map(|sent| sent.line);
@@ -58,7 +59,8 @@ fn wait_polls_until_the_end_and_prints_the_result() {
 
 #[test]
 fn wait_outlasts_an_outage_but_not_a_refusal() {
-    let (running, succeeded) = (execution("running", ""), succeeded());
+    let running = execution("running", "");
+    let succeeded = succeeded();
     for (status, code) in [("503 Service Unavailable", 0), ("404 Not Found", 1)] {
         let server = Server::new(&[
             ("200 OK", &[], &running),
@@ -93,7 +95,8 @@ fn executions_are_listed_page_by_page_up_to_the_limit() {
         let one = execution(status, "");
         format!(r#"{{"executions":[{one}],"next":{next}}}"#)
     };
-    let (first, last) = (page("queued", &format!("\"{ID}\"")), page("failed", "null"));
+    let first = page("queued", &format!("\"{ID}\""));
+    let last = page("failed", "null");
     let server = Server::new(&[("200 OK", &[], &first), ("200 OK", &[], &last)]);
     let outcome = server.run("execution list --function f --status failed --limit 3");
     let rows: Vec<_> = outcome.out.lines().skip(1).collect();

@@ -71,7 +71,8 @@ pub(super) async fn show(
     }
     console.text(&summary(&execution, &answer.json()?))?;
     if let Some(at_ms) = paused_at_ms(api, options, &execution).await {
-        let (function, space) = (&execution.function_id, space_option(options));
+        let function = &execution.function_id;
+        let space = space_option(options);
         let since = format_time(at_ms);
         console.text(&format!(
             "paused: its function is paused since {since}; it waits for `hearth function resume {function}{space}`"
@@ -128,7 +129,8 @@ async fn paused_at_ms(api: &Api, options: &Options, execution: &Execution) -> Op
     if !is_waiting {
         return None;
     }
-    let (space, function) = (options.space.as_str(), execution.function_id.as_str());
+    let space = options.space.as_str();
+    let function = execution.function_id.as_str();
     let path = ["v1", "spaces", space, "functions", function];
     let record: Value = api.get(&path).await.ok()?.json().ok()?;
     record["pausedAtMs"].as_u64()
@@ -140,7 +142,8 @@ async fn read_page(
     id: ExecutionId,
     query: &str,
 ) -> Result<Timeline, Failure> {
-    let (space, id) = (options.space.as_str(), id.to_string());
+    let space = options.space.as_str();
+    let id = id.to_string();
     let path = ["v1", "spaces", space, "executions", &id, "operations"];
     let answer = api.call(Call::get(&path).query(query)).await?;
     accept(answer)?.json()
@@ -155,7 +158,8 @@ pub(super) fn lacks_details(execution: &Execution) -> bool {
 fn summary(execution: &Execution, answered: &Answered) -> String {
     let workflow = execution.workflow.as_ref();
     let version = workflow.and_then(|it| it.version);
-    let (result, error) = (answered.result.as_ref(), execution.error.as_ref());
+    let result = answered.result.as_ref();
+    let error = execution.error.as_ref();
     let input = answered.payload.as_ref();
     let fields = [
         ("id", Some(execution.id.to_string())),
@@ -198,7 +202,8 @@ fn describe_move(workflow: &Workflow) -> Option<String> {
 
 /// A row for each operation, indented below its context, and one for each failed attempt.
 fn operations(timeline: &Timeline) -> String {
-    let (mut rows, mut depths) = (Vec::new(), HashMap::<&str, usize>::new());
+    let mut rows = Vec::new();
+    let mut depths = HashMap::<&str, usize>::new();
     let operations = timeline.operations.iter();
     for operation in operations.filter(|it| it.kind != OperationType::Execution) {
         let parent = operation.parent_id.as_deref().and_then(|id| depths.get(id));

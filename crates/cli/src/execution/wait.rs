@@ -47,7 +47,8 @@ pub(super) async fn run(
         options.warnings.print(console);
     }
     let give_up = args.within.map(|within| Instant::now() + within);
-    let (mut backoff, mut read_at) = (WAIT_BACKOFF, None::<Instant>);
+    let mut backoff = WAIT_BACKOFF;
+    let mut read_at = None::<Instant>;
     let id = args.execution.resolve(api, options).await?.to_string();
     let path = ["v1", "spaces", options.space.as_str(), "executions", &id];
     loop {

@@ -93,7 +93,8 @@ fn row(record: &Value) -> [String; 8] {
             record["provider"].to_string(),
         ];
     };
-    let (limits, scaling) = (function.limits(), function.scaling());
+    let limits = function.limits();
+    let scaling = function.scaling();
     let is_pooled = function.is_pooled();
     let has_instances = function.contract().is_some();
     let mark = if function.is_paused() {
@@ -149,7 +150,8 @@ fn runs(function: &Function) -> String {
         Provider::GcloudFunction(provider) => provider.url.clone(),
         Provider::AzureFunction(provider) => provider.url.clone(),
         Provider::OpenWhisk(provider) => {
-            let (host, action) = (&provider.api_host, &provider.action);
+            let host = &provider.api_host;
+            let action = &provider.action;
             format!("{host} {}/{action}", provider.namespace())
         }
     }

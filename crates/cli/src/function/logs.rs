@@ -214,7 +214,8 @@ pub(crate) fn time_ms(text: &str) -> Result<u64, String> {
 pub(crate) fn check_period(since_ms: Option<u64>, until_ms: Option<u64>) -> Result<(), Failure> {
     match since_ms.zip(until_ms) {
         Some((since_ms, until_ms)) if since_ms > until_ms => {
-            let (since, until) = (shown_time(since_ms), shown_time(until_ms));
+            let since = shown_time(since_ms);
+            let until = shown_time(until_ms);
             let message = format!("--since is {since}, expected a time before --until, {until}");
             Err(Failure::usage(message).hint("ages count back from now: --since 1h --until 1m"))
         }
@@ -472,7 +473,8 @@ fn shown(line: &str, with_function: bool) -> String {
     else {
         return line.to_owned();
     };
-    let (at, instance) = (shown_time(at_ms), short_id(&instance));
+    let at = shown_time(at_ms);
+    let instance = short_id(&instance);
     let prefix = match function_id.filter(|_| with_function) {
         Some(id) => format!("{at} {id} {node} {instance} {stream}: "),
         None => format!("{at} {node} {instance} {stream}: "),

@@ -47,7 +47,8 @@ pub(super) async fn run(
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     let QualifiedId { id, qualifier } = &args.function;
-    let (api, function) = (Api::config(options)?, super::one(options, id));
+    let api = Api::config(options)?;
+    let function = super::one(options, id);
     let mut path = function.to_vec();
     path.push("scaling");
     let answer = api.get(&path).await?;
@@ -96,7 +97,8 @@ async fn resolve(
     function: &[&str],
     qualifier: &Qualifier,
 ) -> Result<Vec<Option<Version>>, Failure> {
-    let (name, mut path) = (qualifier.to_string(), function.to_vec());
+    let name = qualifier.to_string();
+    let mut path = function.to_vec();
     match qualifier {
         Qualifier::Latest => Ok(vec![None]),
         Qualifier::Version(number) => {
@@ -117,7 +119,9 @@ async fn resolve(
 }
 
 fn summary(report: &FunctionScaling, is_worker: bool) -> String {
-    let (id, min, max) = (&report.function_id, report.min, report.max);
+    let id = &report.function_id;
+    let min = report.min;
+    let max = report.max;
     if is_worker {
         let copies = if min == 1 { "copy" } else { "copies" };
         return format!("{id}: a worker with {min} {copies}");

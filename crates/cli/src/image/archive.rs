@@ -56,7 +56,8 @@ pub(super) fn read(archive: &File) -> io::Result<Vec<Part>> {
         let entry = entry?;
         if entry.header().entry_type().is_file() {
             let name = entry.path()?.to_string_lossy().into_owned();
-            let (offset, size) = (entry.raw_file_position(), entry.size());
+            let offset = entry.raw_file_position();
+            let size = entry.size();
             places.insert(name, Place { offset, size });
         }
     }

@@ -56,7 +56,8 @@ impl Progress {
         mut work: impl Future<Output = Result<T, Failure>> + Unpin,
         err: &mut (dyn Write + Send),
     ) -> Result<T, Failure> {
-        let (began, mut pause) = (Instant::now(), PAUSE_MIN);
+        let began = Instant::now();
+        let mut pause = PAUSE_MIN;
         loop {
             if let Ok(result) = timeout(pause, &mut work).await {
                 self.bar.finish_and_clear();
@@ -74,7 +75,8 @@ impl Progress {
         let Some(total) = self.bar.length() else {
             return line;
         };
-        let (done, total) = (ByteSize(self.bar.position()), ByteSize(total));
+        let done = ByteSize(self.bar.position());
+        let total = ByteSize(total);
         format!("{line}: {done} of {total}")
     }
 }

@@ -54,7 +54,8 @@ pub(crate) async fn send(
     };
     let archive = File::open(file).map_err(unreadable)?;
     let parts = archive::read(&archive).map_err(unreadable)?;
-    let (api, space) = (Api::config(options)?, &options.space);
+    let api = Api::config(options)?;
+    let space = &options.space;
 
     let digests: Vec<Digest> = parts.iter().map(|part| part.sha256).collect();
     let body = json!({ "blobs": digests }).to_string().into_bytes();
@@ -78,7 +79,8 @@ pub(crate) async fn send(
     let lacked = parts.iter().filter(|part| blobs.contains(&part.sha256));
     let missing: Vec<Part> = lacked.copied().collect();
     let layers = missing.iter().filter(|part| part.sha256 != digests[0]);
-    let (sent, all) = (layers.count(), parts.len() - 1);
+    let sent = layers.count();
+    let all = parts.len() - 1;
     let saved_bytes: u64 = missing.iter().map(Part::size).sum();
     if sent > 0 {
         let size = ByteSize(saved_bytes);
@@ -102,10 +104,8 @@ pub(crate) async fn send(
     progress.track(uploading, console.err).await?;
 
     let body = json!({"digest": format_digest(digests[0]), "keep": false});
-    let (path, query) = (
-        ["v1", "spaces", space.as_str(), "images"],
-        name_query(image),
-    );
+    let path = ["v1", "spaces", space.as_str(), "images"];
+    let query = name_query(image);
     let call = Call::new(Method::PUT, &path, Some(body.to_string().into_bytes()));
     let call = call.query(&query).timeout(BLOB_TIMEOUT);
     let progress = Progress::new("waiting for the cluster to store the image");
@@ -127,7 +127,8 @@ async fn extract_all(
     bar: ProgressBar,
 ) -> io::Result<(Vec<(Digest, File)>, u64)> {
     let task = tokio::task::spawn_blocking(move || {
-        let (mut files, mut bytes) = (Vec::new(), 0_u64);
+        let mut files = Vec::new();
+        let mut bytes = 0_u64;
         for part in parts {
             let content = part.extract(&archive, &bar)?;
             bytes += content.metadata()?.len();

@@ -70,7 +70,8 @@ pub(super) async fn delete(
     args: &DeleteArgs,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let (path, query) = (path(options, args.imported)?, name_query(&args.image));
+    let path = path(options, args.imported)?;
+    let query = name_query(&args.image);
     let call = Call::delete(&path).query(&query);
     let answer = Api::config(options)?.call(call).await?;
     if [StatusCode::NOT_FOUND, StatusCode::BAD_REQUEST].contains(&answer.status) {

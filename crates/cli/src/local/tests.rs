@@ -76,7 +76,8 @@ impl Machine {
 
 #[test]
 fn managed_node_needs_no_options_and_its_token_goes_nowhere_else() {
-    let (machine, authority) = (Machine::new(), Authority::new("cluster"));
+    let machine = Machine::new();
+    let authority = Authority::new("cluster");
     let node = FakeNode::start(Some(&authority.issue("127.0.0.1", None)));
     node.respond("/api/v1/admin/recover", serde_json::json!({"message": "m"}));
     machine.write("node-id", "");
@@ -116,7 +117,8 @@ fn refusal_names_the_login_and_the_admin_token_of_the_machine() {
         ("200 OK", &[], r#"{"executions":[]}"#),
         ("403 Forbidden", &[], r#"{"error":"needs an admin"}"#),
     ]);
-    let (url, file) = (&node.url, machine.write("token", "local"));
+    let url = &node.url;
+    let file = machine.write("token", "local");
     let with_token = format!("--token-file {}", file.display());
     let addresses = serde_json::json!({"api": url, "functionsApi": url, "eventsApi": url});
     let local = LocalNode {
@@ -149,7 +151,8 @@ fn refusal_names_the_login_and_the_admin_token_of_the_machine() {
 
 #[test]
 fn node_without_authority_must_present_the_certificate_of_its_settings() {
-    let (machine, authority) = (Machine::new(), Authority::new("company"));
+    let machine = Machine::new();
+    let authority = Authority::new("company");
     let identity = authority.issue("node.example", None);
     let node = FakeNode::start(Some(&identity));
     let local = LocalNode {
@@ -164,7 +167,8 @@ fn node_without_authority_must_present_the_certificate_of_its_settings() {
 
 #[test]
 fn development_node_at_the_default_address_goes_before_a_service() {
-    let (machine, service) = (Machine::new(), FakeNode::start(None));
+    let machine = Machine::new();
+    let service = FakeNode::start(None);
     let local = LocalNode {
         overrides_default: false,
         ..machine.settings_of(&service)
@@ -191,7 +195,8 @@ fn unreadable_settings_of_a_node_with_tls_are_named() {
 
 #[test]
 fn selected_managed_node_goes_before_the_current_context_only() {
-    let (machine, node) = (Machine::new(), FakeNode::start(None));
+    let machine = Machine::new();
+    let node = FakeNode::start(None);
     let _remote = machine.start_context();
     let service = machine.settings_of(&node);
     let selected = LocalNode {

@@ -83,7 +83,8 @@ impl Application {
         values.remove("environments");
         let mut selected = None;
         for (name, changes) in &environments {
-            let (mut values, locator) = (values.clone(), locator.in_environment(name));
+            let mut values = values.clone();
+            let locator = locator.in_environment(name);
             if changes.contains_key("environments") {
                 return Err(locator.wrong("environments: an environment cannot have its own"));
             }

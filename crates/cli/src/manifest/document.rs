@@ -89,7 +89,8 @@ impl Locator {
         values: Map<String, Value>,
     ) -> Result<T, Failure> {
         serde_path_to_error::deserialize(Value::Object(values)).map_err(|error| {
-            let (path, why) = (error.path().to_string(), error.inner().to_string());
+            let path = error.path().to_string();
+            let why = error.inner().to_string();
             // serde quotes the unknown name, and then the known ones.
             let quoted: Vec<_> = why.split('`').skip(1).step_by(2).collect();
             self.wrong(&match quoted.split_first() {
@@ -176,8 +177,8 @@ impl Locator {
             DeValue::Array(items) => {
                 let mut values = Vec::new();
                 for (index, item) in items.iter().enumerate() {
-                    let (path, line) =
-                        (format!("{path}[{index}]"), line_at(text, item.span().start));
+                    let path = format!("{path}[{index}]");
+                    let line = line_at(text, item.span().start);
                     values.push(self.read_value(text, &path, line, item.get_ref())?);
                 }
                 Ok(Value::Array(values))

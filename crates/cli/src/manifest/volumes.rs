@@ -34,7 +34,8 @@ impl Manifest {
         {
             return None;
         }
-        let (id, path) = (&self.id, path.display());
+        let id = &self.id;
+        let path = path.display();
         let condition = if self.application.is_some() {
             ""
         } else {
@@ -48,7 +49,8 @@ impl Manifest {
 
     /// Says which of its fields have no effect without a container, if any.
     pub(crate) fn lacking_as_process(&self) -> Option<String> {
-        let (id, file) = (&self.id, &self.file);
+        let id = &self.id;
+        let file = &self.file;
         let volumes = file.volumes.iter();
         let mut lacking: Vec<_> = volumes
             .map(|(name, it)| format!("has no volume {name} at {}", it.path))
@@ -64,7 +66,8 @@ impl Manifest {
     }
 
     pub(super) fn add_volume_fields(&self, record: &mut Map<String, Value>, runs: Runs<'_>) {
-        let (volumes, needs) = (&self.file.volumes, &self.file.needs);
+        let volumes = &self.file.volumes;
+        let needs = &self.file.needs;
         if matches!(runs, Runs::Image(_)) {
             record.extend((!volumes.is_empty()).then(|| ("volumes".to_owned(), json!(volumes))));
             record.extend((!needs.is_empty()).then(|| ("needs".to_owned(), json!(needs))));

@@ -46,7 +46,8 @@ pub(super) trait Endpoint {
     /// Reads all pages of a list. That of a missing resource is empty.
     async fn list(&self, path: &str, member: &str) -> Result<Vec<Value>, Failure> {
         let separator = if path.contains('?') { '&' } else { '?' };
-        let (mut all, mut page) = (Vec::new(), self.get(path).await?.unwrap_or_default());
+        let mut all = Vec::new();
+        let mut page = self.get(path).await?.unwrap_or_default();
         for _ in 0..PAGES_MAX {
             all.extend_from_slice(items(&page[member]));
             let marker = encode(text(&page["NextMarker"]));
@@ -178,7 +179,8 @@ fn parse(answer: &Answer) -> Result<Value, Failure> {
         StatusCode::NO_CONTENT => Ok(Value::Null),
         status if status.is_success() => answer.json(),
         _ => {
-            let (failure, body) = (answer.failure(), answer.json::<Value>().unwrap_or_default());
+            let failure = answer.failure();
+            let body = answer.json::<Value>().unwrap_or_default();
             match body["message"]
                 .as_str()
                 .or_else(|| body["Message"].as_str())

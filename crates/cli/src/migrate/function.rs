@@ -135,10 +135,8 @@ impl Migration<'_> {
         alias: &Value,
         numbers: &VersionNumbers,
     ) -> Result<(), Failure> {
-        let (name, version) = (
-            text(&alias["Name"]),
-            numbers.translate(text(&alias["FunctionVersion"]))?,
-        );
+        let name = text(&alias["Name"]);
+        let version = numbers.translate(text(&alias["FunctionVersion"]))?;
         let mut translated = BTreeMap::new();
         for (number, weight) in weights(alias) {
             translated.insert(numbers.translate(number)?, weight);

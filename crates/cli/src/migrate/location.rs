@@ -26,7 +26,8 @@ impl<'a> Location<'a> {
         if let Some(url) = present(&code["Location"]) {
             return Ok(Self::Url(url));
         }
-        let (error, object) = (&code["Error"], &code["ResolvedS3Object"]);
+        let error = &code["Error"];
+        let object = &code["ResolvedS3Object"];
         if !super::is_empty(error) {
             return Err(failed(format!(
                 "Lambda cannot read its code: {}: {}",

@@ -48,7 +48,8 @@ impl Migration<'_> {
             members["Cors"] = pick(&config["Cors"], &cors);
             members
         };
-        let (wanted, present) = (comparable(&source), self.target.get(&path).await?);
+        let wanted = comparable(&source);
+        let present = self.target.get(&path).await?;
         let action = Action::to_reach(&wanted, present.as_ref().map(comparable).as_ref());
         let config = match action {
             Action::Create => self.target.write(Method::POST, &path, &wanted).await?,
@@ -122,7 +123,8 @@ impl Migration<'_> {
         if tags.is_empty() {
             return Ok(());
         }
-        let (path, wanted) = (format!("/2017-03-31/tags/{name}"), Value::Object(tags));
+        let path = format!("/2017-03-31/tags/{name}");
+        let wanted = Value::Object(tags);
         let present = self.target.get(&path).await?.unwrap_or_default();
         let action = Action::to_reach(
             &wanted,

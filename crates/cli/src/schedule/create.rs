@@ -96,7 +96,8 @@ pub(super) async fn run(
     ScheduleRecord::parse(options.space.as_str(), None, &body)
         .map_err(|error| Failure::usage(error.to_string()))?;
     let id = args.id.as_str();
-    let (all, one) = (super::all(options), super::one(options, id));
+    let all = super::all(options);
+    let one = super::one(options, id);
     options
         .warnings
         .add_repeated_keys("--metadata", &args.metadata);

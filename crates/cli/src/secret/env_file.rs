@@ -9,7 +9,9 @@ type Entry = (SecretName, String);
 /// Returns the values by name, or the line and the reason of the first mistake.
 pub(super) fn parse(text: &str) -> Result<BTreeMap<SecretName, String>, (usize, String)> {
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
-    let (mut values, mut rest, mut number) = (BTreeMap::new(), text.as_str(), 1);
+    let mut values = BTreeMap::new();
+    let mut rest = text.as_str();
+    let mut number = 1;
     while !rest.is_empty() {
         let (entry, after) = entry(rest).map_err(|why| (number, why))?;
         if let Some((name, value)) = entry {
@@ -84,7 +86,8 @@ fn entry(text: &str) -> Result<(Option<Entry>, &str), String> {
 
 /// Reads up to the closing quote, and skips the rest of its line.
 fn quoted(text: &str, quote: char) -> Result<(String, &str), &'static str> {
-    let (mut value, mut characters) = (String::new(), text.chars());
+    let mut value = String::new();
+    let mut characters = text.chars();
     while let Some(character) = characters.next() {
         match character {
             _ if character == quote => {

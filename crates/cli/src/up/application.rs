@@ -157,7 +157,8 @@ impl Deploy<'_> {
         console: &mut Console<'_>,
     ) -> Result<ReleasePlan, Failure> {
         let body = serde_json::to_vec(spec).expect("its maps have texts as keys");
-        let (name, began) = (&self.application.name, Instant::now());
+        let name = &self.application.name;
+        let began = Instant::now();
         let mut is_announced = false;
         loop {
             let posted = release::post(self.options, name, "releases", query, body.clone()).await;
@@ -197,7 +198,8 @@ impl Deploy<'_> {
 
     async fn build_images(&self, console: &mut Console<'_>) -> Result<Images, Failure> {
         let platform = capabilities::read(self.options).await?.platform;
-        let (functions, args) = (&self.application.functions, self.args);
+        let functions = &self.application.functions;
+        let args = self.args;
         build::images(
             functions,
             &args.source,
@@ -215,7 +217,8 @@ impl Deploy<'_> {
         mut unsent: Images,
         console: &mut Console<'_>,
     ) -> Result<ReleasePlan, Failure> {
-        let (options, args) = (self.options, self.args);
+        let options = self.options;
+        let args = self.args;
         if !unsent.is_empty() {
             // The first dry run took all images for unchanged. New ones can make the release too large.
             self.post(spec, Some(DRY_RUN), console).await?;
@@ -265,7 +268,8 @@ impl Deploy<'_> {
             let scheme = events.scheme();
             let port = events.port_or_known_default().unwrap_or_default();
             for (id, name) in names.iter().filter(|(_, name)| is_local(name)) {
-                let (host, prefix) = (name.host(), name.prefix());
+                let host = name.host();
+                let prefix = name.prefix();
                 console.text(&format!("{id}: {scheme}://{host}:{port}{prefix}"))?;
             }
             return Ok(());
@@ -273,7 +277,8 @@ impl Deploy<'_> {
         if names.is_empty() {
             return Ok(());
         }
-        let (domains, certificates) = (self.list("domains").await, self.list("certificates").await);
+        let domains = self.list("domains").await;
+        let certificates = self.list("certificates").await;
         for (id, name) in names {
             let domain = domains.iter().find(|it| it["name"] == name.as_str());
             let urls = domain.and_then(|domain| domain["urls"].as_array());

@@ -154,7 +154,8 @@ impl Candidate<'_> {
         }
         let answer = answer.accept()?;
         if answer.json::<Value>()?["metadata"][CANDIDATE_OF] != self.target.as_str() {
-            let (id, target) = (&self.id, self.target);
+            let id = &self.id;
+            let target = self.target;
             let message = format!(
                 "`hearth up` tries the new version of {target} as function {id}, but another function has this ID"
             );
@@ -175,7 +176,9 @@ impl Candidate<'_> {
             return false;
         };
         self.delete_revision(revision).await.unwrap_or_else(|failure| {
-            let (id, target, reason) = (&self.id, self.target, failure.message);
+            let id = &self.id;
+            let target = self.target;
+            let reason = failure.message;
             // If the stream is broken, nobody can read the message.
             let _ = writeln!(
                 console.err,
@@ -212,7 +215,8 @@ impl Candidate<'_> {
 
     /// The failure with the ID that the user knows.
     fn renamed(&self, mut failure: Failure) -> Failure {
-        let (id, target) = (self.id.as_str(), self.target.as_str());
+        let id = self.id.as_str();
+        let target = self.target.as_str();
         failure.message = failure.message.replace(id, target);
         failure.body = failure.body.map(|body| body.replace(id, target));
         failure

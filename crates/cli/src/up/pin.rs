@@ -39,7 +39,8 @@ pub(super) async fn publish(
     revision: &HeaderValue,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let (api, space) = (Api::config(options)?, options.space.as_str());
+    let api = Api::config(options)?;
+    let space = options.space.as_str();
     let path = ["v1", "spaces", space, "functions", id.as_str(), "versions"];
     let body = json!({ "description": DESCRIPTION }).to_string();
     let call = Call::new(Method::POST, &path, Some(body.into())).header("if-match", revision);

@@ -106,7 +106,8 @@ async fn get(
     path: &str,
     status_below: u16,
 ) -> Result<(Answer, Option<Result<String, String>>), Failure> {
-    let (space, function) = (options.space.as_str(), id.as_str());
+    let space = options.space.as_str();
+    let function = id.as_str();
     let route = ["v1", "spaces", space, "functions", function, "check"];
     let body = CheckFunction {
         path: path.to_owned(),

@@ -46,7 +46,8 @@ pub(super) async fn observe(
     goes_on: bool,
 ) -> Result<(Answer, Progress), Failure> {
     let api = Api::config(options)?;
-    let (began, mut pauses) = (Instant::now(), PAUSES);
+    let began = Instant::now();
+    let mut pauses = PAUSES;
     loop {
         // In this order, the execution has the outcome of each invocation that has ended in the timeline.
         let timeline = timeline::read(&api, options, id).await?;
@@ -80,7 +81,8 @@ pub(super) fn print(
     if !options.json {
         execution::print_result(answer, console)?;
     }
-    let (id, space) = (execution.id, space_option(options));
+    let id = execution.id;
+    let space = space_option(options);
     let function = execution.function_id.as_str();
     let function = function.strip_suffix(candidate::SUFFIX).unwrap_or(function);
     let status = execution::shown_status(&execution);
@@ -119,8 +121,8 @@ fn classify(execution: &Execution, timeline: &Timeline, elapsed: Duration) -> Op
     if let Some(why) = retried {
         return Some(Progress::Failed(why));
     }
-    let (mut invocations, mut operations) =
-        (timeline.invocations.iter(), timeline.operations.iter());
+    let mut invocations = timeline.invocations.iter();
+    let mut operations = timeline.operations.iter();
     let has_answered = invocations.any(|it| it.ended_at_ms.is_some() && it.error.is_none());
     let has_checkpoint = operations.any(|it| it.kind != OperationType::Execution);
     if has_answered || (has_checkpoint && elapsed >= RUNS_FOR) {

@@ -29,10 +29,8 @@ pub(super) async fn volumes(
     all: bool,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let (all, of_space) = (
-        all && options.explicit_space().is_none(),
-        ["v1", "spaces", options.space.as_str(), "volumes"],
-    );
+    let all = all && options.explicit_space().is_none();
+    let of_space = ["v1", "spaces", options.space.as_str(), "volumes"];
     let answer = Api::config(options)?
         .get(if all { &ALL } else { &of_space })
         .await?;

@@ -34,24 +34,23 @@ pub(super) async fn run(
     body: Option<Value>,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let (api, path) = (
-        Api::config(options)?,
-        [
-            "v1",
-            "spaces",
-            space.as_str(),
-            "volumes",
-            name.as_str(),
-            action,
-        ],
-    );
+    let api = Api::config(options)?;
+    let path = [
+        "v1",
+        "spaces",
+        space.as_str(),
+        "volumes",
+        name.as_str(),
+        action,
+    ];
     let call = Call::new(
         Method::POST,
         &path,
         body.map(|body| body.to_string().into_bytes()),
     );
     let mut operation: VolumeOperation = api.call(call).await?.accept()?.json()?;
-    let (mut progress, mut answered_at) = (Progress::default(), Instant::now());
+    let mut progress = Progress::default();
+    let mut answered_at = Instant::now();
     while !operation.has_ended {
         progress.show(&operation, console)?;
         sleep(POLL_INTERVAL).await;
@@ -98,7 +97,9 @@ pub(crate) async fn wait_for_backups(
 ) -> Result<(), Failure> {
     let mut progress = Progress::default();
     loop {
-        let (volumes, mut failures, mut is_waiting) = (of_cluster(api).await?, Vec::new(), false);
+        let volumes = of_cluster(api).await?;
+        let mut failures = Vec::new();
+        let mut is_waiting = false;
         for volume in &volumes {
             let why = match (volume.state, &volume.backup_error) {
                 (VolumeState::New, _) => continue,

@@ -5,11 +5,9 @@ fn a_restart_keeps_the_id_and_grows_the_generation() {
     let directory = tempfile::tempdir().unwrap();
     let data_dir = directory.path().join("made/on/demand");
     let first = Identity::load(&data_dir).unwrap();
-    let (id, generation, fingerprint) = (
-        first.node_id().clone(),
-        first.generation(),
-        first.fingerprint(),
-    );
+    let id = first.node_id().clone();
+    let generation = first.generation();
+    let fingerprint = first.fingerprint();
     drop(first);
     let second = Identity::load(&data_dir).unwrap();
     assert_eq!(*second.node_id(), id);

@@ -117,7 +117,8 @@ impl Discovery {
     }
 
     async fn follow_store(&self) {
-        let (mut absences, mut log) = (Absences::default(), FailureLog::default());
+        let mut absences = Absences::default();
+        let mut log = FailureLog::default();
         let mut failures = 0_u32;
         loop {
             let epoch = self.history.epoch();
@@ -178,7 +179,8 @@ impl Discovery {
 
     /// Keeps the addresses of the members in the file. A node that has lost all its peers keeps the last ones.
     async fn remember_peers(&self, mut saved: BTreeSet<SocketAddr>) {
-        let (mut changes, mut log) = (self.members.clone(), FailureLog::default());
+        let mut changes = self.members.clone();
+        let mut log = FailureLog::default();
         loop {
             let members = Arc::clone(&changes.borrow_and_update());
             if !is_alone(&members) {
@@ -215,7 +217,8 @@ impl Discovery {
     }
 
     async fn write_file(&self, addresses: &BTreeSet<SocketAddr>) -> io::Result<()> {
-        let (file, json) = (self.file.clone(), serde_json::to_vec(addresses)?);
+        let file = self.file.clone();
+        let json = serde_json::to_vec(addresses)?;
         let write = move || support::files::replace(&file, json);
         tokio::task::spawn_blocking(write)
             .await

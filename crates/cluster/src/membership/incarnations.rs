@@ -47,9 +47,11 @@ impl KnownIncarnations {
 
     /// Takes over what chitchat knows; returns whether the members may have changed.
     pub(super) fn update(&mut self, chitchat: &Chitchat, reading: Reading) -> bool {
-        let (own, states) = (chitchat.self_chitchat_id(), chitchat.node_states());
+        let own = chitchat.self_chitchat_id();
+        let states = chitchat.node_states();
         let live: HashSet<&ChitchatId> = chitchat.live_nodes().collect();
-        let (mut is_changed, mut peers) = (false, 0);
+        let mut is_changed = false;
+        let mut peers = 0;
         for (id, state) in states {
             if id.node_id == own.node_id {
                 self.warn_of_duplicate_id(id, live.contains(id), own);

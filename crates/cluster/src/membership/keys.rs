@@ -194,9 +194,15 @@ pub(super) fn write(
 pub(super) fn read<'a>(
     pairs: impl IntoIterator<Item = (&'a str, &'a str)>,
 ) -> Option<(LocalState, Fingerprint)> {
-    let (mut about, mut addresses, mut status, mut load) = (None, None, None, None);
-    let (mut hints, mut images) = (Vec::new(), Vec::new());
-    let (mut frozen, mut failing, mut work) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+    let mut about = None;
+    let mut addresses = None;
+    let mut status = None;
+    let mut load = None;
+    let mut hints = Vec::new();
+    let mut images = Vec::new();
+    let mut frozen = BTreeMap::new();
+    let mut failing = BTreeMap::new();
+    let mut work = BTreeMap::new();
     for (key, value) in pairs {
         if let Some(instance_key) = key.strip_prefix(HINT) {
             if hints.len() < READ_MAX {
@@ -238,7 +244,8 @@ pub(super) fn read<'a>(
     }
     let (about, fingerprint) = about?;
     let addresses = addresses?;
-    let (status, load) = (status.unwrap_or_default(), load.unwrap_or_default());
+    let status = status.unwrap_or_default();
+    let load = load.unwrap_or_default();
     let (total_millis, asked_millis, pressure_percent, is_saturated) = load.cpu;
     let state = LocalState {
         name: about.name,

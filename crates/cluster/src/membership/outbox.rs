@@ -57,7 +57,9 @@ impl Outbox {
         if is_paused || self.waiting.is_empty() {
             return Vec::new();
         }
-        let (mut changes, mut bytes, mut list_bytes) = (Vec::new(), HEAD_BYTES, 0);
+        let mut changes = Vec::new();
+        let mut bytes = HEAD_BYTES;
+        let mut list_bytes = 0;
         for key in self.waiting_in_turn(entries) {
             let value = entries.get(&key).cloned();
             let size = compressed_bytes(&key, value.as_deref());

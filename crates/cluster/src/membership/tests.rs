@@ -295,7 +295,8 @@ async fn the_secret_is_replaced_and_no_node_is_lost() {
         secret: NEW,
         ..Start::new("n4", &[&one])
     };
-    let (late, stranger) = (late.run().await, Start::new("n5", &[&one]).run().await);
+    let late = late.run().await;
+    let stranger = Start::new("n5", &[&one]).run().await;
     three.sees_alive(&late).await;
     assert!(stranger.membership.members().borrow().is_empty());
 }
@@ -376,7 +377,8 @@ async fn a_replayed_datagram_is_dropped_and_counted() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restart_replaces_the_former_incarnation() {
     let (one, two, three) = three().await;
-    let (id, generation) = (two.id().clone(), two.identity.generation());
+    let id = two.id().clone();
+    let generation = two.identity.generation();
     let data_dir = two.die().await;
     let two = Start {
         data_dir,

@@ -104,7 +104,8 @@ mod tests {
 
     #[test]
     fn only_exchanges_with_live_peers_are_throttled() {
-        let (live, mut dead) = (member("live", &[]), member("dead", &[]));
+        let live = member("live", &[]);
+        let mut dead = member("dead", &[]);
         dead.is_alive = false;
         dead.peer.address.set_port(2);
         let seed = SocketAddr::from(([127, 0, 0, 1], 3));

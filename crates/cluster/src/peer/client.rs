@@ -82,7 +82,9 @@ impl HttpPeerClient {
             settings.idle_connections_max,
             settings.connect_timeout,
         );
-        let (pool, tasks, stop) = (Arc::new(pool), TaskTracker::new(), CancellationToken::new());
+        let pool = Arc::new(pool);
+        let tasks = TaskTracker::new();
+        let stop = CancellationToken::new();
         let watcher = MemberWatcher {
             pool: Arc::clone(&pool),
             members,

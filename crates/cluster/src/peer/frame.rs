@@ -176,7 +176,8 @@ pub(super) fn invoke_request(head: &InvokeHead, payload: Bytes) -> PeerRequest {
 
 /// Builds the beginning of a streamed request: its HTTP head, and the chunk with the head of the invocation.
 pub(super) fn stream_request(head: &InvokeHead) -> Vec<u8> {
-    let (line, message) = (Operation::Stream.line(), protocol::peer::encode(head, &[]));
+    let line = Operation::Stream.line();
+    let message = protocol::peer::encode(head, &[]);
     let start = format!(
         "{line} HTTP/1.1\r\nhost: {TLS_NAME}\r\nte: trailers\r\ntransfer-encoding: chunked\r\n\r\n{:X}\r\n",
         message.len()

@@ -89,7 +89,8 @@ impl Upstream {
                 finish(&worker)
             }
             Self::Peer(mut peer, gone) => {
-                let (copying, gone) = (pin!(copy(client, &mut *peer)), pin!(gone.cancelled()));
+                let copying = pin!(copy(client, &mut *peer));
+                let gone = pin!(gone.cancelled());
                 match select(copying, WhenWoken::new(gone)).await {
                     Either::Left((ended, _)) => ended,
                     Either::Right(_) => Err(io::ErrorKind::HostUnreachable.into()),

@@ -83,7 +83,8 @@ impl Files {
                 EntryType::Symlink => Member::Link(normalize(&name.with_file_name(target))),
                 EntryType::Link => Member::Link(normalize(&target)),
                 EntryType::Regular => {
-                    let (offset, len) = (contents.stream_position()?, entry.size());
+                    let offset = contents.stream_position()?;
+                    let len = entry.size();
                     let mut content = HashingReader::new(entry);
                     if blob::copy(&mut content, &contents, budget)? < len {
                         return Err(Error::unreadable(format!("it ends within {name:?}")));

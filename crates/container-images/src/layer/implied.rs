@@ -81,7 +81,8 @@ fn find_corrections(
 
 /// The directories with this name, down to the first file, link or whiteout in their place.
 fn copies_of(parents: &[PathBuf], name: &OsStr) -> io::Result<(Vec<PathBuf>, Vec<Metadata>)> {
-    let (mut paths, mut copies) = (Vec::new(), Vec::new());
+    let mut paths = Vec::new();
+    let mut copies = Vec::new();
     for path in parents.iter().map(|parent| parent.join(name)) {
         match fs::symlink_metadata(&path) {
             Ok(metadata) if metadata.is_dir() => {

@@ -29,7 +29,8 @@ pub(crate) fn shift(layer: &Path, shifted: &Path, map: OwnerMap) -> io::Result<(
     while let Some((source, target)) = pending.pop() {
         for entry in fs::read_dir(&source)? {
             let entry = entry?;
-            let (source, target) = (entry.path(), target.join(entry.file_name()));
+            let source = entry.path();
+            let target = target.join(entry.file_name());
             let metadata = entry.metadata()?;
             if metadata.is_dir() {
                 fs::create_dir(&target)?;

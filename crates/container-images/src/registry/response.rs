@@ -36,7 +36,8 @@ pub(super) fn is_temporary(response: &Response) -> bool {
 
 /// Quotes no body but a registry's own errors: a user chooses the host, and must not read other services through the node.
 pub(super) async fn failure(response: Response) -> RequestError {
-    let (status, is_temporary) = (response.status(), is_temporary(&response));
+    let status = response.status();
+    let is_temporary = is_temporary(&response);
     if status == 401 {
         return RequestError::Unauthorized;
     }

@@ -62,7 +62,9 @@ impl Store {
             Some(bytes) => bytes,
             None => {
                 let blob = blob.await.map_err(|error| error.in_layer(&diff_id))?;
-                let (store, diff_id, budget) = (self.clone(), diff_id.clone(), budget.clone());
+                let store = self.clone();
+                let diff_id = diff_id.clone();
+                let budget = budget.clone();
                 blocking(move || {
                     let unpacked = store.unpack(blob, &diff_id, &budget);
                     Ok(*size.insert(unpacked.map_err(|error| error.in_layer(&diff_id))?))
@@ -141,7 +143,8 @@ impl Store {
         };
         let now = SystemTime::now();
         insert(&mut index, images, last_use, now);
-        let (what, bytes_max) = ("the imported images together", self.0.bytes_max);
+        let what = "the imported images together";
+        let bytes_max = self.0.bytes_max;
         let has_tags = images.iter().any(|image| !image.tags.is_empty());
         if has_tags && index.bytes(|id| index.is_tagged(id)) > bytes_max {
             return Err(Error::TooLarge { what, bytes_max });

@@ -71,13 +71,15 @@ impl Store {
         archive: Archive,
         origin: Origin<'_>,
     ) -> Result<Vec<Imported>, Error> {
-        let (files, mut found) = (archive.files, archive.images);
+        let files = archive.files;
+        let mut found = archive.images;
         for image in &found {
             image.configuration.check_platform()?;
         }
         apply_origin(&mut found, origin)?;
         let (budget, _guard) = Budget::new("the unpacked image", self.0.bytes_max);
-        let (mut images, mut names) = (Vec::new(), Vec::new());
+        let mut images = Vec::new();
+        let mut names = Vec::new();
         for image in found {
             let tags = image.tags.clone();
             let tags =

@@ -43,7 +43,8 @@ impl Store {
     }
 
     fn pack_image(&self, image: &Image) -> io::Result<Parts> {
-        let (mut layers, mut diff_ids) = (Vec::new(), Vec::new());
+        let mut layers = Vec::new();
+        let mut diff_ids = Vec::new();
         for root in &image.layers {
             let mut file = tempfile::tempfile_in(self.scratch_dir())?;
             layer::pack::pack(root, BufWriter::new(&file))?;

@@ -8,7 +8,8 @@ use super::support::*;
 fn all_formats_give_the_same_image() {
     isolated(async |dir| {
         let layer = Tar::new().file("run", "program").bytes();
-        let (config, blob) = (config(&architecture(), &[&layer]), gzip(&layer));
+        let config = config(&architecture(), &[&layer]);
+        let blob = gzip(&layer);
         let manifest = manifest(&config, &[&blob]);
         let nested = index(&[("mips", b"absent"), (&architecture(), &manifest)]);
         let with_index = |tar: Tar, document: &[u8], key: &str| {

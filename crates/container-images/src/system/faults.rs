@@ -39,7 +39,8 @@ fn blob_path(blob: &[u8]) -> String {
 
 async fn serve(layers: &[&[u8]], faults: &[(&str, &[Fault])]) -> Arc<Mutex<Script>> {
     enable_loopback().await;
-    let (mut script, config) = (Script::default(), config(&architecture(), layers));
+    let mut script = Script::default();
+    let config = config(&architecture(), layers);
     for blob in layers.iter().copied().chain([config.as_slice()]) {
         script.bodies.insert(blob_path(blob), blob.to_vec());
     }
@@ -52,10 +53,8 @@ async fn serve(layers: &[&[u8]], faults: &[(&str, &[Fault])]) -> Arc<Mutex<Scrip
             .faults
             .insert((*path).to_owned(), faults.iter().copied().collect());
     }
-    let (script, listener) = (
-        Arc::new(Mutex::new(script)),
-        TcpListener::bind(HOST).unwrap(),
-    );
+    let script = Arc::new(Mutex::new(script));
+    let listener = TcpListener::bind(HOST).unwrap();
     let shared = Arc::clone(&script);
     std::thread::spawn(move || {
         for connection in listener.incoming() {
@@ -66,7 +65,8 @@ async fn serve(layers: &[&[u8]], faults: &[(&str, &[Fault])]) -> Arc<Mutex<Scrip
 }
 
 fn answer(script: &Mutex<Script>, mut connection: &TcpStream) {
-    let (mut reader, mut head) = (BufReader::new(connection), String::new());
+    let mut reader = BufReader::new(connection);
+    let mut head = String::new();
     while reader.read_line(&mut head).unwrap_or(0) > 2 {}
     let path = head.split([' ', '?']).nth(1).unwrap_or_default();
     let range = head
@@ -104,7 +104,8 @@ async fn pull(store: &Store, dir: &Path) -> Result<Arc<Image>, Error> {
 
 /// The first byte of each request for a blob.
 fn offsets(script: &Mutex<Script>, blob: &[u8]) -> Vec<usize> {
-    let (script, path) = (script.lock(), blob_path(blob));
+    let script = script.lock();
+    let path = blob_path(blob);
     let requests = script.requests.iter().filter(|(other, _)| *other == path);
     requests.map(|(_, first)| *first).collect()
 }
@@ -135,7 +136,8 @@ fn pull_survives_temporary_faults_and_continues_downloads() {
 #[test]
 fn manifest_with_another_digest_or_excessive_size_is_refused() {
     isolated(async |dir| {
-        let (script, pinned) = (serve(&[], &[]).await, digest(b"other"));
+        let script = serve(&[], &[]).await;
+        let pinned = digest(b"other");
         for (body, expected) in [
             (b"{}".to_vec(), "does not match its digest"),
             (vec![b' '; 5 << 20], "expected at most"),
@@ -157,7 +159,8 @@ fn busy_token_service_is_no_refusal_and_finished_layers_stay() {
         outage[0] = Fault::Whole;
         let faults: [(&str, &[Fault]); 2] =
             [("/token", &outage), (&blob_path(&b), &[Fault::Status(401)])];
-        let (script, store) = (serve(&[&a, &b], &faults).await, open(dir));
+        let script = serve(&[&a, &b], &faults).await;
+        let store = open(dir);
         let failed = pull(&store, dir).await;
         assert!(matches!(failed, Err(Error::Unavailable(_))), "{failed:?}");
         store.collect().await.unwrap();

@@ -42,7 +42,8 @@ fn mount_layers(layers: &[PathBuf], options: &str, root: &Path) {
 #[test]
 fn implied_directory_keeps_owner_and_mode_of_lower_layers() {
     isolated(async |dir| {
-        let (stated, default) = ((12, 34, 0o4751), (0, 0, 0o755));
+        let stated = (12, 34, 0o4751);
+        let default = (0, 0, 0o755);
         let lower = Tar::new()
             .dir("tmp")
             .dir("var/lib")

@@ -22,7 +22,8 @@ fn digests_do_not_lead_to_the_image_of_a_space() {
     isolated(async |dir| {
         let layer = Tar::new().file("secret", "payroll").bytes();
         let config = config(&architecture(), &[&layer]);
-        let (id, layers) = (digest(&config), vec![file(&layer[..])]);
+        let id = digest(&config);
+        let layers = vec![file(&layer[..])];
         let first = open(dir);
         let loading = first.load(Some("team"), &id, file(&config[..]), layers);
         loading.await.unwrap();

@@ -109,7 +109,8 @@ fn password(text: &str) -> Credentials {
 #[test]
 fn index_is_pulled_for_this_machine_and_layers_only_once() {
     isolated(async |dir| {
-        let (_registry, store) = (start(dir, json!({})).await, open(dir));
+        let _registry = start(dir, json!({})).await;
+        let store = open(dir);
         let pull = async |tag| {
             store
                 .pull(&connect(dir, tag, Credentials::Anonymous).await?)
@@ -147,7 +148,8 @@ fn index_is_pulled_for_this_machine_and_layers_only_once() {
 #[test]
 fn failed_pull_names_its_cause() {
     isolated(async |dir| {
-        let (mut registry, store) = (start(dir, json!({})).await, open(dir));
+        let mut registry = start(dir, json!({})).await;
+        let store = open(dir);
         let pull = async |tag| {
             store
                 .pull(&connect(dir, tag, Credentials::Anonymous).await?)
@@ -175,7 +177,8 @@ fn failed_pull_names_its_cause() {
 #[test]
 fn private_registry_needs_its_authority_and_password() {
     isolated(async |dir| {
-        let (mut public, store) = (start(dir, json!({})).await, open(dir));
+        let mut public = start(dir, json!({})).await;
+        let store = open(dir);
         let pull = async |credentials| store.pull(&connect(dir, "1", credentials).await?).await;
         let layer = Tar::new().file("a", "a").bytes();
         push_image("1", &config(&architecture(), &[&layer]), &[&layer]).await;
@@ -207,7 +210,8 @@ fn private_registry_needs_its_authority_and_password() {
 
 /// Answers as a registry with a token service, which `docker-registry` lacks.
 fn answer_with_tokens(connection: &TcpStream) {
-    let (mut reader, mut request) = (BufReader::new(connection), String::new());
+    let mut reader = BufReader::new(connection);
+    let mut request = String::new();
     while reader.read_line(&mut request).unwrap() > 2 {}
     let length = request
         .lines()

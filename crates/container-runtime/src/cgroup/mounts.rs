@@ -11,7 +11,8 @@ const OPTIONAL: [&str; 2] = ["cpuacct", "cpuset"];
 
 /// The root cgroup, from the text of `/proc/self/mounts`. A controller that version 1 has mounted is missing in version 2.
 pub(super) fn root(mounts: &str) -> Option<Cgroup> {
-    let (mut v1, mut v2) = (BTreeMap::new(), None);
+    let mut v1 = BTreeMap::new();
+    let mut v2 = None;
     for line in mounts.lines() {
         match line.split(' ').collect::<Vec<_>>()[..] {
             [_, dir, "cgroup2", ..] => v2 = v2.or(Some(dir)),

@@ -32,7 +32,8 @@ pub(crate) fn parse_capabilities(names: &[String]) -> Result<CapabilitySet, Erro
 }
 
 pub(super) fn drop_to(user: &User, kept: CapabilitySet) -> io::Result<()> {
-    let (uid, gid) = (Uid::from_raw(user.uid), Gid::from_raw(user.gid));
+    let uid = Uid::from_raw(user.uid);
+    let gid = Gid::from_raw(user.gid);
     chown_pipes(uid, None)?;
     let all = (0..u64::BITS).map(|bit| CapabilitySet::from_bits_retain(1 << bit));
     let bounding = kept | TOLERATED;

@@ -15,7 +15,8 @@ use crate::id_map::{ID_COUNT, ROOT_ID};
 /// Takes the IDs that the container's root has on the machine, and keeps all capabilities. New files then belong to that root, and
 /// the kernel's limits for each user are not those of the machine's root.
 pub(super) fn assume_root_ids() -> io::Result<()> {
-    let (uid, gid) = (Uid::from_raw(ROOT_ID), Gid::from_raw(ROOT_ID));
+    let uid = Uid::from_raw(ROOT_ID);
+    let gid = Gid::from_raw(ROOT_ID);
     chown_pipes(uid, Some(gid))?;
     let capabilities = thread::capabilities(None)?;
     thread::set_keep_capabilities(true)?;

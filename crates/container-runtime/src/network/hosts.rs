@@ -50,8 +50,10 @@ mod tests {
     #[test]
     fn missing_lines_are_appended_and_links_are_refused() {
         let dir = tempfile::tempdir().unwrap();
-        let (dir, lines) = (dir.path(), ["a".to_owned(), "b".to_owned()]);
-        let (etc, outside) = (dir.join("upper/etc"), dir.join("hosts"));
+        let dir = dir.path();
+        let lines = ["a".to_owned(), "b".to_owned()];
+        let etc = dir.join("upper/etc");
+        let outside = dir.join("hosts");
         fs::create_dir_all(&etc).unwrap();
         fs::write(etc.join("hosts"), "a\nown").unwrap();
         add_hosts(dir, &lines).unwrap();

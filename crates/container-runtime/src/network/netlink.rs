@@ -156,13 +156,12 @@ impl Netlink {
     }
 
     pub(super) fn add_route(&self, to: IpNet, gateway: IpAddr) -> io::Result<()> {
-        let ((family, network), (_, gateway)) = (encode(to.network()), encode(gateway));
+        let (family, network) = encode(to.network());
+        let (_, gateway) = encode(gateway);
         let kind = [RT_TABLE_MAIN, RTPROT_BOOT, RT_SCOPE_UNIVERSE, RTN_UNICAST];
         let header = [[family, to.prefix_len(), 0, 0], kind, [0; 4]].concat();
-        let (network, gateway) = (
-            attribute(RTA_DST, &network),
-            attribute(RTA_GATEWAY, &gateway),
-        );
+        let network = attribute(RTA_DST, &network);
+        let gateway = attribute(RTA_GATEWAY, &gateway);
         self.request(RTM_NEWROUTE, CREATE, &[&header, &network, &gateway])
     }
 
@@ -197,7 +196,8 @@ impl Netlink {
     fn send(&self, kind: u16, flags: u16, parts: &[&[u8]]) -> io::Result<()> {
         let body = parts.concat();
         let length = u32::try_from(HEADER_BYTES + body.len()).map_err(io::Error::other)?;
-        let (kind, flags) = (kind.to_ne_bytes(), flags.to_ne_bytes());
+        let kind = kind.to_ne_bytes();
+        let flags = flags.to_ne_bytes();
         let message = [&length.to_ne_bytes()[..], &kind, &flags, &[0; 8], &body];
         rustix::io::write(&self.0, &message.concat())?;
         Ok(())

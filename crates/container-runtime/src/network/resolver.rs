@@ -32,7 +32,8 @@ fn with_reachable_servers(text: &str, has_ipv6: bool) -> Option<String> {
         Err(_) => false,
     };
     let mut kept = String::new();
-    let (mut has_reachable, mut has_unreachable) = (false, false);
+    let mut has_reachable = false;
+    let mut has_unreachable = false;
     for line in text.lines() {
         let mut words = line.split_whitespace();
         match (words.next(), words.next()) {

@@ -66,7 +66,8 @@ pub(super) fn write_listed(
     out: &mut dyn Write,
     open: impl Fn(&Entry, &Path) -> io::Result<(Vec<Range<u64>>, File)>,
 ) -> io::Result<()> {
-    let (mut first_names, mut buffer) = (HashMap::new(), vec![0; READ_BYTES]);
+    let mut first_names = HashMap::new();
+    let mut buffer = vec![0; READ_BYTES];
     for (index, entry) in listing.0.iter().enumerate() {
         let Some(mut header) = header_of(entry) else {
             continue;

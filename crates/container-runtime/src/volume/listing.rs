@@ -43,9 +43,12 @@ impl Listing {
     /// Lists a tree. If it `is_changing`, this leaves out what cannot be read.
     pub(super) fn read(tree: &Tree, is_changing: bool, check: Check<'_>) -> io::Result<Self> {
         let root = Entry::new(0, ".".into(), &tree.path().metadata()?);
-        let (mut listing, mut pending, mut bytes) = (Self::default(), vec![root], 0);
+        let mut listing = Self::default();
+        let mut pending = vec![root];
+        let mut bytes = 0;
         while let Some(entry) = pending.pop() {
-            let (index, kind) = (listing.0.len(), entry.kind());
+            let index = listing.0.len();
+            let kind = entry.kind();
             listing.0.push(entry);
             if !kind.is_dir() {
                 continue;
@@ -143,7 +146,8 @@ pub(super) fn set_access(
 
 /// The parts of a file below `size` that are not holes.
 pub(super) fn data_ranges(file: &File, size: u64) -> io::Result<Vec<Range<u64>>> {
-    let (mut ranges, mut end) = (Vec::new(), 0);
+    let mut ranges = Vec::new();
+    let mut end = 0;
     while end < size {
         let start = match seek(file, SeekFrom::Data(end)) {
             Ok(start) if start < size => start,

@@ -70,7 +70,8 @@ impl Mirror {
         if is_changing {
             tree.sync()?;
         }
-        let (mut earlier, mut jobs) = (std::mem::take(&mut self.files), Vec::new());
+        let mut earlier = std::mem::take(&mut self.files);
+        let mut jobs = Vec::new();
         for (index, entry) in self.listing.0.iter().enumerate() {
             if !entry.kind().is_file() || self.files.contains_key(&entry.inode) {
                 continue;
@@ -145,7 +146,8 @@ impl Mirror {
     ) -> io::Result<Vec<usize>> {
         let next = AtomicUsize::new(0);
         let work = || -> io::Result<Vec<usize>> {
-            let (mut buffer, mut failed) = (vec![0; 2 * READ_BYTES], Vec::new());
+            let mut buffer = vec![0; 2 * READ_BYTES];
+            let mut failed = Vec::new();
             while let Some(job) = jobs.get(next.fetch_add(1, Ordering::Relaxed)) {
                 check()?;
                 match self.run(tree, job, is_changing, &mut buffer) {
@@ -203,7 +205,8 @@ impl Mirror {
 
     /// Opens a listed file and its copy.
     fn open(&self, tree: &Tree, index: usize) -> io::Result<(File, File)> {
-        let (path, inode) = (self.listing.path(index), self.listing.0[index].inode);
+        let path = self.listing.path(index);
+        let inode = self.listing.0[index].inode;
         let original = tree.file(&path)?;
         if original.metadata()?.ino() != inode {
             return Err(io::Error::other(format!("{path:?} was replaced")));

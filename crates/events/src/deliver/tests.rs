@@ -95,7 +95,8 @@ async fn delivery_to_an_alias_has_the_retry_settings_of_its_version() {
     catalog.create(function(2)).await.unwrap();
     catalog.publish("default", "f", None, None).await.unwrap();
     catalog.update(function(7), None).await.unwrap();
-    let (id, name) = ("f".parse().unwrap(), "live".parse().unwrap());
+    let id = "f".parse().unwrap();
+    let name = "live".parse().unwrap();
     let live = Alias::parse(Space::default_space(), id, name, br#"{"version":1}"#).unwrap();
     catalog
         .set_alias(live, AliasPrecondition::Any)

@@ -95,7 +95,8 @@ impl CompletionEvent<'_> {
         let request = self.data.payload.as_ref().map(|payload| &*payload.value);
         let result = self.data.result.as_ref().map(|result| &*result.value);
         if let Some(payloads) = &self.invoked.payloads {
-            let (whole_request, response) = (payloads.request(usize::MAX), payloads.response());
+            let whole_request = payloads.request(usize::MAX);
+            let response = payloads.response();
             let response = response.as_ref().map(|response| &*response.value);
             let whole = self.record_with(account, Some(&*whole_request.value), response.or(result));
             if whole.len() <= bytes_max {
@@ -157,7 +158,8 @@ impl CompletionEvent<'_> {
         request: Option<&RawValue>,
         result: Option<&RawValue>,
     ) -> String {
-        let (data, invoked) = (&self.data, &self.invoked);
+        let data = &self.data;
+        let invoked = &self.invoked;
         let qualifier = invoked.qualifier.as_ref().unwrap_or(&Qualifier::Latest);
         let function = format!("function:{}:{qualifier}", data.function_id);
         let version = invoked.version.map(|version| version.to_string());

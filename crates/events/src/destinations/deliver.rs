@@ -73,7 +73,8 @@ impl CompletionNotice {
         let message = format!(
             "this is notification number {depth} in a row, and at most {depth_max} are sent (destinations.depth_max): do functions name each other as onSuccess or onFailure?"
         );
-        let (code, queue) = (ErrorCode::InvalidRequest, Component::Queue);
+        let code = ErrorCode::InvalidRequest;
+        let queue = Component::Queue;
         Err(Failure::new(code, queue, Effect::Refused, message))
     }
 }

@@ -17,7 +17,8 @@ const JSON: &str = "application/json";
 
 /// Whether anybody is to be notified of this end.
 pub(crate) fn is_wanted(emitter: &Emitter, head: &Head) -> bool {
-    let (start, status) = (head.notify(), head.status.of_execution());
+    let start = head.notify();
+    let status = head.status.of_execution();
     let function = (&head.space, &head.function_id);
     start.callback.is_some()
         || function_has_destination(emitter, function, start.qualifier.as_ref(), None, status)
@@ -31,8 +32,10 @@ pub(crate) async fn notify_end(
     emitter: &Emitter,
     ended: EndedWorkflow,
 ) -> Result<Vec<QueuedNotification>, Failure> {
-    let (head, outcome) = (&ended.head, &ended.outcome);
-    let (start, mut execution) = (head.notify(), head.to_execution());
+    let head = &ended.head;
+    let outcome = &ended.outcome;
+    let start = head.notify();
+    let mut execution = head.to_execution();
     let value_max = emitter.destinations().settings.value_max.as_u64();
     let bytes_max = usize::try_from(value_max).unwrap_or(usize::MAX);
     if let (Some(shown), Some(error)) = (&mut execution.error, &outcome.error) {

@@ -17,7 +17,8 @@ const PATH: &str = "/";
 impl Fire for Emitter {
     /// Queues the event of a slot: for the function of its schedule, or for subscribers like a client's event.
     async fn fire(&self, slot: &Slot) -> Result<SlotOutcome, Failure> {
-        let (schedule, deliveries) = (&slot.schedule, self.deliveries(slot)?);
+        let schedule = &slot.schedule;
+        let deliveries = self.deliveries(slot)?;
         let is_exclusive = schedule.skips_overlap() && schedule.function_id.is_some();
         let run = deliveries.first().filter(|_| is_exclusive).cloned();
         if let Some(run) = &run

@@ -84,7 +84,8 @@ impl Emitter {
     }
 
     fn has_subscribers(&self, registry: &Registry, stage: Stage) -> bool {
-        let (subscriptions, name) = (&registry.subscriptions, stage.name());
+        let subscriptions = &registry.subscriptions;
+        let name = stage.name();
         (subscriptions.may_match(name)
             && subscriptions.subscribers(None, name, PATH).next().is_some())
             || subscriptions.knows(typed_name(stage))
@@ -178,7 +179,8 @@ impl Emitter {
             return;
         }
         if let Some(space) = space {
-            let (space, name) = (space.as_str().to_owned(), stage.name());
+            let space = space.as_str().to_owned();
+            let name = stage.name();
             metrics::counter!("gateway_events_received_total", "space" => space, "type" => name)
                 .increment(1);
         }

@@ -24,7 +24,8 @@ impl Emitter {
     /// Safe: the next sweep completes the work.
     pub async fn sweep_event_keys(self: Arc<Self>) {
         let executions = self.executions();
-        let (store, settings) = (executions.store(), executions.settings());
+        let store = executions.store();
+        let settings = executions.settings();
         let mut ticks = tokio::time::interval(settings.sweep_interval);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut failures = FailureLog::default();

@@ -44,7 +44,8 @@ async fn repeated_request_waits_for_the_claim_and_takes_it_if_nothing_was_queued
 
 #[tokio::test(start_paused = true)]
 async fn request_that_queued_nothing_leaves_no_key() {
-    let (queues, tasks) = (start(), TaskTracker::new());
+    let queues = start();
+    let tasks = TaskTracker::new();
     let emitter = &queues.emitter;
     emitter
         .emit_once(key("k", None), &[], &tasks)
@@ -64,10 +65,8 @@ async fn claim_of_a_dead_node_and_key_past_its_window_suppress_nothing() {
             created_at_ms: now_ms() - duration_ms(age),
             is_queued,
         };
-        let (store_key, value) = (
-            key("k", None).store_key(),
-            serde_json::to_vec(&record).unwrap(),
-        );
+        let store_key = key("k", None).store_key();
+        let value = serde_json::to_vec(&record).unwrap();
         let store = emitter.executions().store();
         store.put(&store_key, value.into(), None).await.unwrap();
         assert!(emitter.claim_key(key("k", None)).await.unwrap().is_some());
@@ -77,7 +76,8 @@ async fn claim_of_a_dead_node_and_key_past_its_window_suppress_nothing() {
 #[tokio::test(start_paused = true)]
 async fn sweep_removes_old_keys_and_the_oldest_of_the_space_that_has_most() {
     let queues = start();
-    let (emitter, space) = (&queues.emitter, Space::default_space());
+    let emitter = &queues.emitter;
+    let space = Space::default_space();
     let keys = [key("1", Some(&space)), key("2", None), key("3", None)];
     for key in keys {
         let claim = emitter.claim_key(key).await.unwrap().unwrap();

@@ -185,7 +185,8 @@ impl Executions {
             };
             match outcome {
                 Ok(claim) => {
-                    let (record, revision) = (claim.record.clone(), claim.revision);
+                    let record = claim.record.clone();
+                    let revision = claim.revision;
                     self.recent
                         .insert(VersionedRecord { record, revision })
                         .await;
@@ -257,7 +258,8 @@ impl Executions {
         let Some(key) = &new.key else {
             return Ok(None);
         };
-        let (key, payload) = (key_of(new, key), hex::encode(Sha256::digest(key.payload)));
+        let payload = hex::encode(Sha256::digest(key.payload));
+        let key = key_of(new, key);
         Ok(match self.look_up_key(new, &key, &payload).await? {
             KeyLookup::Resolved(Accepted::Known(id, status)) => Some((id, Some(status))),
             KeyLookup::Resolved(Accepted::Expired(id)) => Some((id, None)),
@@ -373,7 +375,8 @@ impl Executions {
         record: Record,
         mut transaction: Transaction,
     ) -> Result<Claim, StoreError> {
-        let (space, id) = (record.execution.space.clone(), record.execution.id);
+        let space = record.execution.space.clone();
+        let id = record.execution.id;
         let key = execution_key(&space, id);
         let absent = (key.clone(), Precondition::Absent);
         transaction.preconditions.push(absent);

@@ -84,7 +84,8 @@ fn marks(record: &Record, now: u64) -> Vec<Write> {
     if record.is_delayed {
         return Vec::new();
     }
-    let (id, claim) = (record.execution.id, record.claim);
+    let id = record.execution.id;
+    let claim = record.claim;
     let mut keys = vec![format!("{CANCELLED}{id}")];
     if claim > 1 {
         keys.push(format!("{CANCELLED}{id}/{claim}"));

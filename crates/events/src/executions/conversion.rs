@@ -73,7 +73,8 @@ pub(super) async fn convert(
         Err(workflows::Error::Store(StoreError::Precondition { .. })) => Err(changed_meanwhile()),
         Err(workflows::Error::NameTaken { id, .. }) => {
             let why = format!("its Idempotency-Key has started workflow {id} meanwhile");
-            let (code, queue) = (ErrorCode::InvalidRequest, Component::Queue);
+            let code = ErrorCode::InvalidRequest;
+            let queue = Component::Queue;
             Err(Failure::new(code, queue, Effect::Refused, why))
         }
         Err(error) => Err(refused(error.into())),

@@ -113,7 +113,8 @@ impl Executions {
         let why = format!(
             "the invocation has {bytes} bytes, expected at most {size_max}, which the store and the queue accept"
         );
-        let (code, queue) = (ErrorCode::PayloadTooLarge, Component::Queue);
+        let code = ErrorCode::PayloadTooLarge;
+        let queue = Component::Queue;
         Err(Failure::new(code, queue, Effect::Refused, why))
     }
 
@@ -121,7 +122,8 @@ impl Executions {
     async fn admit_delayed(&self, timer: &Timer) -> Result<(), Error> {
         self.check_parked_size(timer.bytes)?;
         let space = &timer.space;
-        let (parked, bytes_max) = (timer.parked(), self.settings.delayed_bytes_max.as_u64());
+        let parked = timer.parked();
+        let bytes_max = self.settings.delayed_bytes_max.as_u64();
         if self
             .delayed_usage
             .reserve(space, &parked, bytes_max)

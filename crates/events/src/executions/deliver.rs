@@ -66,7 +66,8 @@ pub(crate) async fn run(
     id: ExecutionId,
     function: &Function,
 ) -> Result<Completion, Failure> {
-    let (node, delivery) = (emitter.node(), &*attempt.leased.delivery);
+    let node = emitter.node();
+    let delivery = &*attempt.leased.delivery;
     let mut submitted = read(delivery)?;
     let executions = emitter.executions();
     let prepared = executions.prepare(&delivery.space, id, submitted.claim, attempts_max(attempt));
@@ -126,7 +127,8 @@ fn request(
     submitted: &mut Submitted,
     function: &Function,
 ) -> Result<Request, Failure> {
-    let (space, function_id) = (&delivery.space, &delivery.function_id);
+    let space = &delivery.space;
+    let function_id = &delivery.function_id;
     submitted.trace.chain = Some(loops::next_hop(
         submitted.trace.chain.as_deref(),
         function,
@@ -167,7 +169,9 @@ async fn succeed(
     submitted: &Submitted,
     completed: CompletedInvocation,
 ) -> Result<Completion, Failure> {
-    let (executions, run, delivery) = (gate.executions, gate.run, &gate.attempt.leased.delivery);
+    let executions = gate.executions;
+    let run = gate.run;
+    let delivery = &gate.attempt.leased.delivery;
     let bytes_max = executions.settings().result_max.as_u64();
     let bytes_max = usize::try_from(bytes_max).unwrap_or(usize::MAX);
     let result = stored_result(&completed, bytes_max);
@@ -294,7 +298,8 @@ async fn give_up(
         .and_then(|submitted| submitted.qualifier.as_ref());
     let has_destination =
         destinations::has_destination(emitter, delivery, qualifier, None, Status::Failed);
-    let (executions, space) = (emitter.executions(), &delivery.space);
+    let executions = emitter.executions();
+    let space = &delivery.space;
     // First, so that no failed execution lacks its payload because its node died in between.
     let kept = executions
         .store_payload(space, id, claim, &delivery.event)
@@ -355,7 +360,8 @@ pub(crate) fn stored_result(
     let content_type = completed.reply.content_type.clone();
     let shown = content::shown(body, content_type.as_deref(), bytes_max).map_err(|error| {
         let message = format!("the function's answer has the type JSON but is not JSON: {error}");
-        let (code, component) = (ErrorCode::MalformedAnswer, Component::Function);
+        let code = ErrorCode::MalformedAnswer;
+        let component = Component::Function;
         Failure::new(code, component, Effect::Finished, message).at_node(&completed.node)
     })?;
     Ok(api::ExecutionResult {

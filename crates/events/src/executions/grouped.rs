@@ -33,7 +33,8 @@ impl Executions {
         delivery: Delivery,
         position: Position,
     ) -> Result<(), Error> {
-        let (id, encoded) = (record.execution.id, delivery.encode());
+        let id = record.execution.id;
+        let encoded = delivery.encode();
         self.check_parked_size(encoded.len())?;
         let member = member_of(&record, position, encoded.len());
         let parking = self.groups.park(&member, &encoded).await?;
@@ -59,7 +60,8 @@ impl Executions {
         timer: &Timer,
         position: Position,
     ) -> Result<bool, Error> {
-        let (id, mut wakeup) = (timer.id, None);
+        let id = timer.id;
+        let mut wakeup = None;
         let changed = self.change(&timer.space, id, Duration::ZERO, |record| {
             let bytes = record.parked_bytes.filter(|_| record.is_unstarted())?;
             let member = Member {

@@ -52,7 +52,8 @@ pub(super) struct TimeScan {
 
 impl IndexEntry {
     pub(super) fn of(record: &Record, at_ms: u64) -> Self {
-        let (space, id) = (record.execution.space.clone(), record.execution.id);
+        let space = record.execution.space.clone();
+        let id = record.execution.id;
         Self { at_ms, space, id }
     }
 
@@ -164,7 +165,8 @@ pub(super) async fn read(
     before_ms: u64,
 ) -> Result<Vec<IndexEntry>, StoreError> {
     let end = format!("{index}{:016}", before_ms.min(9_999_999_999_999_999));
-    let (mut all, mut after) = (Vec::new(), None::<String>);
+    let mut all = Vec::new();
+    let mut after = None::<String>;
     loop {
         let range = (after.as_deref(), end.as_str());
         let entries = store.list_range(index, range, 5 * PAGE).await?;

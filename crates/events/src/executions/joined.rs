@@ -43,7 +43,8 @@ impl Executions {
         mut transaction: Transaction,
         queueing: &Queueing<'_>,
     ) -> Result<bool, Error> {
-        let (emitter, id) = (queueing.emitter, record.execution.id);
+        let emitter = queueing.emitter;
+        let id = record.execution.id;
         record.execution.status = Status::Queued;
         let key = execution_key(&record.execution.space, id);
         transaction.writes.push(Write::Put(key, record.write()));

@@ -44,7 +44,8 @@ impl Executions {
                 .await?;
         }
         let others = self.scan(EXECUTIONS, space, filter, after, max).await?;
-        let (mut executions, mut next) = (others.executions, others.next.max(waiting.next));
+        let mut executions = others.executions;
+        let mut next = others.next.max(waiting.next);
         executions.extend(waiting.executions);
         // Both lists are complete down to the later of their ends.
         executions.retain(|execution| Some(execution.id) >= next);
@@ -78,7 +79,8 @@ impl Executions {
     ) -> Result<api::Executions, Error> {
         let mut after = after.map(|id| key_under(prefix, space, id));
         let prefix = format!("{prefix}{space}/");
-        let (mut executions, mut scanned) = (Vec::new(), 0);
+        let mut executions = Vec::new();
+        let mut scanned = 0;
         // etcd visits all remaining keys for each page, however short it is.
         let len = max.clamp(PAGE, 5 * PAGE);
         loop {

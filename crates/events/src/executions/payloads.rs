@@ -78,10 +78,8 @@ impl Executions {
         claim: u32,
         queued: &Bytes,
     ) -> Result<(), Error> {
-        let (bytes, bytes_max) = (
-            queued.len() as u64,
-            self.settings.payloads_bytes_max.as_u64(),
-        );
+        let bytes = queued.len() as u64;
+        let bytes_max = self.settings.payloads_bytes_max.as_u64();
         let record = self.change(space, id, Duration::ZERO, |_| None).await?;
         if bytes > bytes_max || !record.is_some_and(|(record, _)| record.is_open_for(claim)) {
             return Ok(());
@@ -116,10 +114,8 @@ impl Executions {
         let oldest_ms = now.saturating_sub(duration_ms(self.settings.keep_age_max));
         let (old, young) = all.split_at(all.partition_point(|kept| kept.kept_at_ms < oldest_ms));
         let sized = young.iter().map(|kept| (&kept.space, kept, kept.bytes));
-        let (len_max, bytes_max) = (
-            self.settings.payloads_len_max,
-            self.settings.payloads_bytes_max.as_u64(),
-        );
+        let len_max = self.settings.payloads_len_max;
+        let bytes_max = self.settings.payloads_bytes_max.as_u64();
         let mut dropped = retention::excess(sized, len_max, bytes_max);
         metrics::counter!("hearth_execution_payloads_dropped_total")
             .increment(dropped.len() as u64);
@@ -144,7 +140,8 @@ impl Executions {
     }
 
     async fn list_payloads(&self) -> Result<Vec<Description>, StoreError> {
-        let (mut all, mut after) = (Vec::new(), None::<String>);
+        let mut all = Vec::new();
+        let mut after = None::<String>;
         loop {
             let entries = self
                 .store
@@ -165,7 +162,8 @@ impl Executions {
 
 impl Description {
     fn part_keys(&self) -> impl Iterator<Item = String> + use<> {
-        let (space, id) = (self.space.clone(), self.id);
+        let space = self.space.clone();
+        let id = self.id;
         (0..self.parts).map(move |number| format!("{PARTS}{space}/{id}/{number}"))
     }
 }

@@ -88,7 +88,8 @@ mod tests {
     #[test]
     fn slot_in_use_outlasts_all_generations() {
         let new_id = || ExecutionId::at(std::time::SystemTime::now());
-        let (recent, id) = (RecentRecords::default(), new_id());
+        let recent = RecentRecords::default();
+        let id = new_id();
         let slot = recent.slot(id);
         for _ in 0..3 * GENERATION_LEN {
             recent.slot(new_id());

@@ -107,7 +107,8 @@ impl Emitter {
     /// Fires the oldest overdue timers of each function, until its queue refuses one. Returns the pause until the next look.
     pub(super) async fn release_overdue(&self) -> Result<Duration, Error> {
         let store = self.executions().store();
-        let (mut pause, mut after) = (OVERDUE_PAUSES.0, None::<String>);
+        let mut pause = OVERDUE_PAUSES.0;
+        let mut after = None::<String>;
         loop {
             let mut timers = store.list_page(OVERDUE, after.as_deref(), 1).await?;
             let Some(prefix) = timers.first().map(function_prefix) else {
@@ -128,7 +129,8 @@ impl Emitter {
 
     /// Leases timers and fires them; false if another node came first, or the queue refused one.
     async fn fire_batch(&self, timers: Vec<Entry>, now_ms: u64) -> Result<bool, Error> {
-        let (mut lease, mut firing) = (Transaction::default(), Vec::new());
+        let mut lease = Transaction::default();
+        let mut firing = Vec::new();
         for timer in timers {
             let name = timer.key.rsplit('/').next().unwrap_or_default();
             let leased = timer_key(now_ms + LEASE_MS, name);
@@ -178,7 +180,9 @@ impl Emitter {
 
     /// Moves a due execution from the store into the queue, or into its group. Every delayed execution passes here, and repeating it is safe.
     async fn release(&self, timer: &Timer) -> Result<Release, Error> {
-        let (executions, space, id) = (self.executions(), &timer.space, timer.id);
+        let executions = self.executions();
+        let space = &timer.space;
+        let id = timer.id;
         if timer.has_group && Box::pin(self.release_to_group(timer)).await? {
             return Ok(Release::Done);
         }

@@ -128,7 +128,8 @@ pub async fn submit(
     let not_before = options.start.not_before(accepted_at, delay_max)?;
     let own_age_max = qualified_age_max(emitter, &request, qualifier.as_ref());
     let function_age_max = own_age_max.unwrap_or_else(|| function.delivery.as_ref()?.age_max());
-    let (key, group) = (options.key.as_deref(), options.group.as_deref());
+    let key = options.key.as_deref();
+    let group = options.group.as_deref();
     if let Some(Err(why)) = group.map(check_group) {
         return Err(refused(ErrorCode::InvalidRequest, why));
     }
@@ -293,13 +294,15 @@ fn delivery(
 /// Finds the function of a request, and checks the size of the payload.
 fn function(emitter: &Emitter, request: &invoker::Request) -> Result<Arc<Function>, Error> {
     let registry = loaded(emitter.node())?;
-    let (space, id) = (&request.space, &request.function_id);
+    let space = &request.space;
+    let id = &request.function_id;
     let Some(registered) = registry.at(space, id, request.version) else {
         let message = format!("function {id} is not registered in space {space}");
         return Err(refused(ErrorCode::FunctionNotFound, message));
     };
     let function = Arc::clone(&registered.function);
-    let (bytes, bytes_max) = (request.payload.len(), function.limits().body_bytes);
+    let bytes = request.payload.len();
+    let bytes_max = function.limits().body_bytes;
     match bytes_max {
         Some(bytes_max) if bytes > bytes_max as usize => {
             let message = format!(
@@ -317,7 +320,8 @@ fn qualified_age_max(
     request: &invoker::Request,
     qualifier: Option<&Qualifier>,
 ) -> Option<Option<Duration>> {
-    let (qualifier, registry) = (qualifier?, emitter.node().registry());
+    let qualifier = qualifier?;
+    let registry = emitter.node().registry();
     let current = registry.function(&request.space, &request.function_id)?;
     let own = current.function.qualified_delivery(qualifier)?;
     Some(own.delivery.age_max())

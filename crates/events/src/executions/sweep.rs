@@ -208,7 +208,8 @@ impl Executions {
         let Some(record) = parse(entry).filter(|it| candidates.read.insert(it.execution.id)) else {
             return;
         };
-        let (execution, revision) = (&record.execution, entry.revision);
+        let execution = &record.execution;
+        let revision = entry.revision;
         let age_ms = now.saturating_sub(execution.accepted_at_ms);
         match execution.ended_at_ms {
             // Kept until its notifications are sent.
@@ -271,10 +272,8 @@ impl Executions {
         progress: &mut Progress,
         mut ended: BTreeSet<IndexEntry>,
     ) -> Result<usize, StoreError> {
-        let (len_max, age_max_ms) = (
-            self.settings.keep_len_max,
-            duration_ms(self.settings.keep_age_max),
-        );
+        let len_max = self.settings.keep_len_max;
+        let age_max_ms = duration_ms(self.settings.keep_age_max);
         let payloads_len = self.store.count(PAYLOADS).await?;
         let len = self.store.count(ENDS).await? + ended.len();
         let first = index::first(self.store(), ENDS).await?;
@@ -307,7 +306,8 @@ impl Executions {
         // An execution stays as long as its payload.
         let with_payload = self.trim_payloads(now).await?;
         let oldest_ms = now.saturating_sub(duration_ms(self.settings.keep_age_max));
-        let (mut expired, mut young) = (Vec::new(), Vec::new());
+        let mut expired = Vec::new();
+        let mut young = Vec::new();
         for entry in indexed.union(ended) {
             if with_payload.contains(&entry.id) {
                 continue;
@@ -359,7 +359,8 @@ impl Executions {
     /// from an old backup.
     async fn end_lost(&self, mut lost: VersionedRecord, now: u64) -> Result<bool, StoreError> {
         let record = &mut lost.record;
-        let (space, id) = (record.execution.space.clone(), record.execution.id);
+        let space = record.execution.space.clone();
+        let id = record.execution.id;
         let (status, code, component, message) = match record.is_waited_for {
             true => (
                 Status::Failed,
@@ -398,7 +399,8 @@ impl Executions {
             self.is_in_window(&record, now)
                 .then_some(record.created_at_ms)
         };
-        let (store, settings) = (self.store(), &self.settings);
+        let store = self.store();
+        let settings = &self.settings;
         key_retention::sweep(store, settings, OF_EXECUTIONS, now, &created_at_ms).await
     }
 
@@ -417,7 +419,8 @@ impl Executions {
 
 /// The writes that store the wanted checks, and then remove the other due ones.
 fn check_writes(wanted: &BTreeSet<IndexEntry>, due: &[IndexEntry]) -> Vec<Write> {
-    let (wanted, due): (BTreeSet<_>, BTreeSet<_>) = (wanted.iter().collect(), due.iter().collect());
+    let wanted: BTreeSet<_> = wanted.iter().collect();
+    let due: BTreeSet<_> = due.iter().collect();
     let puts = wanted.difference(&due).map(|check| check.put(CHECKS));
     let deletions = due.difference(&wanted).map(|check| check.delete(CHECKS));
     puts.chain(deletions).collect()

@@ -79,7 +79,8 @@ impl Emitter {
             groups.wake(wakeup);
         }
         step.obsolete_timers.extend(timers);
-        let (mut queueing, mut removals) = (Vec::new(), Vec::new());
+        let mut queueing = Vec::new();
+        let mut removals = Vec::new();
         for (record, check, is_further) in step.members {
             queueing.push(self.queue_released(record, check, is_further));
         }
@@ -120,7 +121,9 @@ impl Emitter {
         claim: u32,
         is_further: bool,
     ) -> Result<bool, Error> {
-        let (groups, member, key) = (self.groups(), &record.member, record.member.key());
+        let groups = self.groups();
+        let member = &record.member;
+        let key = record.member.key();
         let parked = member.parked();
         let parked = parked.load_shared(&*groups.store, &groups.reads).await?;
         let claimed = parked.and_then(|parked| match parked.origin {
@@ -159,7 +162,8 @@ impl Groups {
     /// Brings the head of a group up to date, and adds as many members as the limit allows. Each gets a timer, which queues it if this
     /// node does not.
     async fn release_next(&self, group: &GroupId, limit: usize) -> Result<Step, Error> {
-        let (prefix, head_key) = (group.prefix(), group.key(HEAD));
+        let prefix = group.prefix();
+        let head_key = group.key(HEAD);
         retry_on_conflict!("a group", {
             let mut page = self.reads.first_page(&prefix, limit + 1).await?;
             let is_whole = page.len() <= limit;
@@ -169,7 +173,8 @@ impl Groups {
                 Some(head) => parse(head)?,
                 None => Vec::new(),
             };
-            let (mut step, mut released) = (Step::default(), Vec::new());
+            let mut step = Step::default();
+            let mut released = Vec::new();
             let last_key = page.last().filter(|_| !is_whole).map(|it| it.key.clone());
             for member in before {
                 let key = group.key(&member.name);
@@ -218,7 +223,8 @@ impl Step {
         waiting: Vec<Entry>,
         released: &mut Vec<Released>,
     ) -> Result<Transaction, StoreError> {
-        let (mut transaction, at_ms) = (Transaction::default(), now_ms());
+        let mut transaction = Transaction::default();
+        let at_ms = now_ms();
         if waiting.len() == RELEASES_MAX {
             self.next = Some(Wakeup::store(group, &mut transaction.writes));
         }

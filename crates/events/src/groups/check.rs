@@ -107,7 +107,8 @@ impl Emitter {
         is_queued: bool,
         now_ms: u64,
     ) -> Result<Finding, Error> {
-        let (space, function_id) = (&record.member.group.space, &record.member.group.function_id);
+        let space = &record.member.group.space;
+        let function_id = &record.member.group.function_id;
         let registry = self.node().registry();
         if is_queued && registry.is_paused(space, function_id) {
             return Ok(Finding::Active);

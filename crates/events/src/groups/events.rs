@@ -32,7 +32,8 @@ pub(crate) fn take_grouped(
     };
     let mut grouped = Vec::new();
     for delivery in deliveries.split_off(first) {
-        let (space, function_id) = (&delivery.space, &delivery.function_id);
+        let space = &delivery.space;
+        let function_id = &delivery.function_id;
         let registered = registry.function(space, function_id);
         if registered.is_some_and(|it| it.function.concurrent_per_group().is_some()) {
             grouped.push((GroupId::new(space, function_id, name), delivery));
@@ -58,7 +59,9 @@ impl Emitter {
             self.enqueue(plain).await?;
         }
         let groups = self.groups();
-        let (mut commits, mut joining, mut left) = (Vec::new(), Vec::new(), Vec::new());
+        let mut commits = Vec::new();
+        let mut joining = Vec::new();
+        let mut left = Vec::new();
         let position = groups.next_position().await;
         let position = position
             .inspect_err(|error| self.warn_ungrouped(error))

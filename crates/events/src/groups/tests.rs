@@ -29,7 +29,8 @@ struct Cluster {
 
 impl Cluster {
     fn new(limit: u32) -> Self {
-        let (store, functions) = (Arc::<FaultyStore>::default(), Arc::<TestNode>::default());
+        let store = Arc::<FaultyStore>::default();
+        let functions = Arc::<TestNode>::default();
         let nodes = [(); 2].map(|()| emitter(Arc::clone(&store) as _, Arc::clone(&functions)));
         let cluster = Self {
             store,
@@ -138,7 +139,8 @@ async fn release(node: &Emitter) -> Vec<LeasedDelivery> {
         Box::pin(node.advance(&group, timers)).await.unwrap();
         node.groups().wakeups.finish(group);
     }
-    let (free, total) = (1_000, 1_000);
+    let free = 1_000;
+    let total = 1_000;
     node.queue().lease(Permits { free, total }).await.unwrap()
 }
 
@@ -175,7 +177,8 @@ async fn jobs_and_events_of_two_nodes_run_one_at_a_time_in_order() {
 #[tokio::test]
 async fn cancellation_lets_the_next_job_run() {
     let cluster = Cluster::new(1);
-    let ([first, second], space) = (&cluster.nodes, Space::default_space());
+    let [first, second] = &cluster.nodes;
+    let space = Space::default_space();
     let ids = [send(first, "a", '1').await, send(first, "a", '2').await];
     send(first, "a", '3').await;
     assert_eq!(release(first).await.len(), 1);
@@ -258,7 +261,8 @@ async fn dead_letter_lets_the_next_event_run_and_survives_a_crash() {
     emit(node, "a", '2').await;
     let mut leased = release(node).await.remove(0);
     leased.age = Duration::from_secs(60);
-    let (code, function) = (ErrorCode::FunctionFailed, Component::Function);
+    let code = ErrorCode::FunctionFailed;
+    let function = Component::Function;
     let reason = Failure::new(code, function, Effect::Finished, "no stock");
     let outcome = Outcome::DeadLetter {
         reason: reason.clone(),
@@ -355,7 +359,8 @@ async fn job_is_refused_without_room_and_event_is_accepted_without_the_store() {
 
 #[tokio::test]
 async fn positions_keep_growing_in_a_copy_of_the_store() {
-    let (old, new) = (FaultyStore::default(), FaultyStore::default());
+    let old = FaultyStore::default();
+    let new = FaultyStore::default();
     for _ in 0..9 {
         old.put("other", Bytes::new(), None).await.unwrap();
     }

@@ -72,7 +72,8 @@ impl Emitter {
 
     async fn follow_wakeups(&self) {
         let wakeups = &self.groups().wakeups;
-        let (mut advances, mut failures) = (FuturesUnordered::new(), FailureLog::default());
+        let mut advances = FuturesUnordered::new();
+        let mut failures = FailureLog::default();
         loop {
             while advances.len() < ADVANCES_MAX
                 && let Some((group, timers)) = wakeups.take()
@@ -111,13 +112,15 @@ impl Emitter {
 
     /// Leases a batch of due timers by moving them ahead, and fires them; true if more may be due.
     pub(super) async fn fire_group_timers(&self, now_ms: u64) -> Result<bool, Error> {
-        let (store, end) = (&self.groups().store, key(now_ms, ""));
+        let store = &self.groups().store;
+        let end = key(now_ms, "");
         let due = store.list_range(TIMERS, (None, end.as_str()), BATCH_LEN);
         let due = due.await?;
         if due.is_empty() {
             return Ok(false);
         }
-        let (mut lease, mut firing) = (Transaction::default(), Vec::new());
+        let mut lease = Transaction::default();
+        let mut firing = Vec::new();
         for entry in due {
             let leased = key(
                 now_ms + LEASE_MS,
@@ -162,7 +165,8 @@ impl Emitter {
     /// Advances all groups of a function whose limit was raised or removed, or that was deleted.
     async fn follow_limits(&self) {
         let mut registry = self.node().registry();
-        let (mut known, mut failures) = (limits_of(&registry), FailureLog::default());
+        let mut known = limits_of(&registry);
+        let mut failures = FailureLog::default();
         loop {
             sleep(POLL_INTERVAL).await;
             let current = self.node().registry();
@@ -187,7 +191,8 @@ impl Emitter {
     }
 
     async fn wake_function(&self, space: &Space, function_id: &FunctionId) -> Result<(), Error> {
-        let (groups, prefix) = (self.groups(), function_prefix(space, function_id));
+        let groups = self.groups();
+        let prefix = function_prefix(space, function_id);
         let mut after = None::<String>;
         loop {
             let page = groups.store.list_page(&prefix, after.as_deref(), PAGE_LEN);

@@ -192,7 +192,8 @@ impl EventMember<'_> {
     /// # Errors
     /// When that is not stored, or another attempt has started since. The delivery must stay in its queue.
     pub(crate) async fn succeed(&self, retry_for: Duration) -> Result<(), Failure> {
-        let (until, mut backoff) = (Instant::now() + retry_for, OUTAGE_BACKOFF);
+        let until = Instant::now() + retry_for;
+        let mut backoff = OUTAGE_BACKOFF;
         if self.is_handed_over.load(Ordering::Relaxed) {
             return Ok(());
         }
@@ -218,7 +219,8 @@ impl EventMember<'_> {
     /// # Errors
     /// When that is not stored. The delivery must stay in its queue.
     pub(crate) async fn fail(&self, reason: &Failure) -> Result<(), Failure> {
-        let (key, at_ms) = (self.key(), now_ms());
+        let key = self.key();
+        let at_ms = now_ms();
         let tombstone = Tombstone {
             claim: self.record.claim,
             at_ms,

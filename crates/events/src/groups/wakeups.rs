@@ -41,7 +41,8 @@ impl Wakeup {
     /// Adds the write of its timer.
     pub(super) fn store(group: &GroupId, writes: &mut Vec<Write>) -> Self {
         let name = format!("{:016x}", rand::random::<u64>());
-        let (group, timer) = (group.clone(), timers::key(now_ms() + LEASE_MS, &name));
+        let group = group.clone();
+        let timer = timers::key(now_ms() + LEASE_MS, &name);
         let value = Timer::Advance(group.clone()).encode();
         writes.push(Write::Put(timer.clone(), value));
         Self { group, timer }

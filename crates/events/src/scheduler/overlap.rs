@@ -124,7 +124,8 @@ fn run_key_of(emitter: &Emitter, delivery: &Delivery) -> Option<String> {
     let Origin::Subscription(subscription_id) = &delivery.origin else {
         return None;
     };
-    let (space, id) = (delivery.space.as_str(), subscription_id.schedule_id()?);
+    let space = delivery.space.as_str();
+    let id = subscription_id.schedule_id()?;
     let registry = emitter.node().registry();
     // The node that fired may know a schedule that this one does not know yet.
     let known = registry.table::<ScheduleRecord>().get(space, id);

@@ -251,7 +251,9 @@ impl State {
             }
             _ => (self.away_until, self.away_times) = (None, 0),
         }
-        let (mut pause, mut queued, mut stored) = (None, None, None);
+        let mut pause = None;
+        let mut queued = None;
+        let mut stored = None;
         match ended {
             AttemptResult::Stored(known) => stored = Some(known),
             AttemptResult::Queued { known, slot_ms } => {

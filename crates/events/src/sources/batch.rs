@@ -180,7 +180,8 @@ impl Batch {
     /// Invokes the function once, and deletes the messages that it processed. Returns how many it reported as failed; `None` if the
     /// invocation failed.
     async fn process_part(&self, mut part: Vec<Message>, retry_until: Instant) -> Option<usize> {
-        let (meters, len) = (&self.consumer.meters, part.len());
+        let meters = &self.consumer.meters;
+        let len = part.len();
         let outcome = self.invoke(&part, retry_until).await;
         match &outcome {
             Ok(failed) => part.retain(|message| !failed.contains(&message.id)),

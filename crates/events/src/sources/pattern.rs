@@ -288,7 +288,8 @@ fn only_field(fields: &Map<String, Value>) -> Option<(&str, &Value)> {
 
 /// Splits at each `*`. A backslash escapes `*` and itself, and nothing else.
 fn split_wildcard(text: &str) -> Option<Vec<String>> {
-    let (mut parts, mut chars) = (vec![String::new()], text.chars());
+    let mut parts = vec![String::new()];
+    let mut chars = text.chars();
     while let Some(next) = chars.next() {
         match next {
             '*' => parts.push(String::new()),

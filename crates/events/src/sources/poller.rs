@@ -55,7 +55,8 @@ struct Poller {
 
 /// Polls until the source is stopped and all received messages are processed.
 pub(super) async fn run(source: Source) {
-    let (stop, mapping) = (source.stop.clone(), Arc::clone(&source.mapping));
+    let stop = source.stop.clone();
+    let mapping = Arc::clone(&source.mapping);
     tracing::info!(space = %mapping.space, mapping = %mapping.uuid, queue = %mapping.queue, "polling started");
     let mut poller = Poller {
         meters: Arc::new(Meters::new(Arc::clone(&mapping))),

@@ -147,7 +147,8 @@ impl Queue {
 
     /// Deletes up to ten messages, with retries.
     pub(super) async fn delete(&self, messages: &[Message]) -> Result<(), SqsError> {
-        let (operation, mut entries) = ("DeleteMessageBatch", batch_entries(messages));
+        let operation = "DeleteMessageBatch";
+        let mut entries = batch_entries(messages);
         for pause in DELETE_PAUSES {
             match self.call_batch(operation, &mut entries).await {
                 Err(SqsError::Unavailable(_)) => tokio::time::sleep(pause).await,

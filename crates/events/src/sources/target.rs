@@ -40,7 +40,8 @@ impl Target {
             .table::<EventSourceMapping>()
             .get(mapping.space.as_str(), &mapping.uuid);
         let mapping = &stored.ok_or("the mapping is deleted")?.record;
-        let (space, id) = (&mapping.space, &mapping.function_id);
+        let space = &mapping.space;
+        let id = &mapping.function_id;
         let qualifier = mapping.qualifier.as_ref().unwrap_or(&Qualifier::Latest);
         let version = registry.resolve(space, id, qualifier, |_| None, rand::random());
         let version = version.map_err(|error| Failure::from(error).message)?;
@@ -136,7 +137,8 @@ impl Target {
         else {
             return None;
         };
-        let (lambda, id) = (&self.settings.lambda, &self.mapping.function_id);
+        let lambda = &self.settings.lambda;
+        let id = &self.mapping.function_id;
         Some(format!(
             "arn:aws:lambda:{}:{}:function:{id}:{alias}",
             lambda.region, lambda.account_id

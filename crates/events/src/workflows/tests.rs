@@ -78,10 +78,8 @@ fn order(is_durable: bool) -> Function {
 
 impl Shop {
     async fn start(is_durable: bool) -> Self {
-        let (settings, store) = (
-            Settings::default(),
-            Arc::new(MemoryStore::new()) as Arc<dyn Store>,
-        );
+        let settings = Settings::default();
+        let store = Arc::new(MemoryStore::new()) as Arc<dyn Store>;
         let records = TestCatalog::start(Arc::clone(&store));
         records.catalog.create(order(is_durable)).await.unwrap();
         let new_queue = || {
@@ -90,7 +88,8 @@ impl Shop {
                 memory::Meters::none(),
             ))
         };
-        let (queue, posts) = (new_queue(), Arc::new(Posts::default()));
+        let queue = new_queue();
+        let posts = Arc::new(Posts::default());
         let workflows = Arc::new(Workflows::new(workflows::Args {
             settings: settings.workflows.clone(),
             bytes_max: 1 << 30,
@@ -193,7 +192,8 @@ impl Shop {
     }
 
     async fn heads(&self) -> Vec<Head> {
-        let (space, filter) = (Space::default_space(), Filter::default());
+        let space = Space::default_space();
+        let filter = Filter::default();
         let page = self
             .emitter
             .workflows()
@@ -264,7 +264,8 @@ async fn slots_are_skipped_and_nobody_is_notified_until_the_workflow_has_ended()
         .iter()
         .find(|it| it.status == Status::Running)
         .unwrap();
-    let (workflows, error) = (shop.emitter.workflows().unwrap(), ErrorObject::default());
+    let workflows = shop.emitter.workflows().unwrap();
+    let error = ErrorObject::default();
     workflows.stop(&head.space, head.id, &error).await.unwrap();
     assert!(shop.notifications().await.is_empty());
     assert_eq!(fire(3).await, SlotOutcome::Queued);
@@ -276,7 +277,8 @@ async fn workflow_holds_its_group_until_it_ends() {
     let mut function = order(true);
     function.delivery.as_mut().unwrap().concurrent_per_group = Some(1);
     shop.records.catalog.update(function, None).await.unwrap();
-    let (space, emitter) = (Space::default_space(), &shop.emitter);
+    let space = Space::default_space();
+    let emitter = &shop.emitter;
     let is_queued = || shop.queue.stats().waiting > 0;
     let steps = async {
         let first = shop.submit_with("A-1", Some("ada")).await;

@@ -102,7 +102,9 @@ async fn list_members(
     PathParams(space): PathParams<Space>,
 ) -> Result<JsonLine<SpaceMembers>, Error> {
     let accounts = shared.accounts()?;
-    let (mut members, mut viewers, mut after) = (Vec::new(), Vec::new(), None);
+    let mut members = Vec::new();
+    let mut viewers = Vec::new();
+    let mut after = None;
     loop {
         let users = accounts.users(after.as_ref(), PAGE_LEN).await?;
         after = users.get(PAGE_LEN - 1).map(|last| last.id.clone());

@@ -161,7 +161,8 @@ async fn expected_revision(
         let catalog = shared.catalog();
         Ok(catalog.alias(space, id, name).await?.revision)
     };
-    let (function, name) = (id.to_owned(), name.to_owned());
+    let function = id.to_owned();
+    let name = name.to_owned();
     let changed = VersionError::AliasChanged { function, name };
     tags::expected(fields, current, catalog::Error::Version(changed)).await
 }

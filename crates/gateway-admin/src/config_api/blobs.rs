@@ -152,7 +152,8 @@ async fn send(
     space: Option<Space>,
     sha256: &str,
 ) -> Result<Response, Error> {
-    let (packages, sha256) = (shared.packages()?, parse_sha256(sha256)?);
+    let packages = shared.packages()?;
+    let sha256 = parse_sha256(sha256)?;
     let sizes = packages.blob_sizes(space.as_ref()).await?;
     let not_found = || Error::not_found(format!("Blob \"{sha256}\" not found."));
     let size = sizes.get(&sha256).copied().ok_or_else(not_found)?;
@@ -170,7 +171,8 @@ async fn receive(
     sha256: &str,
     request: Request,
 ) -> Result<JsonLine<Blob>, Error> {
-    let (packages, sha256) = (shared.packages()?, parse_sha256(sha256)?);
+    let packages = shared.packages()?;
+    let sha256 = parse_sha256(sha256)?;
     shared.catalog().require_features([Feature::StoredImages])?;
     let (sender, body) = body_channel();
     let upload = packages.upload_blob(space.as_ref(), sha256, body);

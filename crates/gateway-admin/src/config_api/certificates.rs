@@ -76,7 +76,8 @@ async fn upload(
 ) -> Result<JsonLine<CertificateStatus>, Error> {
     let expected = r#"{"chain": "PEM", "key": "PEM"}"#;
     let sent: CertificateUpload = read_json(&shared, request, expected).await?;
-    let (space, key) = (parse_space(&space)?, Plaintext::from(sent.key.into_bytes()));
+    let space = parse_space(&space)?;
+    let key = Plaintext::from(sent.key.into_bytes());
     shared.catalog().require_features([Feature::Certificates])?;
     let service = service(&shared)?;
     let status = service.upload(&space, &host, sent.chain, &key).await?;

@@ -227,7 +227,8 @@ fn objection(
         let is_drained = drained.iter().any(|other| voter.belongs_to(other, nodes));
         voter.is_up && !is_drained && !voter.belongs_to(name, nodes)
     };
-    let (left, all) = (voters.iter().filter(stays).count(), voters.len());
+    let left = voters.iter().filter(stays).count();
+    let all = voters.len();
     let quorum = all / 2 + 1;
     (left < quorum).then(|| {
         format!(

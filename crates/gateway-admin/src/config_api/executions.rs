@@ -107,7 +107,8 @@ impl Page {
         let after = after.map_err(|why| Error::invalid(format!("after: {why}")))?;
         let page = if let Some(name) = &self.name {
             check_name(name, &filter)?;
-            let (executions, next) = (Vec::new(), None);
+            let executions = Vec::new();
+            let next = None;
             api::Executions { executions, next }
         } else {
             let executions = shared.emitter.executions();

@@ -116,7 +116,8 @@ pub(super) async fn replace(
     let expected = tags::expected_revision::<Function>(&shared, &space, &id, &fields).await?;
     let stored = catalog.update(function, expected).await?;
     let mut found = record_warnings::of_function(&stored.record, &body, &unknown);
-    let (registry, function) = (shared.node.registry(), &stored.record);
+    let registry = shared.node.registry();
+    let function = &stored.record;
     if let Some(application) = registry.application_of(&function.space, &function.function_id) {
         let text = format!(
             "{id} belongs to application {}, whose domains, routes, events, schedules and functions keep calling the release in service: change hearth.toml, and run `hearth up`",

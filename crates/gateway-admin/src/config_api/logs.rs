@@ -126,8 +126,10 @@ pub(super) async fn read_function_logs(
         }
         Err(error) => return Err(error.into()),
     };
-    let (space, id) = (&function.space, &function.function_id);
-    let (follow, is_narrowed) = (query.follow, query.is_narrowed());
+    let space = &function.space;
+    let id = &function.function_id;
+    let follow = query.follow;
+    let is_narrowed = query.is_narrowed();
     if follow && (query.until_ms.is_some() || query.limit.is_some()) {
         let why = "follow=true continues without an end, expected neither untilMs nor limit";
         return Err(Error::invalid(why));
@@ -351,7 +353,8 @@ fn respond(lines: Body, missing_nodes: &[String]) -> Response {
 /// Selects the whole lines that pass a filter. It is applied here, as peers of earlier versions would ignore it.
 fn selected_lines(lines: &[u8], filter: &Filter) -> Bytes {
     let wanted = filter.text.as_deref().map(str::to_ascii_lowercase);
-    let (wanted, invocation) = (wanted.as_deref(), filter.invocation.as_deref());
+    let wanted = wanted.as_deref();
+    let invocation = filter.invocation.as_deref();
     let selected = lines.split_inclusive(|byte| *byte == b'\n').filter(|line| {
         serde_json::from_slice::<LineOf<'_>>(line).is_ok_and(|line| {
             line.at_ms >= filter.since_ms

@@ -109,10 +109,8 @@ async fn remove(
     if is_other && query.force != Some(true) {
         let code = code_only_on(&shared, &name).await?;
         if !code.is_empty() {
-            let (named, more) = (
-                code[..code.len().min(NAMED_MAX)].join(", "),
-                code.len().saturating_sub(NAMED_MAX),
-            );
+            let named = code[..code.len().min(NAMED_MAX)].join(", ");
+            let more = code.len().saturating_sub(NAMED_MAX);
             let more = if more > 0 {
                 format!(" and {more} more")
             } else {

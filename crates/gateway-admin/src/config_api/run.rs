@@ -55,10 +55,8 @@ pub(super) async fn run(
     request: Request,
 ) -> Result<Response, Error> {
     let not_found = |_: InvalidId| Error::function_not_found(&id);
-    let (space, function_id) = (
-        space.parse().map_err(not_found)?,
-        id.parse().map_err(not_found)?,
-    );
+    let space = space.parse().map_err(not_found)?;
+    let function_id = id.parse().map_err(not_found)?;
     let mut body = request.into_body().into_data_stream();
     let read = tokio::time::timeout(FIRST_LINE_TIMEOUT, read_command(&mut body)).await;
     let (command, rest) = read.map_err(|_| Error::body_slow(FIRST_LINE_TIMEOUT))??;

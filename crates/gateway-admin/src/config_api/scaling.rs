@@ -26,7 +26,8 @@ pub(super) async fn read(
     PathParams((space, id)): PathParams<(String, String)>,
 ) -> Result<JsonLine<FunctionScaling>, Error> {
     let function = shared.catalog().get::<Function>(&space, &id).await?.record;
-    let (space, function_id) = (function.space.clone(), function.function_id.clone());
+    let space = function.space.clone();
+    let function_id = function.function_id.clone();
     let nodes = shared.node.scaling(&space, &function_id).await;
     // Of an application's function, only the version in service has its `min`.
     let live = shared

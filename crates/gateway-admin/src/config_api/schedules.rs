@@ -51,7 +51,8 @@ impl ApiRecord for ScheduleRecord {
         let Some(Versioned { record: first, .. }) = stored.first() else {
             return Ok(Vec::new());
         };
-        let (space, id) = (first.space.as_str(), first.schedule_id.as_str());
+        let space = first.space.as_str();
+        let id = first.schedule_id.as_str();
         let mut progress = match stored.len() {
             1 => {
                 let progress = catalog.schedule_progress(space, id).await?;

@@ -74,7 +74,8 @@ pub(super) async fn set(
     Extension(caller): Extension<Caller>,
     request: Request,
 ) -> Result<Response, Error> {
-    let (space, name) = (parse_id(&space)?, parse_id(&name)?);
+    let space = parse_id(&space)?;
+    let name = parse_id(&name)?;
     let is_forced = is_forced(&request)?;
     let (_, body) = read_body(&shared, request).await?;
     let value = read(&body).map_err(Error::invalid)?;
@@ -110,7 +111,8 @@ pub(super) async fn set_several(
     Extension(caller): Extension<Caller>,
     request: Request,
 ) -> Result<JsonLine<api::Secrets>, Error> {
-    let (space, is_forced) = (parse_id(&space)?, is_forced(&request)?);
+    let space = parse_id(&space)?;
+    let is_forced = is_forced(&request)?;
     let (_, body) = read_body(&shared, request).await?;
     let sent: BTreeMap<String, Map<String, Value>> =
         serde_json::from_slice(&body).map_err(|_| {
@@ -249,7 +251,8 @@ fn parse_id<T: std::str::FromStr<Err = protocol::id::InvalidId>>(text: &str) -> 
 /// Parses the value. Errors quote nothing of the body, which may be the secret.
 fn read(body: &[u8]) -> Result<Plaintext, String> {
     let fields = serde_json::from_slice(body).map_err(|error| {
-        let (line, column) = (error.line(), error.column());
+        let line = error.line();
+        let column = error.column();
         format!("the body is not a JSON object, {EXPECTED} (line {line}, column {column})")
     })?;
     value_of(fields)
@@ -261,7 +264,8 @@ fn value_of(mut fields: Map<String, Value>) -> Result<Plaintext, String> {
         Some(Value::String(text)) => Ok(Some(text)),
         Some(_) => Err(format!("{field} is not a string, {EXPECTED}")),
     };
-    let (value, base64) = (take("value")?, take("base64")?);
+    let value = take("value")?;
+    let base64 = take("base64")?;
     if !fields.is_empty() {
         return Err(format!("the body has unknown fields, {EXPECTED}"));
     }

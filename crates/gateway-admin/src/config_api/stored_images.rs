@@ -144,7 +144,8 @@ async fn delete(
     PathParams(space): PathParams<String>,
     Query(query): Query<NameQuery>,
 ) -> Result<Response, Error> {
-    let (space, catalog) = (parse_space(&space)?, shared.catalog());
+    let space = parse_space(&space)?;
+    let catalog = shared.catalog();
     catalog.delete_image(Some(&space), &query.name).await?;
     tracing::info!(%space, image = query.name, "image deleted");
     Ok(gone())

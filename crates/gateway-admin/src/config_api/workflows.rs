@@ -45,7 +45,8 @@ pub(super) async fn operations(
     Query(page): Query<Page>,
 ) -> Result<JsonLine<Timeline>, Error> {
     let (space, id) = parse_path(&space, &id)?;
-    let (after, len) = (page.after.unwrap_or(0), page_len(page.limit)?);
+    let after = page.after.unwrap_or(0);
+    let len = page_len(page.limit)?;
     let read = shared
         .emitter
         .workflows()?
@@ -80,7 +81,8 @@ pub(super) async fn resume(
     let Some(workflows) = find(&shared, &space, id).await? else {
         shared.emitter.executions().get(&space, id).await?;
         let why = format!("execution {id} is no workflow: retry it");
-        let (code, effect) = (ErrorCode::Conflict, Effect::Refused);
+        let code = ErrorCode::Conflict;
+        let effect = Effect::Refused;
         return Err(Failure::new(code, Component::Gateway, effect, why).into());
     };
     let head = Box::pin(workflows.resume(&space, id, options)).await?;
@@ -165,10 +167,8 @@ async fn send(
     (space, id): (String, String),
     action: Result<CallbackAction, TransitionError>,
 ) -> Result<StatusCode, Error> {
-    let (space, action) = (
-        parse_space(&space)?,
-        action.map_err(workflows::Error::from)?,
-    );
+    let space = parse_space(&space)?;
+    let action = action.map_err(workflows::Error::from)?;
     shared
         .emitter
         .workflows()?
@@ -195,7 +195,8 @@ pub(super) async fn find<'a>(
 
 /// A workflow with its input, and its whole result or its error. `bytes_max` limits the error, and the input unless it has failed.
 pub(super) fn detail(state: &workflows::State, bytes_max: usize) -> api::ExecutionDetail {
-    let (head, outcome) = (&state.head, state.outcome());
+    let head = &state.head;
+    let outcome = state.outcome();
     let mut execution = head.to_execution();
     if let (Some(shown), Some(error)) = (&mut execution.error, &outcome.error) {
         shown.message = error.shortened(bytes_max).to_string();
@@ -266,7 +267,8 @@ pub(super) async fn add_to_page(
         ..workflows::Filter::default()
     };
     let more = workflows.list(space, &filter, after, len_max).await?;
-    let (mut executions, mut next) = (page.executions, page.next.max(more.next));
+    let mut executions = page.executions;
+    let mut next = page.next.max(more.next);
     executions.extend(more.heads.iter().map(Head::to_execution));
     // Both lists are complete down to the later of their ends.
     executions.retain(|execution| Some(execution.id) >= next);

@@ -77,7 +77,8 @@ async fn try_record_end(shared: &GatewayState, id: &ReleaseId) -> Result<Progres
     let Some(accounts) = &shared.accounts else {
         return Ok(Progress::Done);
     };
-    let (space, application) = (id.space.as_str(), id.application.as_str());
+    let space = id.space.as_str();
+    let application = id.application.as_str();
     let release = match shared
         .catalog()
         .release(space, application, id.number)
@@ -89,7 +90,8 @@ async fn try_record_end(shared: &GatewayState, id: &ReleaseId) -> Result<Progres
     if release.status == ReleaseStatus::Checking {
         return Ok(Progress::Running);
     }
-    let (name, error) = (audit_name(application, id.number), release.error.as_deref());
+    let name = audit_name(application, id.number);
+    let error = release.error.as_deref();
     let has_entry = accounts.audit().record_end(&id.space, &name, error).await?;
     Ok(if has_entry {
         Progress::Done

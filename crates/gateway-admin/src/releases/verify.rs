@@ -69,7 +69,8 @@ impl Verifier for NodeVerifier {
     }
 
     async fn check(&self, candidate: &Candidate) -> Result<(), Rejection> {
-        let (function, since_ms) = (&candidate.function, now_ms());
+        let function = &candidate.function;
+        let since_ms = now_ms();
         let request = in_release(check_request(candidate), candidate.release.clone());
         let Err(mut rejection) = self.probe(candidate, &request).await else {
             return Ok(());
@@ -84,7 +85,8 @@ impl Verifier for NodeVerifier {
 impl NodeVerifier {
     async fn probe(&self, candidate: &Candidate, request: &Request) -> Result<(), Rejection> {
         let until = Instant::now() + WARM_UP + self.stop_timeout_before(&candidate.function);
-        let (mut first_answer, mut pauses) = (None::<Instant>, PAUSES);
+        let mut first_answer = None::<Instant>;
+        let mut pauses = PAUSES;
         loop {
             let reply = self.invoke(request, until, false).await;
             let reply = reply.map_err(|failure| Rejection {
@@ -135,7 +137,8 @@ impl NodeVerifier {
     ) -> Result<Reply, Failure> {
         let mut pauses = PAUSES;
         loop {
-            let (node, request) = (Arc::clone(&self.0.node), request.clone());
+            let node = Arc::clone(&self.0.node);
+            let request = request.clone();
             let attempt = async move { node.invoke_for_release(request).await };
             let outcome = if is_detached {
                 let ended = self.0.tasks.spawn(attempt).await;
@@ -162,7 +165,8 @@ impl NodeVerifier {
     }
 
     async fn lines(&self, function: &Function) -> Vec<Line> {
-        let (space, id) = (&function.space, &function.function_id);
+        let space = &function.space;
+        let id = &function.function_id;
         let mut chunks = self.0.node.output(space, id, false).await.lines;
         let mut lines = Vec::new();
         while let Some(Ok(chunk)) = chunks.next().await {

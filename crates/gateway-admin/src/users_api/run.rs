@@ -175,7 +175,8 @@ async fn run_recorded(
 
 /// Records the start of a run. While the store is unreachable the function still runs, without an execution.
 async fn begin(shared: &GatewayState, function: &Function) -> Option<Run> {
-    let (space, id) = (&function.space, &function.function_id);
+    let space = &function.space;
+    let id = &function.function_id;
     let limit = function.limits().timeout + function.start_timeout(shared.start_timeout);
     let begun = shared
         .emitter

@@ -115,7 +115,8 @@ async fn start(
     request: Request,
 ) -> Result<Json<SignInStarted>, Error> {
     let sent: SignInStart = read_json(&shared, request, r#"{"codeChallenge","returnTo"}"#).await?;
-    let (provider, length) = (provider(&shared)?, sent.code_challenge.len());
+    let provider = provider(&shared)?;
+    let length = sent.code_challenge.len();
     if length != CHALLENGE_LEN {
         return Err(Error::invalid(format!(
             "codeChallenge has {length} bytes, expected the {CHALLENGE_LEN} of a SHA-256 in base64url"
@@ -181,7 +182,8 @@ async fn finish(
 ) -> Result<Response, Error> {
     let sent: SignInCode =
         read_json(&shared, request, r#"{"code","state","codeVerifier"}"#).await?;
-    let (provider, accounts) = (provider(&shared)?, shared.accounts()?);
+    let provider = provider(&shared)?;
+    let accounts = shared.accounts()?;
     let pending: Pending = accounts.open_state(&sent.state).await?;
     let person = provider
         .finish(&pending.attempt, &sent.code, &sent.code_verifier)
@@ -227,10 +229,8 @@ fn check_return(shared: &GatewayState, provider: &SignIn, return_to: &str) -> Re
         .as_deref()
         .and_then(|it| Url::parse(it).ok());
     let redirect = redirect.ok_or_else(Error::plain_not_found)?;
-    let (own, host) = (
-        redirect.origin().ascii_serialization(),
-        redirect.host_str().unwrap_or_default(),
-    );
+    let own = redirect.origin().ascii_serialization();
+    let host = redirect.host_str().unwrap_or_default();
     let [functions, (_, events_port), config] = shared.places;
     let mut consoles = shared.accounts()?.settings().origins.clone();
     consoles.push(own.clone());

@@ -116,7 +116,8 @@ impl From<blob_store::Error> for Error {
 
 impl From<catalog::Error> for Error {
     fn from(error: catalog::Error) -> Self {
-        let (code, message) = (error.code(), error.to_string());
+        let code = error.code();
+        let message = error.to_string();
         let status = match error {
             // Only the last versions of Event Gateway had a status of their own for records that exist.
             catalog::Error::Exists { noun, .. } if noun == Function::NOUN => {

@@ -55,7 +55,8 @@ fn interrupted_message_says_once_that_function_may_have_run() {
 #[test]
 fn unknown_aws_credentials_are_reported_to_client() {
     let message = |said: &str, component| {
-        let (code, effect) = (ErrorCode::Unreachable, Effect::Refused);
+        let code = ErrorCode::Unreachable;
+        let effect = Effect::Refused;
         let answered = protocol::FailureResponse {
             status: 403,
             said: said.to_owned(),
@@ -95,7 +96,8 @@ fn unknown_aws_credentials_are_reported_to_client() {
 fn expired_aws_token_is_reported_to_client() {
     let message =
         "the call was not accepted: AWS Lambda, function f in eu: ExpiredTokenException: why";
-    let (code, component) = (ErrorCode::Unreachable, Component::Provider);
+    let code = ErrorCode::Unreachable;
+    let component = Component::Provider;
     let failure = Failure::new(code, component, Effect::Refused, message);
     let text = call_failed(&failure);
     assert!(text.contains("ExpiredTokenException"), "{text}");

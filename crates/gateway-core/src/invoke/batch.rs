@@ -152,7 +152,8 @@ fn parse(body: &[u8]) -> Result<BatchRequest, Error> {
     let mut deserializer = serde_json::Deserializer::from_slice(body);
     let parsed = serde_path_to_error::deserialize::<_, BatchRequest>(&mut deserializer);
     let request = parsed.map_err(|error| {
-        let (path, error) = (error.path().to_string(), error.into_inner());
+        let path = error.path().to_string();
+        let error = error.into_inner();
         match path.as_str() {
             _ if !error.is_data() => syntax_error(&error),
             "." | "?" => Error::invalid(error.to_string()),

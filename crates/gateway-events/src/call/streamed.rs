@@ -111,8 +111,11 @@ impl Ending {
         count("cut");
         self.failed.record(self.begun.elapsed());
         spans::note_failure(&self.span, failure.code);
-        let (space, function, invocation) = (&self.space, &self.function_id, &self.id);
-        let (code, component) = (failure.code, failure.component);
+        let space = &self.space;
+        let function = &self.function_id;
+        let invocation = &self.id;
+        let code = failure.code;
+        let component = failure.component;
         let node = failure.node.as_deref().unwrap_or(&self.node);
         tracing::info!(%space, %function, %invocation, %node, %code, %component, error = %failure, "function response was cut short, client connection closed");
         if let Some(event) = &self.event {

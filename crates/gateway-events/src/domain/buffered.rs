@@ -68,7 +68,8 @@ async fn run(
     if let Some(authorization) = callee.admitted.json() {
         event.set_request_authorization(&authorization);
     }
-    let (space, function_id) = (&callee.domain.space, &callee.domain.function_id);
+    let space = &callee.domain.space;
+    let function_id = &callee.domain.function_id;
     let invoking =
         plugins::run_invoking_plugins(shared, &arrival, &event, space, function_id).await;
     let changed = invoking.changed.as_ref();
@@ -95,7 +96,8 @@ async fn run(
     let listed = arrival.listed(format != AnswerFormat::Own);
     let mut completed = call.run_for(encoded, Some(listed)).await?;
     let reply = std::mem::take(&mut completed.reply);
-    let (mut fields, has_debug_headers) = (HeaderMap::new(), callee.domain.has_debug_headers());
+    let mut fields = HeaderMap::new();
+    let has_debug_headers = callee.domain.has_debug_headers();
     let lines = shared.description_for_visitor(&mut fields, &completed, has_debug_headers);
     lines.insert_into(&mut fields);
     response::for_visitor(format, reply, fields, is_head).map_err(|why| {

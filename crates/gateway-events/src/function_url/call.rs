@@ -40,12 +40,14 @@ pub(super) async fn run(
     if shared.emitter.has_received_subscribers() {
         arrival.notify_received(shared, &event);
     }
-    let (space, function_id) = (&url.space, &url.function_id);
+    let space = &url.space;
+    let function_id = &url.function_id;
     let invoking =
         plugins::run_invoking_plugins(shared, &arrival, &event, space, function_id).await;
     let changed = invoking.changed.as_ref();
     let (arrival, event) = changed.map_or((&arrival, &event), |changed| (&changed.0, &changed.1));
-    let (registry, fields) = (shared.node.registry(), &arrival.parts.headers);
+    let registry = shared.node.registry();
+    let fields = &arrival.parts.headers;
     let registered = registry
         .function(space, function_id)
         .ok_or_else(Error::url_forbidden)?;
@@ -122,20 +124,23 @@ async fn respond(
     completed: &mut CompletedInvocation,
 ) -> Result<Response<AnswerBody>, Error> {
     let reply = std::mem::take(&mut completed.reply);
-    let (node, content_type) = (&*completed.node, reply.content_type.as_deref());
+    let node = &*completed.node;
+    let content_type = reply.content_type.as_deref();
     let body = match reply.body {
         Body::Whole(body) => body,
         Body::Stream(chunks) => return respond_with_stream(chunks, content_type, node).await,
     };
     let failed = |why: String| {
-        let (code, component) = (ErrorCode::FunctionFailed, Component::Function);
+        let code = ErrorCode::FunctionFailed;
+        let component = Component::Function;
         call.refused(Failure::new(code, component, Effect::Finished, why).at_node(node))
     };
     // A call that may stream gets the runtime's error as its answer, whose stack trace is not for the client.
     if reply.status >= 300 {
         return Err(failed(format!("{:.512}", String::from_utf8_lossy(&body))));
     }
-    let (bytes, bytes_max) = (body.len() as u64, call.shared.lambda.answer_max.as_u64());
+    let bytes = body.len() as u64;
+    let bytes_max = call.shared.lambda.answer_max.as_u64();
     if bytes > bytes_max {
         return Err(failed(format!(
             "the answer has {bytes} bytes, expected at most {bytes_max} (lambda.answer_max)"
@@ -159,7 +164,8 @@ async fn respond_with_stream(
         None => {
             // Waits for the first chunk, so that a function that fails before it gets the status of an error.
             let first = chunks.try_next().await.map_err(Error::stream_failed)?;
-            let (headers, body) = (Vec::new(), first.unwrap_or_default());
+            let headers = Vec::new();
+            let body = first.unwrap_or_default();
             (
                 Answer {
                     status: 200,

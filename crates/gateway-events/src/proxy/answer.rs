@@ -73,8 +73,10 @@ fn usual_status(reply: &Reply) -> Option<StatusCode> {
 
 /// Counts how a streamed response ends, and logs why it was cut.
 fn report_end(request: &ProxyRequest<'_>, stream: BodyStream) -> BodyStream {
-    let (target, invocation) = (request.target, request.id.clone());
-    let (space, function) = (target.space.clone(), target.function_id.clone());
+    let target = request.target;
+    let invocation = request.id.clone();
+    let space = target.space.clone();
+    let function = target.function_id.clone();
     let ending = Ending { outcome: "left" };
     stream.on_end(move |ended: Result<(), &mut Failure>| {
         let Err(failure) = ended else {
@@ -82,7 +84,8 @@ fn report_end(request: &ProxyRequest<'_>, stream: BodyStream) -> BodyStream {
             return;
         };
         ending.finish("cut");
-        let (code, component) = (failure.code, failure.component);
+        let code = failure.code;
+        let component = failure.component;
         let node = failure.node.as_deref().unwrap_or_default();
         tracing::info!(%space, %function, %invocation, %node, %code, %component, error = %failure, "function response was cut short, client connection closed");
     })

@@ -39,7 +39,8 @@ pub(super) async fn forward(
     mut body: Incoming,
     function: &Function,
 ) -> Result<Response<AnswerBody>, Error> {
-    let (limits, fields) = (&request.shared.limits, &request.parts.headers);
+    let limits = &request.shared.limits;
+    let fields = &request.parts.headers;
     let upload_max = limits.upload_max.as_u64();
     let size_limit = match function.limits().body_bytes.map(u64::from) {
         Some(bytes) if bytes < upload_max => SizeLimit(bytes, "limits.bodyBytes of the function"),
@@ -115,7 +116,8 @@ impl Upload {
     }
 
     async fn read(&mut self) -> Result<Option<Bytes>, Error> {
-        let (begun, idle_timeout) = (Instant::now(), self.idle_timeout);
+        let begun = Instant::now();
+        let idle_timeout = self.idle_timeout;
         let piece = timeout(self.time_left, self.body.next_piece())
             .await
             .map_err(|_| Error::upload_slow(idle_timeout))?

@@ -22,7 +22,8 @@ pub(super) fn enter(
         .saturating_mul(function.scaling().max);
     let concurrent = function.limits.as_ref().and_then(|spec| spec.concurrent);
     let slots = concurrent.map_or(slots, |concurrent| concurrent.min(slots));
-    let (shares, target) = (&request.shared.shares, request.target);
+    let shares = &request.shared.shares;
+    let target = request.target;
     let capacity = node_max.min(slots as usize);
     shares.enter_visitor(client.address, target.space, target.function_id, capacity)
 }

@@ -63,7 +63,8 @@ pub(super) fn is_handshake(parts: &Parts) -> bool {
 
 /// Returns the response with status 101, or the one with which the function refused.
 pub(super) async fn forward(request: &ProxyRequest<'_>) -> Result<Response<AnswerBody>, Error> {
-    let (shared, limits) = (request.shared, &request.shared.limits);
+    let shared = request.shared;
+    let limits = &request.shared.limits;
     let node_max = limits.websockets_per_space_max.min(limits.websockets_max);
     let share = match request.function() {
         Some(function) if takes_streams(&function) => visitor::enter(request, &function, node_max)?,
@@ -127,7 +128,8 @@ fn pieces(from_client: Incoming, traffic: Arc<Traffic>) -> RequestChunks {
 /// Ends the function's side when neither side has sent anything for `timeout`.
 fn close_when_idle(body: BodyStream, traffic: Arc<Traffic>, timeout: Duration) -> BodyStream {
     traffic.note();
-    let (deadline, noted) = (body.deadline(), Arc::clone(&traffic));
+    let deadline = body.deadline();
+    let noted = Arc::clone(&traffic);
     let idle = async move {
         while traffic.idle_for() < timeout {
             sleep(timeout.saturating_sub(traffic.idle_for())).await;
@@ -226,7 +228,8 @@ mod tests {
 
     #[test]
     fn handshake_needs_get_http_11_and_both_headers() {
-        let (old, usual) = (http::Version::HTTP_10, http::Version::HTTP_11);
+        let old = http::Version::HTTP_10;
+        let usual = http::Version::HTTP_11;
         for (method, version, upgrade, connection, expected) in [
             ("GET", usual, "WebSocket", "keep-alive, Upgrade", true),
             ("GET", usual, "websocket", "keep-alive", false),
@@ -245,7 +248,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn bytes_of_the_client_delay_the_idle_timeout() {
-        let (begun, timeout) = (Instant::now(), Duration::from_secs(60));
+        let begun = Instant::now();
+        let timeout = Duration::from_secs(60);
         let traffic = Arc::new(Traffic::new());
         let silent = BodyStream::new(None, Deadline::at(begun.into_std()), stream::pending());
         let mut body = close_when_idle(silent, Arc::clone(&traffic), timeout);

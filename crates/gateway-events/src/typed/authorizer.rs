@@ -165,7 +165,8 @@ impl Question<'_> {
     /// to the client.
     pub(crate) async fn put(&self, space: &Space, authorizer: &FunctionId) -> Option<Arc<Value>> {
         let result = self.call(space, authorizer).await.inspect_err(|why| {
-            let (invocation, event_type) = (self.id, &self.event.event_type);
+            let invocation = self.id;
+            let event_type = &self.event.event_type;
             tracing::info!(%space, function = %authorizer, %invocation, event_type, why, "event not authorized, and not delivered");
         });
         result.ok().map(Arc::new)

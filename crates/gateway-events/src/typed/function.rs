@@ -21,10 +21,13 @@ pub(super) async fn run(
     event: &Event,
     admitted: &Admitted,
 ) -> Result<(CompletedInvocation, AnswerFormat), Error> {
-    let (shared, id, arrival) = (request.shared, request.id, request.arrival);
+    let shared = request.shared;
+    let id = request.id;
+    let arrival = request.arrival;
     let Callee { function, version } = callee;
     let format = function.event_format();
-    let (space, function_id) = (&subscription.space, &subscription.function_id);
+    let space = &subscription.space;
+    let function_id = &subscription.function_id;
     let invoking = plugins::run_invoking_plugins(shared, arrival, event, space, function_id).await;
     let (arrival, event) = invoking
         .changed

@@ -25,7 +25,8 @@ impl TypedRequest<'_> {
         route: &Subscription,
         fields: HeaderMap,
     ) -> Result<Response<AnswerBody>, Error> {
-        let (shared, arrival) = (self.shared, self.arrival);
+        let shared = self.shared;
+        let arrival = self.arrival;
         let failed = |error: Error| error.with_fields(fields.clone());
         self.check_token(route).map_err(failed)?;
         let callee = self.select(route).map_err(failed)?;

@@ -106,7 +106,8 @@ impl PackageChanges {
 impl NamedLayer {
     /// A function can keep a version that was deleted.
     fn resolve(&self, package: &Package) -> Result<LayerUse, Error> {
-        let (name, version) = (self.name.clone(), self.version);
+        let name = self.name.clone();
+        let version = self.version;
         let current = package
             .layers
             .iter()
@@ -144,7 +145,8 @@ async fn find_layers(context: &Context, arns: Vec<String>) -> Result<Vec<NamedLa
             .catalog()
             .layer(context.space.as_str(), name, version)
             .await?;
-        let (name, content) = (name.to_owned(), stored.map(|stored| stored.record.content));
+        let name = name.to_owned();
+        let content = stored.map(|stored| stored.record.content);
         found.push(NamedLayer {
             arn,
             name,

@@ -100,7 +100,8 @@ impl StoredMembers {
                 let target = arn.parse::<MessageArn>().ok();
                 // Released versions accepted any text, so it is not refused.
                 if target.is_none() && !arn.is_empty() {
-                    let (space, id) = (&function.space, &function.function_id);
+                    let space = &function.space;
+                    let id = &function.function_id;
                     tracing::warn!(%space, function = %id, "DeadLetterConfig ignored: expected the ARN of a standard queue or topic");
                 }
                 function.set_dead_letter_target(target.as_ref());

@@ -43,7 +43,8 @@ pub(crate) async fn list(
         Some("ALL") => true,
         Some(other) => return Err(invalid("functionVersion", other, "ALL")),
     };
-    let (catalog, space) = (context.catalog(), context.space.as_str());
+    let catalog = context.catalog();
+    let space = context.space.as_str();
     let latest = catalog.list::<Function>(space).await?;
     let mut all: Vec<_> = latest.into_iter().map(QualifiedFunction::latest).collect();
     if with_versions {

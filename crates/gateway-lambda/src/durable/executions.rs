@@ -69,10 +69,8 @@ pub(super) async fn get(
     Query(query): Query<WithData>,
 ) -> Result<Json<Value>, Error> {
     context.may(Scope::Read)?;
-    let (workflows, includes_data) = (
-        context.shared.emitter.workflows()?,
-        query.include_execution_data != Some(false),
-    );
+    let workflows = context.shared.emitter.workflows()?;
+    let includes_data = query.include_execution_data != Some(false);
     let read = workflows.read(&context.space, parse_arn(&arn)?, |state| {
         workflows.arns().detail(state, includes_data)
     });
@@ -128,10 +126,8 @@ pub(super) async fn stop(
     body: Bytes,
 ) -> Result<Json<Value>, Error> {
     context.may(Scope::Write)?;
-    let (id, error) = (
-        parse_arn(&arn)?,
-        ErrorObject::parse(&body).map_err(refused)?,
-    );
+    let id = parse_arn(&arn)?;
+    let error = ErrorObject::parse(&body).map_err(refused)?;
     let workflows = context.shared.emitter.workflows()?;
     let head = workflows.stop(&context.space, id, &error).await?;
     Ok(Json(
@@ -171,10 +167,8 @@ pub(super) async fn list(
         since_ms: parse_time("startedAfter", selection.started_after.as_deref())?,
         until_ms: parse_time("startedBefore", selection.started_before.as_deref())?,
     };
-    let (after, len) = (
-        parse_marker(paging.marker.as_deref())?,
-        page_len(paging.max_items)?,
-    );
+    let after = parse_marker(paging.marker.as_deref())?;
+    let len = page_len(paging.max_items)?;
     let workflows = context.shared.emitter.workflows()?;
     let page = if paging.reverse_order == Some(true) {
         workflows

@@ -63,7 +63,8 @@ impl SentConfig {
             }
             Ok(Some(arn))
         };
-        let (on_success, on_failure) = (side("OnSuccess")?, side("OnFailure")?);
+        let on_success = side("OnSuccess")?;
+        let on_failure = side("OnFailure")?;
         config.finish("DestinationConfig.")?;
         Ok(Self {
             on_success,
@@ -210,7 +211,8 @@ pub(super) fn destination_json(
     registry: &Registry,
     destination: Option<&Destination>,
 ) -> Value {
-    let (region, account) = (&context.region, &context.account_id);
+    let region = &context.region;
+    let account = &context.account_id;
     let arn = match destination {
         None => return json!({}),
         Some(Destination::Function(id, Some(alias))) => {
@@ -243,7 +245,8 @@ pub(super) fn destination_json(
 /// The queue that a function sends to: its URL ends with the account and the name.
 fn queue_of(provider: &AwsSqsProvider) -> Option<Target> {
     let mut segments = provider.queue_url.rsplit('/');
-    let (name, account) = (segments.next()?, segments.next()?);
+    let name = segments.next()?;
+    let account = segments.next()?;
     Some(Target::Queue {
         region: provider.region.clone(),
         account: account.to_owned(),

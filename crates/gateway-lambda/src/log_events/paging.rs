@@ -43,7 +43,8 @@ pub(super) fn page(
     from: Cursor,
     is_wanted: impl Fn(&str, &str) -> bool,
 ) -> Value {
-    let (mut events, mut bytes) = (Vec::new(), 0);
+    let mut events = Vec::new();
+    let mut bytes = 0;
     let mut has_more = found.is_truncated;
     let mut next = Cursor::at(from.at_ms);
     // Numbers the equal lines of a millisecond, so that their ids differ, and depend on neither the page nor the pattern.
@@ -99,7 +100,8 @@ mod tests {
 
     /// Reads all pages from a node that returns at most `node_max` lines at once.
     fn read_all(since_ms: u64, limit: usize, node_max: usize, unwanted: &str) -> Vec<Value> {
-        let (mut cursor, mut events) = (Cursor::at(since_ms), Vec::new());
+        let mut cursor = Cursor::at(since_ms);
+        let mut events = Vec::new();
         for _ in 0..20 {
             let later = LINES.iter().filter(|(at_ms, _)| *at_ms >= cursor.at_ms);
             let mut lines: Vec<_> = later

@@ -70,7 +70,8 @@ fn split_term(text: &str) -> Option<(String, &str)> {
         let is_plain = !word.is_empty() && !word.contains(['{', '}', '[', ']', '%', '"']);
         return is_plain.then(|| (word.to_owned(), after));
     };
-    let (mut phrase, mut characters) = (String::new(), quoted.chars());
+    let mut phrase = String::new();
+    let mut characters = quoted.chars();
     loop {
         match characters.next()? {
             '"' => return Some((phrase, characters.as_str())),

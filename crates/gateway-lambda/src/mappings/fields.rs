@@ -144,7 +144,9 @@ pub(super) fn check(mapping: &EventSourceMapping) -> Result<(), Error> {
 
 /// A mapping as AWS's `EventSourceMappingConfiguration`.
 pub(super) fn to_json(context: &Context, mapping: &EventSourceMapping) -> Value {
-    let (region, account, uuid) = (&context.region, &context.account_id, &mapping.uuid);
+    let region = &context.region;
+    let account = &context.account_id;
+    let uuid = &mapping.uuid;
     let mut fields = json!({
         "UUID": uuid,
         "EventSourceMappingArn": format!("arn:aws:lambda:{region}:{account}:event-source-mapping:{uuid}"),

@@ -29,13 +29,15 @@ impl Guard {
         body: &mut Incoming,
         admission: &mut Admission,
     ) -> Result<Destination<'_>, Error> {
-        let (shared, uri) = (&self.shared, std::mem::take(&mut parts.uri));
+        let shared = &self.shared;
+        let uri = std::mem::take(&mut parts.uri);
         let target = uri.path_and_query().map_or("", |target| target.as_str());
         let (key, rest) = split(target).ok_or_else(Error::unknown_instance)?;
         parts.uri = rest.parse().map_err(|_| Error::unknown_instance())?;
         let identified = callers.identify_endpoint(key, from).await;
         let (space, function_id) = identified.map_err(instances::refuse)?;
-        let (method, path) = (&parts.method, parts.uri.path());
+        let method = &parts.method;
+        let path = parts.uri.path();
         DurableOperation::check(method, path)?;
         let operation = DurableOperation::of(method, path);
         if operation.is_none() && !gateway_lambda::is_invocation(method, path) {

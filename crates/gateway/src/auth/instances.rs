@@ -64,7 +64,8 @@ pub struct CallingInstance {
 impl CallingInstance {
     /// What led to the request, with the release whose code sends it.
     pub(super) fn into_chain(self, registry: &Registry) -> Option<Chain> {
-        let (id, mut chain) = (&self.function_id, self.chain);
+        let id = &self.function_id;
+        let mut chain = self.chain;
         let inherited = chain.as_mut().and_then(|chain| chain.release.take());
         if let Some(release) = registry.release_running(&self.space, id, self.version, inherited) {
             chain

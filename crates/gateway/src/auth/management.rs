@@ -18,7 +18,8 @@ pub(crate) fn is_change(listener: Listener, method: &Method, path: &str) -> bool
     if !is_managing || method.is_safe() || is_checkpoint {
         return false;
     }
-    let (is_post, is_lambda) = (*method == Method::POST, gateway_lambda::is_path(path));
+    let is_post = *method == Method::POST;
+    let is_lambda = gateway_lambda::is_path(path);
     match segments(path)[..] {
         [
             _,

@@ -66,7 +66,8 @@ pub(super) async fn accept(
         address_log: FailureLog::default(),
         few_files_log: FailureLog::default(),
     };
-    let (mut full_log, mut error_log) = (FailureLog::default(), FailureLog::default());
+    let mut full_log = FailureLog::default();
+    let mut error_log = FailureLog::default();
     loop {
         if permits.available_permits() == 0
             && let Some(FailureSummary { times, .. }) = full_log.record(Instant::now())

@@ -93,7 +93,8 @@ pub(super) async fn serve_secure(
         }
         Err(error) => {
             surface.meters.handshakes_failed.increment(1);
-            let (listener, from) = (surface.listener.key(), client.sender.address());
+            let listener = surface.listener.key();
+            let from = client.sender.address();
             tracing::debug!(listener, %from, %error, "TLS handshake failed");
         }
     }
@@ -127,7 +128,9 @@ async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
         options,
         &activity,
         |request| {
-            let (surface, client, streaming) = (&*surface, &client, &streaming);
+            let surface = &*surface;
+            let client = &client;
+            let streaming = &streaming;
             async move {
                 let version = request.version();
                 let mut response = match client.welcome {

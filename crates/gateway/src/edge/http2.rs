@@ -111,8 +111,10 @@ pub(super) async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
             time::sleep(CLOSE_DELAY).await;
         }
     };
-    let (closing, flooded) = (pin!(closing), pin!(streams.flooded()));
-    let (mut closing, mut flooded) = (WhenWoken::new(closing), WhenWoken::new(flooded));
+    let closing = pin!(closing);
+    let flooded = pin!(streams.flooded());
+    let mut closing = WhenWoken::new(closing);
+    let mut flooded = WhenWoken::new(flooded);
     let mut has_yielded = false;
     let mut emptied = pin!(streams.empty_for(GOAWAY_TIMEOUT, limits.write_timeout));
     let mut is_closing = false;
@@ -135,7 +137,8 @@ pub(super) async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
             }
             () = emptied.as_mut(), if is_closing => break None,
             () = &mut flooded => {
-                let (listener, from) = (surface.listener.key(), origin.1);
+                let listener = surface.listener.key();
+                let from = origin.1;
                 tracing::info!(listener, %from, "client resets most of its requests, connection closed");
                 break None;
             }

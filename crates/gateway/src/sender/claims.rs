@@ -96,7 +96,8 @@ fn parse_address(text: &str) -> Option<IpAddr> {
 
 /// Splits at a separator that does not stand in quotes.
 fn split(text: &str, separator: char) -> Vec<&str> {
-    let (mut is_quoted, mut is_escaped) = (false, false);
+    let mut is_quoted = false;
+    let mut is_escaped = false;
     let parts = text.split(|letter: char| {
         if std::mem::take(&mut is_escaped) {
             return false;

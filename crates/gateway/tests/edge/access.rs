@@ -88,7 +88,8 @@ fn origin_of(address: SocketAddr, host: &str) -> String {
 async fn only_own_and_listed_origins_may_call() {
     let sandbox =
         Sandbox::with(|settings| settings.auth.origins = vec!["https://Ops.example/".to_owned()]);
-    let (functions, config) = (sandbox.addresses.functions, sandbox.addresses.config);
+    let functions = sandbox.addresses.functions;
+    let config = sandbox.addresses.config;
     for (origin, is_served) in [
         (origin_of(functions, "127.0.0.1"), true),
         (origin_of(functions, "localhost"), true),

@@ -86,11 +86,9 @@ impl Scene {
             ..AuthSettings::default()
         };
         let accounts = accounts(&settings, &data_dir).await;
-        let (member, stranger, admin) = (
-            user(&accounts, "member@example.com").await,
-            user(&accounts, "stranger@example.com").await,
-            user(&accounts, "admin@example.com").await,
-        );
+        let member = user(&accounts, "member@example.com").await;
+        let stranger = user(&accounts, "stranger@example.com").await;
+        let admin = user(&accounts, "admin@example.com").await;
         accounts
             .join_space(&member.0.id, &space("team"))
             .await
@@ -207,7 +205,8 @@ async fn members_reach_own_spaces_and_admins_everything() {
 #[tokio::test]
 async fn findings_are_for_admins_only() {
     let scene = Scene::start(AuthMode::Required).await;
-    let (config, path) = (scene.sandbox.addresses.config, "/v1/cluster/findings");
+    let config = scene.sandbox.addresses.config;
+    let path = "/v1/cluster/findings";
     for (token, expected) in [
         ("", 401),
         (scene.member.1.token.expose(), 403),
@@ -286,10 +285,8 @@ async fn invoke_needs_membership_or_key_with_scope() {
     )
     .await;
     check(functions, call("default"), OPERATOR, 200, "the operator").await;
-    let (invoker, reader) = (
-        scene.key(&[Scope::Invoke]).await,
-        scene.key(&[Scope::Read]).await,
-    );
+    let invoker = scene.key(&[Scope::Invoke]).await;
+    let reader = scene.key(&[Scope::Read]).await;
     check(functions, call("team"), &invoker, 200, "a key for it").await;
     check(functions, call("default"), &invoker, 403, "a key elsewhere").await;
     check(
@@ -387,13 +384,12 @@ async fn only_admins_register_process_functions() {
 #[tokio::test]
 async fn every_api_refuses_capabilities_to_members() {
     let scene = Scene::start(AuthMode::Required).await;
-    let (member, default) = (&scene.member.0.id, Space::default_space());
+    let member = &scene.member.0.id;
+    let default = Space::default_space();
     scene.accounts.join_space(member, &default).await.unwrap();
     let key = scene.key(&Scope::ALL[..4]).await;
-    let (addresses, sandbox) = (
-        scene.sandbox.addresses,
-        json!({"capabilities": ["SYS_ADMIN"]}),
-    );
+    let addresses = scene.sandbox.addresses;
+    let sandbox = json!({"capabilities": ["SYS_ADMIN"]});
     let provider = json!({"image": "missing"});
     let record =
         json!({"functionId": "f", "type": "container", "provider": provider, "sandbox": sandbox});

@@ -40,7 +40,8 @@ async fn create_url(sandbox: &Sandbox, auth_type: &str) -> String {
     let host = url.host().unwrap().to_owned();
     let registry = &sandbox.node.records().registry;
     let is_known = || {
-        let (known, id) = (registry.get(), host.split('.').next().unwrap());
+        let known = registry.get();
+        let id = host.split('.').next().unwrap();
         known
             .table::<protocol::FunctionUrl>()
             .by_global_id(id)

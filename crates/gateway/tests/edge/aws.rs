@@ -89,7 +89,8 @@ async fn without_auth_aws_paths_require_loopback_host() {
 #[tokio::test]
 async fn function_errors_differ_from_service_errors() {
     let sandbox = sandbox();
-    let (function, provider) = (Component::Function, Component::Provider);
+    let function = Component::Function;
+    let provider = Component::Provider;
     for (code, component, effect, status, expected_type) in [
         (
             ErrorCode::FunctionFailed,
@@ -191,10 +192,8 @@ async fn missing_resources_return_aws_errors() {
 
 #[tokio::test]
 async fn call_for_another_service_is_refused_in_its_protocol() {
-    let (sandbox, form) = (
-        sandbox(),
-        "application/x-www-form-urlencoded; charset=utf-8",
-    );
+    let sandbox = sandbox();
+    let form = "application/x-www-form-urlencoded; charset=utf-8";
     for (service, path, content_type, start) in [
         ("cloudformation", "/", form, "<ErrorResponse><Error>"),
         ("ec2", "/", form, "<Response><Errors><Error>"),

@@ -40,7 +40,8 @@ async fn start() -> Sandbox {
 
 #[tokio::test]
 async fn latest_is_in_arns_where_aws_has_it() {
-    let (sandbox, latest) = (start().await, format!("{ARN}:$LATEST"));
+    let sandbox = start().await;
+    let latest = format!("{ARN}:$LATEST");
     for (name, pointer, expected) in [
         ("f", "/Configuration/FunctionArn", ARN),
         ("f:$LATEST", "/Configuration/FunctionArn", latest.as_str()),
@@ -121,7 +122,8 @@ async fn alias_is_deleted_with_a_function_that_has_no_version() {
 
 #[tokio::test]
 async fn placement_survives_updates_and_is_published() {
-    let (sandbox, placement) = (Sandbox::start(), json!({"disk": "ssd"}));
+    let sandbox = Sandbox::start();
+    let placement = json!({"disk": "ssd"});
     let record = json!({"functionId": "f", "type": "container", "provider": {"image": "present"}, "placement": placement});
     let functions = "/v1/spaces/default/functions";
     let created = sandbox

@@ -110,7 +110,8 @@ fn header(letter: &WebhookRequest, name: &str) -> String {
 
 fn failing(sandbox: &Sandbox) {
     sandbox.node.on_invoke(|_| async {
-        let (code, component) = (ErrorCode::FunctionFailed, Component::Function);
+        let code = ErrorCode::FunctionFailed;
+        let component = Component::Function;
         Err(failed(code, component, Effect::Finished))
     });
 }
@@ -211,7 +212,8 @@ async fn failure_destination_receives_reason() {
         match request.function_id.as_str() {
             "g" => Ok(replied(None, "")),
             _ => {
-                let (code, component) = (ErrorCode::FunctionFailed, Component::Function);
+                let code = ErrorCode::FunctionFailed;
+                let component = Component::Function;
                 Err(failed(code, component, Effect::Finished))
             }
         }

@@ -56,7 +56,8 @@ impl Site {
     /// The node has a certificate for `localhost`, unless `change` removes it.
     async fn start(change: impl FnOnce(&mut Settings)) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let (certificate, key) = (dir.path().join("cert.pem"), dir.path().join("key.pem"));
+        let certificate = dir.path().join("cert.pem");
+        let key = dir.path().join("key.pem");
         let own = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
         std::fs::write(&certificate, own.cert.pem()).unwrap();
         std::fs::write(&key, own.signing_key.serialize_pem()).unwrap();
@@ -103,10 +104,8 @@ impl Site {
     async fn upload(&mut self) {
         let made = rcgen::generate_simple_self_signed([HOST.to_owned()]).unwrap();
         self.roots.add(made.cert.der().clone()).unwrap();
-        let (space, key) = (
-            shop(),
-            Plaintext::from(made.signing_key.serialize_pem().into_bytes()),
-        );
+        let space = shop();
+        let key = Plaintext::from(made.signing_key.serialize_pem().into_bytes());
         let uploading = self.service.upload(&space, HOST, made.cert.pem(), &key);
         uploading.await.unwrap();
         let is_served = || self.service.statuses(None)[0].expires_at_ms.is_some();
@@ -170,7 +169,8 @@ async fn plain_request_is_redirected_once_the_host_has_a_certificate() {
     })
     .await;
     let addresses = site.sandbox.addresses;
-    let (http, port) = (addresses.http.unwrap(), addresses.https.unwrap().port());
+    let http = addresses.http.unwrap();
+    let port = addresses.https.unwrap().port();
     let call = || Call::post("//a%20b?c=d", "text").header("host", "Shop.example:80");
     assert_eq!(call().send(http).await.status, 200);
 

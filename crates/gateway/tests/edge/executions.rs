@@ -291,7 +291,8 @@ async fn execution_runs_again_after_a_late_start_of_another_node() {
         });
         let id = sandbox.execute(simple()).await;
         eventually("the function is called", || sandbox.node.calls() == 1).await;
-        let (executions, space) = (sandbox.queues.emitter.executions(), Space::default_space());
+        let executions = sandbox.queues.emitter.executions();
+        let space = Space::default_space();
         let late = executions.begin(&space, id.parse().unwrap(), 1).await;
         drop(late.unwrap());
 

@@ -38,7 +38,8 @@ type Client = SendRequest<Full<Bytes>>;
 impl Secure {
     fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let (certificate, key) = (dir.path().join("cert.pem"), dir.path().join("key.pem"));
+        let certificate = dir.path().join("cert.pem");
+        let key = dir.path().join("key.pem");
         let generated = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
         std::fs::write(&certificate, generated.cert.pem()).unwrap();
         std::fs::write(&key, generated.signing_key.serialize_pem()).unwrap();
@@ -258,7 +259,8 @@ async fn draining_node_finishes_http_2_streams_and_closes_connection() {
 #[tokio::test]
 async fn domain_is_found_by_its_authority_and_gets_no_hsts() {
     let secure = Secure::start();
-    let (sandbox, addresses) = (&secure.sandbox, secure.sandbox.addresses);
+    let sandbox = &secure.sandbox;
+    let addresses = secure.sandbox.addresses;
     let catalog = &sandbox.node.records().catalog;
     let function = br#"{"type":"http","provider":{"url":"http://a.example/b"}}"#;
     let function = protocol::Function::parse("shop", Some("web"), function).unwrap();
@@ -283,7 +285,8 @@ async fn domain_is_found_by_its_authority_and_gets_no_hsts() {
 async fn upload_larger_than_the_windows_is_streamed() {
     const BYTES: usize = 3 << 20;
     let secure = Secure::start();
-    let (sandbox, addresses) = (&secure.sandbox, secure.sandbox.addresses);
+    let sandbox = &secure.sandbox;
+    let addresses = secure.sandbox.addresses;
     let (mut admin, _task) = secure.client(addresses.config).await;
     let domain = serde_json::json!({"name": "shop.example", "functionId": "web"});
     let function = crate::websockets::web_server("1");
@@ -298,7 +301,8 @@ async fn upload_larger_than_the_windows_is_streamed() {
         .on_invoke(async |request: actors::invoker::Request| {
             let sent = request.call.and_then(|call| call.stream.clone()).unwrap();
             assert_eq!(sent.kind, StreamKind::Length(BYTES as u64));
-            let (mut pieces, mut bytes) = (sent.take().unwrap(), 0_usize);
+            let mut pieces = sent.take().unwrap();
+            let mut bytes = 0_usize;
             while let Some(piece) = pieces.next().await {
                 bytes += piece.unwrap().len();
             }

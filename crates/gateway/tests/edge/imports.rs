@@ -115,7 +115,8 @@ fn names_after(text: &str, prefixes: &[&str]) -> BTreeSet<String> {
 
 /// Splits what follows the opening brace of a group at its own commas.
 fn members(group: &str) -> Vec<&str> {
-    let (group, mut depth) = (group.split(';').next().unwrap(), 0);
+    let group = group.split(';').next().unwrap();
+    let mut depth = 0;
     let is_separator = |letter| {
         depth += i32::from(letter == '{') - i32::from(letter == '}');
         letter == ',' && depth == 0

@@ -178,7 +178,8 @@ async fn client_that_never_reads_is_disconnected() {
 async fn a_client_that_reads_slowly_gets_its_whole_answer() {
     let sandbox = with_short_write_timeout();
     let mut stream = call_for_large_response(&sandbox).await;
-    let (mut read, mut buffer) = (0, vec![0; ANSWER_BYTES / 16]);
+    let mut read = 0;
+    let mut buffer = vec![0; ANSWER_BYTES / 16];
     loop {
         // Sixteen of these are longer than the timeout, each is shorter.
         tokio::time::sleep(Duration::from_millis(100)).await;

@@ -280,8 +280,10 @@ fn read_stream(bytes: &[u8], cuts: &[usize]) -> Result<(Vec<u8>, usize), Error> 
         stream_bytes_max: Some(200_000),
         ..OPTIONS
     };
-    let (mut parser, mut rest) = (Parser::new(options), None::<RemainingBody>);
-    let (mut buffer, mut body) = (BytesMut::new(), Vec::new());
+    let mut parser = Parser::new(options);
+    let mut rest = None::<RemainingBody>;
+    let mut buffer = BytesMut::new();
+    let mut body = Vec::new();
     let mut bytes = bytes;
     for cut in cuts.iter().cycle() {
         let Some(stream) = &mut rest else {

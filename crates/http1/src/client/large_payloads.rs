@@ -64,7 +64,8 @@ impl LargePayloads {
     }
 
     fn probe(&self, connection: Box<Connection>) {
-        let (mut probes, state) = (self.probes.lock(), Arc::clone(&self.state));
+        let mut probes = self.probes.lock();
+        let state = Arc::clone(&self.state);
         if probes.is_empty() || probes.try_join_next().is_some() {
             probes.spawn(async move {
                 sleep(PROBE_TIME).await;

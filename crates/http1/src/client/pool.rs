@@ -251,7 +251,8 @@ impl Pool {
     }
 
     fn open(&self, stream: TcpStream) -> Box<Connection> {
-        let (now, mut opened) = (Instant::now(), self.opened.lock());
+        let now = Instant::now();
+        let mut opened = self.opened.lock();
         if now >= opened.0 + Duration::from_secs(1) {
             *opened = (now, 0);
         }

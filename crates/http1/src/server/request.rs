@@ -141,9 +141,12 @@ fn read_fields(
     let is_head = request.method() == Method::HEAD;
     // What follows CONNECT may be meant for a tunnel.
     let mut is_last = request.method() == Method::CONNECT;
-    let (mut length, mut hosts) = (None, 0);
-    let (mut is_chunked, mut has_unknown_coding) = (false, false);
-    let (mut is_kept, mut expects_continue) = (!is_http_10, false);
+    let mut length = None;
+    let mut hosts = 0;
+    let mut is_chunked = false;
+    let mut has_unknown_coding = false;
+    let mut is_kept = !is_http_10;
+    let mut expects_continue = false;
     let headers = request.headers_mut();
     *headers = HeaderMap::with_capacity(fields.len() + ADDED_HEADERS);
     for field in fields {
@@ -229,7 +232,8 @@ mod tests {
         ];
         for (target, expected) in cases {
             let head = [b"GET ", target, b" HTTP/1.0\r\n\r\n"].concat();
-            let (buffer, exchange) = (&mut head[..].into(), &mut Exchange::default());
+            let buffer = &mut head[..].into();
+            let exchange = &mut Exchange::default();
             let request = take_head(buffer, &mut 0, 1024, Caller::Client, exchange);
             assert_eq!(request.unwrap().unwrap().uri(), expected);
         }

@@ -48,7 +48,8 @@ where
         connection: &mut Connection<S>,
         response: Response<B>,
     ) -> Self {
-        let (mut exchange, sends_date) = (connection.exchange, connection.options.sends_date);
+        let mut exchange = connection.exchange;
+        let sends_date = connection.options.sends_date;
         let is_tunnel = connection.is_tunnel;
         let head = connection.begin_head();
         write_status(head, response.status(), exchange.is_http_10);

@@ -177,10 +177,8 @@ async fn responses_are_framed_for_their_request() {
 
 #[tokio::test(start_paused = true)]
 async fn nothing_is_served_behind_a_request_with_an_uncertain_end() {
-    let (long, many) = (
-        format!("a: {}||", "a".repeat(1024)),
-        "a:|".repeat(101) + "|",
-    );
+    let long = format!("a: {}||", "a".repeat(1024));
+    let many = "a:|".repeat(101) + "|";
     let chunk = format!("1;{}|a|", "e".repeat(1000));
     let extensions = format!("transfer-encoding: chunked||{}0||", chunk.repeat(17));
     let trailers = format!("transfer-encoding: chunked||0|{many}");
@@ -342,7 +340,8 @@ async fn closing_connection_ends_with_its_request() {
 
 #[tokio::test]
 async fn flood_of_empty_lines_ends_at_the_head_timeout() {
-    let (activity, limit) = (Activity::default(), Duration::from_millis(20));
+    let activity = Activity::default();
+    let limit = Duration::from_millis(20);
     let flood = tokio::io::join(tokio::io::repeat(b'\n'), tokio::io::sink());
     let serving = pin!(serve(flood, OPTIONS, &activity, handle));
     let late = pin!(activity.head_timeout(limit, limit));

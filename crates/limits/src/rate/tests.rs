@@ -41,7 +41,8 @@ impl Cluster {
 
     /// Lets time go by with so many calls each tick at each node, and counts what was given. Nodes settle at different moments.
     async fn run(&mut self, how_long: Duration, calls: [usize; 3]) -> u32 {
-        let (mut given, end) = (0, self.real + how_long);
+        let mut given = 0;
+        let end = self.real + how_long;
         while self.real < end {
             self.real += TICK;
             for (index, node) in self.nodes.iter().enumerate() {

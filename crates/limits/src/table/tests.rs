@@ -190,7 +190,8 @@ async fn share_is_unusable_while_it_is_given_back() {
         answer_delay: Duration::from_millis(50),
         ..FaultyStore::default()
     });
-    let (node, ada) = (limits(&delayed, QuotasSettings::default()), subject("ada"));
+    let node = limits(&delayed, QuotasSettings::default());
+    let ada = subject("ada");
     drop(node.enter(&ada, 1).await.unwrap());
     while !store.list(SHARES_PREFIX).await.unwrap().entries.is_empty() {
         sleep(delayed.answer_delay / 10).await;
@@ -203,7 +204,8 @@ async fn share_is_unusable_while_it_is_given_back() {
 #[tokio::test(start_paused = true)]
 async fn contended_settlement_grants_no_share() {
     let store = Arc::<MemoryStore>::default();
-    let (other, ada) = (limits(&store, QuotasSettings::default()), subject("ada"));
+    let other = limits(&store, QuotasSettings::default());
+    let ada = subject("ada");
     let _permit = other.enter(&ada, 1).await.unwrap();
     let contended = Arc::new(FaultyStore {
         records: store,

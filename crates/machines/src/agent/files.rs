@@ -53,7 +53,8 @@ async fn update(agent: &Arc<Agent>, state: Arc<State>, issued: &mut Issued) -> R
         .is_none_or(|age| age >= half_life);
     let roster = state.roster();
     if is_due || issued.authority != roster.authority || issued.tls_names != roster.tls_names {
-        let (own, current) = (Arc::clone(agent), Arc::clone(&state));
+        let own = Arc::clone(agent);
+        let current = Arc::clone(&state);
         blocking(move || current.write_certificate(&own.layout, &own.settings, &own.key)).await?;
         *issued = Issued::now(&state);
         tracing::info!("certificate renewed");
@@ -65,7 +66,8 @@ async fn update(agent: &Arc<Agent>, state: Arc<State>, issued: &mut Issued) -> R
     {
         return Ok(());
     }
-    let (own, current) = (Arc::clone(agent), Arc::clone(&state));
+    let own = Arc::clone(agent);
+    let current = Arc::clone(&state);
     blocking(move || {
         current.write_files(&own.layout, &own.key)?;
         // Only clients need this one, so the cluster does not wait for it.

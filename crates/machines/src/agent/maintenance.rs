@@ -69,11 +69,9 @@ impl Agent {
     async fn save_snapshot_if_due(&self, own: &Member, state: &Arc<State>) -> Result<(), Error> {
         let directory = self.layout.snapshots.clone();
         let file = directory.join(layout::file_time() + ".db");
-        let (state, beside, interval) = (
-            Arc::clone(state),
-            layout::state_of_snapshot(&file),
-            self.settings.machine.snapshot_interval,
-        );
+        let state = Arc::clone(state);
+        let beside = layout::state_of_snapshot(&file);
+        let interval = self.settings.machine.snapshot_interval;
         let prepare = move || {
             if prune(&directory).is_some_and(|at| at.elapsed().is_ok_and(|age| age < interval)) {
                 return Ok(false);
@@ -109,10 +107,8 @@ impl Agent {
 async fn reclaim_space(member: &Member, is_due: bool) -> Result<(), etcd_client::Error> {
     let mut maintenance = member.maintenance().await?;
     let status = maintenance.status().await?;
-    let (size, used) = (
-        status.db_size().unsigned_abs(),
-        status.raft_used_db_size().unsigned_abs(),
-    );
+    let size = status.db_size().unsigned_abs();
+    let used = status.raft_used_db_size().unsigned_abs();
     let is_full = status
         .errors()
         .iter()

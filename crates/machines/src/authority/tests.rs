@@ -45,7 +45,8 @@ fn old_authority_accepts_the_next_four_and_no_new_one_accepts_an_old_one() {
 fn certificate_is_accepted_by_a_clock_that_is_a_month_off() {
     let first = Authority::generate().unwrap();
     let second = first.successor().unwrap();
-    let (now, month) = (UnixTime::now().as_secs(), 30 * 24 * 3600);
+    let now = UnixTime::now().as_secs();
+    let month = 30 * 24 * 3600;
     for seconds in [now - month, now + month] {
         let time = UnixTime::since_unix_epoch(Duration::from_secs(seconds));
         assert!(is_accepted_at(&second, &first, time), "{time:?}");

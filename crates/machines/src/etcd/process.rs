@@ -78,7 +78,8 @@ impl Launcher {
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(Stdio::piped());
-        let ((started, pid), (exited, exit)) = (oneshot::channel(), watch::channel(None));
+        let (started, pid) = oneshot::channel();
+        let (exited, exit) = watch::channel(None);
         // The kernel kills the child when this thread ends, so it cannot be one of the runtime.
         let thread =
             std::thread::Builder::new()

@@ -84,7 +84,8 @@ impl Program {
         if let Some(last) = last.filter(|_| has_peers && layout.has_etcd_data()) {
             self.check_can_follow(last)?;
         }
-        let ((major, minor), patch) = (self.version, self.patch);
+        let (major, minor) = self.version;
+        let patch = self.patch;
         layout::write(
             &layout.etcd_version,
             &format!("etcd Version: {major}.{minor}.{patch}\n"),

@@ -99,7 +99,8 @@ impl RosterStore {
 
     async fn get(&self, key: &str, options: GetOptions) -> Result<Option<(Vec<u8>, i64)>, Error> {
         let get = |member: Arc<Member>| {
-            let (key, options) = (key.to_owned(), options.clone());
+            let key = key.to_owned();
+            let options = options.clone();
             async move { member.kv().await?.get(key, Some(options)).await }
         };
         let answer = self.members.read(get).await?;

@@ -116,7 +116,8 @@ fn fields_of_later_versions_survive_a_change() {
 
 #[test]
 fn recovery_replaces_a_stored_roster_whose_rotation_the_machine_missed() {
-    let (mut stored, mut recovered) = (voters(3), voters(3));
+    let mut stored = voters(3);
+    let mut recovered = voters(3);
     stored.begin_rotation("cd".repeat(32), Step::Distribute);
     stored.version += 1;
     recovered.begin_recovery("ef".repeat(32));

@@ -107,7 +107,8 @@ async fn create(
         );
     }
     let is_etcd_shared = shared.values.contains_key("store.etcd.endpoints");
-    let (secret, admin_token) = (existing_secret(&draft)?, admin_token(&draft)?);
+    let secret = existing_secret(&draft)?;
+    let admin_token = admin_token(&draft)?;
     draft.describe_machine(target).await?;
     shared.values.extend(
         draft
@@ -145,7 +146,8 @@ async fn create(
     }
 
     let lock = draft.layout.lock()?;
-    let (key, credentials) = (draft.layout.key_or_new()?, Credentials::generate(secret)?);
+    let key = draft.layout.key_or_new()?;
+    let credentials = Credentials::generate(secret)?;
     let mut machine = Machine::new(&settings, key_hash(&key));
     machine.role = if is_etcd_shared {
         EtcdRole::Client
@@ -212,12 +214,11 @@ async fn add_tls_names(prepared: &mut Prepared, names: &[String]) -> Result<(), 
     if names.iter().all(|name| roster.tls_names.contains(name)) {
         return Ok(());
     }
-    let (settings, is_alone) = (prepared.draft.settings()?, roster.machines.len() == 1);
+    let settings = prepared.draft.settings()?;
+    let is_alone = roster.machines.len() == 1;
     if prepared.lock.is_none() {
-        let (own, request) = (
-            prepared.local_machine(&settings),
-            Request::AddTlsNames(names.to_vec()),
-        );
+        let own = prepared.local_machine(&settings);
+        let request = Request::AddTlsNames(names.to_vec());
         link::Client::new(&prepared.key)?
             .change(&own, &request)
             .await?;

@@ -182,9 +182,12 @@ async fn refuse_own_functions(draft: &Draft) -> Result<(), Error> {
 
 /// Sends the request to one address of the token after another.
 async fn send(key: &KeyPair, token: &Token, join: &Join) -> Result<Response, Error> {
-    let (client, started) = (link::Client::new(key)?, Instant::now());
+    let client = link::Client::new(key)?;
+    let started = Instant::now();
     loop {
-        let (mut failures, mut unavailable, mut is_stranger) = (Vec::new(), None, false);
+        let mut failures = Vec::new();
+        let mut unavailable = None;
+        let mut is_stranger = false;
         for address in &token.addresses {
             let request = Request::Join(Box::new(Join {
                 clock_ms: now_ms(),

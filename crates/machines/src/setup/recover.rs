@@ -70,7 +70,8 @@ impl Recovery {
         let has_source = options.has_source;
         let mut draft = Draft::open(target)?;
         draft.refuse_manual_cluster()?;
-        let (key, state) = (draft.layout.key_or_new()?, State::load(&draft.layout)?);
+        let key = draft.layout.key_or_new()?;
+        let state = State::load(&draft.layout)?;
         let state = drill::check_machine(&draft, state, options.is_drill)?;
         if state.is_none() && !has_source {
             let cause = format!(
@@ -310,7 +311,8 @@ impl Recovery {
         roster: &Roster,
         has_source: bool,
     ) -> Result<Vec<(Machine, Status)>, Error> {
-        let (client, own_key) = (link::Client::new(&self.key)?, key_hash(&self.key));
+        let client = link::Client::new(&self.key)?;
+        let own_key = key_hash(&self.key);
         let answers = join_all(
             roster
                 .machines

@@ -27,7 +27,8 @@ pub(super) async fn relocate(
     state: &State,
     is_forced: bool,
 ) -> Result<Option<Prepared>, Error> {
-    let (key, settings) = (draft.layout.key_or_new()?, draft.settings()?);
+    let key = draft.layout.key_or_new()?;
+    let settings = draft.settings()?;
     let client = link::Client::new(&key)?;
     let machine = Machine::new(&settings, key_hash(&key));
     let roster = state.roster();
@@ -93,7 +94,8 @@ fn choose_way<'a>(
         voters.map(|(other, _)| *other).collect::<Vec<_>>()
     };
     let is_quorum = |count: usize| count * 2 > roster.with_role(EtcdRole::Voter).count();
-    let (running, silent) = (voters(true), voters(false));
+    let running = voters(true);
+    let silent = voters(false);
     let is_healthy = |status: &Option<Status>| status.as_ref().is_some_and(|it| it.is_healthy);
     let contact = others.iter().find(|(_, status)| is_healthy(status));
     // They may be healthy only thanks to this machine's member, which runs or has just stopped.

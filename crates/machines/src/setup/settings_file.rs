@@ -74,7 +74,8 @@ pub(super) fn render(values: &Values) -> String {
 }
 
 pub(super) fn render_lines(values: &Values) -> String {
-    let (mut text, mut last) = (String::new(), "");
+    let mut text = String::new();
+    let mut last = "";
     for (key, value) in values {
         let gap = if section(key) == last { "" } else { "\n" };
         let _ = writeln!(text, "{gap}{key} = {value}");

@@ -115,7 +115,8 @@ impl NodeRestore {
         restored: &RestoreSource,
         cluster: &str,
     ) -> Result<MachineSetup, Error> {
-        let (draft, source) = (&self.draft, &restored.snapshot);
+        let draft = &self.draft;
+        let source = &restored.snapshot;
         let text = settings_file::render_lines(&self.merge_settings(source, cluster)?);
         let settings = Settings::parse(&text, Origin::Flag)?;
         Stopped::ensure(draft).await?;
@@ -158,7 +159,8 @@ impl NodeRestore {
 
     /// The settings of the backup, with this machine's paths and the options of the command.
     fn merge_settings(&self, source: &Path, cluster: &str) -> Result<Values, Error> {
-        let (data_dir, target) = (&self.draft.layout.data_dir, &self.target);
+        let data_dir = &self.draft.layout.data_dir;
+        let target = &self.target;
         let file = source.join(SETTINGS);
         let table = layout::read(&file)?.unwrap_or_default().parse();
         let mut values =
@@ -219,7 +221,8 @@ impl NodeRestore {
 
     /// Returns the directory with what the machine had before, if it had anything.
     fn replace_data(&self, source: &Path, settings: &str) -> Result<Option<PathBuf>, Error> {
-        let (data_dir, settings_file) = (&self.draft.layout.data_dir, &self.draft.settings_file);
+        let data_dir = &self.draft.layout.data_dir;
+        let settings_file = &self.draft.settings_file;
         let mut kept = data_dir.join(format!("before-{}", layout::file_time()));
         while kept.exists() {
             kept.as_mut_os_string().push("+");

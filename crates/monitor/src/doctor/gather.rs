@@ -77,7 +77,8 @@ impl Doctor {
         let (later, earlier) = split_live(&members, &args.node_id);
         let checks_store = earlier.len() < STORE_CHECKERS_MAX;
         let live = [later, earlier].concat();
-        let (mut peers, mut dead) = (Vec::new(), Vec::new());
+        let mut peers = Vec::new();
+        let mut dead = Vec::new();
         for &member in live.iter().take(PROBED_MAX) {
             // A node that drains closes its ports before its gossip ends.
             if !member.state.is_draining {
@@ -214,7 +215,8 @@ impl Doctor {
     async fn probe_seed(&self, seed: &str) -> Option<(SocketAddr, Reach)> {
         let lookup = timeout(PROBE_TIMEOUT, lookup_host(seed));
         let addresses: Vec<SocketAddr> = lookup.await.ok()?.ok()?.collect();
-        let (own, listen) = (self.args.address, self.args.settings.listen.peer);
+        let own = self.args.address;
+        let listen = self.args.settings.listen.peer;
         let is_own = addresses.iter().any(|address| {
             let is_local = address.ip().is_loopback() && address.port() == own.port();
             *address == own || *address == listen || (is_local && listen.ip().is_unspecified())

@@ -52,6 +52,7 @@ fn validity(path: &Path) -> Result<(u64, u64), String> {
         x509_parser::parse_x509_certificate(&der).map_err(|error| error.to_string())?;
     let ms = |seconds: i64| u64::try_from(seconds).unwrap_or(0).saturating_mul(1000);
     let validity = parsed.validity();
-    let (start, end) = (validity.not_before, validity.not_after);
+    let start = validity.not_before;
+    let end = validity.not_after;
     Ok((ms(start.timestamp()), ms(end.timestamp())))
 }

@@ -71,7 +71,8 @@ impl Unsaved {
 impl Monitor {
     /// This node's part of a history that is longer than an hour.
     pub(super) async fn saved_history(&self, scope: &Scope, range: HistoryRange) -> HistoryPart {
-        let (now_ms, step_ms) = (now_ms(), range.step_ms());
+        let now_ms = now_ms();
+        let step_ms = range.step_ms();
         let last_step = now_ms / step_ms;
         let names = match scope.clone() {
             Scope::Cluster => (None, None),

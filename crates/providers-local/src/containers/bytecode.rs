@@ -62,7 +62,8 @@ impl<L: Launch> Compiler for SandboxedCompiler<L> {
             Tree::Layers => LAYERS_DIR,
         };
         let function = Arc::new(compiler_of(&self.function));
-        let (mut archives, mut skipped) = (Vec::new(), 0_usize);
+        let mut archives = Vec::new();
+        let mut skipped = 0_usize;
         for _ in 0..RUNS_MAX {
             let input = json!([root, skipped, self.output_bytes_max, WORK_SECONDS]);
             let output = self.run(&function, input.to_string()).await?;

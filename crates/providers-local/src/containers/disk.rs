@@ -70,7 +70,8 @@ pub(crate) async fn enforce<C: DiskUser>(
     containers: impl Fn() -> Vec<C>,
 ) {
     let reserve = reserve.map(|size| size.as_u64());
-    let (mut measured_at, mut free_before) = (Instant::now(), None);
+    let mut measured_at = Instant::now();
+    let mut free_before = None;
     let mut last_durations = [Duration::ZERO; 2];
     loop {
         sleep(CHECK_INTERVAL).await;
@@ -219,7 +220,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_containers_over_their_limit_or_the_reserve_are_stopped() {
-        let (over, most) = ("over limits.diskMb of 10 MiB", "less than 100 MiB free");
+        let over = "over limits.diskMb of 10 MiB";
+        let most = "less than 100 MiB free";
         check(
             0,
             &[(Some(10), 11, over), (Some(10), 10, ""), (None, 800, "")],

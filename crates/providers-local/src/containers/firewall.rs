@@ -83,7 +83,8 @@ pub(crate) struct FirewallRule {
 
 impl Firewall {
     pub(crate) fn new(setup: &Setup) -> Self {
-        let (settings, blocked) = (&setup.settings, &setup.blocked);
+        let settings = &setup.settings;
+        let blocked = &setup.blocked;
         let host_ports = settings.host_ports.iter();
         Self(Arc::new(Shared {
             is_wanted: settings.firewall,
@@ -154,7 +155,8 @@ impl Firewall {
     /// The firewall's message.
     #[cfg(feature = "native")]
     pub(crate) async fn protect_ipv6(&self, bridge: &str) -> Result<(), String> {
-        let (state, tables) = (&mut *self.0.state.lock().await, Tables::Ipv6);
+        let state = &mut *self.0.state.lock().await;
+        let tables = Tables::Ipv6;
         if !self.0.is_wanted {
             return Ok(());
         }
@@ -294,7 +296,8 @@ async fn is_intact(tables: Tables, bridge: &str, rules: &[String]) -> bool {
 
 impl Drop for FirewallRule {
     fn drop(&mut self) {
-        let (firewall, port) = (self.firewall.clone(), self.port);
+        let firewall = self.firewall.clone();
+        let port = self.port;
         let bridge = std::mem::take(&mut self.bridge);
         firewall.0.open_ports.lock().remove(&port);
         // Without a runtime the process is ending; its successor removes the rule.

@@ -64,7 +64,8 @@ pub(crate) fn no_answer(limit: Duration) -> images::Error {
 
 /// Classifies a failed lookup at a registry.
 pub(crate) fn lookup_error(image: &str, error: &images::Error) -> Error {
-    let (image, why) = (image.to_owned(), error.to_string());
+    let image = image.to_owned();
+    let why = error.to_string();
     match error {
         images::Error::Unavailable(_) | images::Error::Disk(_) => {
             Error::ImageUnavailable { image, why }

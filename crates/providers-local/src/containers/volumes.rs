@@ -135,7 +135,8 @@ impl<S: Storage> NodeDisks<S> {
         content: Content,
         cancel: CancellationToken,
     ) -> io::Result<bool> {
-        let (disks, volume) = (self.clone(), volume.clone());
+        let disks = self.clone();
+        let volume = volume.clone();
         let task = self.0.store().tasks.spawn(async move {
             let store = disks.0.store();
             let Some(lock) = store.begin(&volume.disk).await? else {
@@ -159,7 +160,8 @@ impl<S: Storage> NodeDisks<S> {
         content: Content,
         cancel: &CancellationToken,
     ) -> io::Result<()> {
-        let (store, size_mb) = (self.0.store(), volume.size_mb);
+        let store = self.0.store();
+        let size_mb = volume.size_mb;
         self.0.discard(&lock.disk).await?;
         let available_mb = self.0.available_bytes().await? >> 20;
         if available_mb < size_mb.into() {
@@ -211,7 +213,8 @@ impl<S: Storage> Disks for NodeDisks<S> {
     }
 
     async fn snapshot(&self, disks: &[DiskId]) -> Result<DiskSnapshot, Error> {
-        let (storage, store) = (self.0.clone(), self.0.store());
+        let storage = self.0.clone();
+        let store = self.0.store();
         let states: io::Result<Vec<_>> = disks.iter().map(|disk| store.load_own(disk)).collect();
         let states = states.map_err(volume_error)?;
         let Some(volume) = states.first().map(|state| state.volume.clone()) else {

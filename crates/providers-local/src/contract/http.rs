@@ -220,7 +220,8 @@ impl Invoke for HttpInstance {
                 Body::Whole(answer.body)
             }
             Some(rest) => {
-                let (mut run, mut until) = (run.into_owned(&shared.running), bounds.until);
+                let mut run = run.into_owned(&shared.running);
+                let mut until = bounds.until;
                 if let Some(time) = unlimited_stream_time(function, invocation) {
                     until = bounds.began + time;
                     run.extend_deadline(until);

@@ -191,7 +191,8 @@ impl Instance {
         deadline: Instant,
     ) -> Result<NextRequest, Error> {
         let within = self.shared.lambda.next_timeout;
-        let (answered_at, now) = (self.shared.last_answered_at(), Instant::now());
+        let answered_at = self.shared.last_answered_at();
+        let now = Instant::now();
         let until = answered_at.map_or(now + within, |at| {
             (at + FINISH_GRACE).max(now + NEXT_WAIT_MIN)
         });

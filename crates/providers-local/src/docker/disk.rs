@@ -55,7 +55,8 @@ impl DiskUser for DiskUse {
     }
 
     async fn written_bytes(&self) -> Option<u64> {
-        let (engine, id) = (&self.docker.shared.engine, self.id.as_str());
+        let engine = &self.docker.shared.engine;
+        let id = self.id.as_str();
         let options = InspectContainerOptionsBuilder::new().size(true).build();
         let inspected = engine.call("measuring a container", |client| {
             client.inspect_container(id, Some(options))

@@ -162,7 +162,8 @@ impl Listing {
         self.skip_bytes = size
             .and_then(|size| size.checked_next_multiple_of(TAR_BLOCK_BYTES))
             .unwrap_or(0);
-        let (kind, path) = (header.entry_type(), header.path_bytes());
+        let kind = header.entry_type();
+        let path = header.path_bytes();
         let path = String::from_utf8_lossy(&path);
         let name = path.trim_start_matches("./").trim_start_matches('/');
         let is_file = kind.is_file() || kind.is_symlink() || kind.is_hard_link();

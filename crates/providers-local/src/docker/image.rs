@@ -136,7 +136,8 @@ pub(super) async fn ensure(
 async fn pull_missing(docker: &Docker, container: &ContainerProvider) -> Result<String, Error> {
     let images = &docker.shared.images;
     let reference = container.digest.as_deref().unwrap_or(&container.image);
-    let (engine, settings) = (&docker.shared.engine, &docker.shared.setup.settings);
+    let engine = &docker.shared.engine;
+    let settings = &docker.shared.setup.settings;
     pull(
         engine,
         settings,
@@ -166,7 +167,8 @@ pub(super) async fn find_again(
 
 /// See [`crate::Launch::can_export_image`].
 pub(super) async fn can_export(docker: &Docker, digest: &str) -> bool {
-    let (engine, settings) = (&docker.shared.engine, &docker.shared.setup.settings);
+    let engine = &docker.shared.engine;
+    let settings = &docker.shared.setup.settings;
     let Images { index, origins, .. } = &docker.shared.images;
     let id = index.lock().id_or_digest(digest);
     origins.is_only_here(engine, settings, &id, digest).await

@@ -34,7 +34,8 @@ pub(super) async fn listen(
     let (_, gateway) =
         bridge.ok_or_else(|| failed("its network has no gateway to listen at".to_owned()))?;
     let setup = &docker.shared.setup;
-    let (limits, stop) = (setup.answer_limits, &setup.stop);
+    let limits = setup.answer_limits;
+    let stop = &setup.stop;
     let lambda = setup.lambda.for_start(spec);
     let bound = Server::bind(*gateway, &spec.function, &lambda, limits, stop).await;
     bound.map_err(|error| {
@@ -69,7 +70,8 @@ pub(super) async fn start(
     until: Instant,
     phases: &mut Phases,
 ) -> Result<LaunchedInstance, Error> {
-    let (function, tasks) = (&spec.function, &docker.shared.setup.tasks);
+    let function = &spec.function;
+    let tasks = &docker.shared.setup.tasks;
     let Created { id, guard, end, .. } = created;
     server.serve(function, Arc::clone(&end), tasks);
     let began = Instant::now();

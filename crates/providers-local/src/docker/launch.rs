@@ -311,7 +311,8 @@ async fn wait_until_ready(
     let until =
         until - (until.saturating_duration_since(Instant::now()) / 8).min(Duration::from_secs(1));
     let ended = Box::pin(wait_for_exit(docker, id));
-    let (limits, end) = (docker.shared.setup.answer_limits, &created.end);
+    let limits = docker.shared.setup.answer_limits;
+    let end = &created.end;
     let http = |stream| -> Arc<dyn Invoke> {
         Arc::new(HttpInstance::new(
             address,

@@ -90,7 +90,8 @@ pub(super) async fn network(
     docker: &Docker,
     reaches_outside: bool,
 ) -> Result<(Network, bool), Error> {
-    let (networks, engine) = (&docker.shared.networks, &docker.shared.engine);
+    let networks = &docker.shared.networks;
+    let engine = &docker.shared.engine;
     let network = networks.resolve(engine, reaches_outside).await?;
     if is_bridge_here(docker, &network).await? {
         return Ok((network, true));

@@ -95,7 +95,8 @@ impl Drop for Sandbox {
         ) else {
             return;
         };
-        let (name, attached) = (std::mem::take(&mut self.name), self.attached.take());
+        let name = std::mem::take(&mut self.name);
+        let attached = self.attached.take();
         shared.setup.tasks.clone().spawn(async move {
             if let Err(error) = leftovers::remove_by_force(&shared.engine, &name).await {
                 tracing::debug!(sandbox = name, %error, "a network sandbox could not be removed yet");

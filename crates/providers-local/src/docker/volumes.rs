@@ -155,7 +155,8 @@ impl Storage for Docker {
     }
 
     async fn available_bytes(&self) -> io::Result<u64> {
-        let (engine, store) = (&self.shared.engine, self.store());
+        let engine = &self.shared.engine;
+        let store = self.store();
         engine.stream_client().await?;
         // Without a view of the engine's disk, that of the node is the best guess.
         let mut room = match engine.local_dir().and_then(|dir| Disk::of(dir).ok()) {

@@ -241,10 +241,8 @@ fn handle_loss(docker: &Docker, id: InstanceId, name: Option<&String>, loss: Los
     let was_idle = log.as_ref().is_some_and(InstanceLog::is_idle);
     let is_regular = matches!(loss, LossCause::Exited(0)) && was_idle;
     let docker = docker.clone();
-    let (stop, tasks) = (
-        docker.shared.setup.stop.clone(),
-        docker.shared.setup.tasks.clone(),
-    );
+    let stop = docker.shared.setup.stop.clone();
+    let tasks = docker.shared.setup.tasks.clone();
     tasks.spawn(stop.run_until_cancelled_owned(async move {
         let inspected = oom::inspect(&docker, &id)
             .await

@@ -73,7 +73,8 @@ pub(super) async fn adopt(
     id: &InstanceId,
     function: &Function,
 ) -> Result<Arc<dyn Invoke>, Error> {
-    let (instance, callers) = (native.instance(id)?, &native.0.setup.callers);
+    let instance = native.instance(id)?;
+    let callers = &native.0.setup.callers;
     let bridge = native.0.networks.bridge(Network::of(function)).await?;
     let bridge = bridge.filter(|_| function.sandbox().network);
     let url = bridge.and_then(|bridge| callers.listen_at(bridge.gateway().into()));

@@ -260,7 +260,8 @@ impl Images {
         archive: BoxStream<'static, io::Result<Bytes>>,
         name: Option<&str>,
     ) -> Result<Vec<images::Imported>, images::Error> {
-        let (store, packages) = (&self.0.store, self.0.packages.as_ref());
+        let store = &self.0.store;
+        let packages = self.0.packages.as_ref();
         let archive = store.receive(archive).await?;
         let all_parts = archive.parts();
         let origin = Origin::Upload { name };

@@ -124,7 +124,8 @@ impl Instance {
         address: SocketAddr,
         first: Option<TcpStream>,
     ) -> Arc<dyn Invoke> {
-        let (running, end) = (Arc::clone(&self.running), Arc::clone(&self.end));
+        let running = Arc::clone(&self.running);
+        let end = Arc::clone(&self.end);
         let limits = native.0.setup.answer_limits;
         Arc::new(HttpInstance::new(
             address, first, function, limits, running, end,
@@ -182,7 +183,9 @@ impl Instance {
         output: Output,
     ) -> Result<(), Error> {
         let (stdout, stderr) = open_output(output)?;
-        let (instance, tasks, native) = (Arc::clone(self), &native.0.setup.tasks, native.clone());
+        let instance = Arc::clone(self);
+        let tasks = &native.0.setup.tasks;
+        let native = native.clone();
         let container = Arc::new(container);
         // Dropping a container kills it. One with volumes is left to the node's next run, however this task ends.
         let keep_alive = ManuallyDrop::new(self.has_volumes().then(|| Arc::clone(&container)));
@@ -247,7 +250,8 @@ impl Instance {
             writer.flush();
             writer.log().clone()
         });
-        let (is_requested, was_idle) = (self.terminate.is_cancelled(), self.running.is_idle());
+        let is_requested = self.terminate.is_cancelled();
+        let was_idle = self.running.is_idle();
         let mut instances = native.0.instances.lock();
         match (&log, self.disk.why.get()) {
             (_, Some(why)) => self.end.record_out_of_disk(why),

@@ -130,17 +130,16 @@ async fn wait_for_runtime(
         let error = start_failed(function, &why, &instance.output_tail());
         return Err(api.classify_failed_start(error));
     }
-    let (broken, end, kill) = (
-        api.broken(),
-        Arc::clone(&instance.end),
-        instance.kill.clone(),
-    );
+    let broken = api.broken();
+    let end = Arc::clone(&instance.end);
+    let kill = instance.kill.clone();
     tasks.spawn(async move {
         if broken.run_until_cancelled(end.wait()).await.is_none() {
             end.record_loss(BROKEN_RUNTIME);
             kill.cancel();
         }
     });
-    let (running, end) = (Arc::clone(&instance.running), Arc::clone(&instance.end));
+    let running = Arc::clone(&instance.running);
+    let end = Arc::clone(&instance.end);
     Ok(Arc::new(api.into_instance(function, running, end)))
 }

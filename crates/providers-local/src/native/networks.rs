@@ -91,7 +91,8 @@ impl Networks {
         };
         let mut known = cached.bridge.lock().await;
         if !known.as_ref().is_some_and(|bridge| bridge.exists()) {
-            let (name, pool) = (cached.name.clone(), self.pool);
+            let name = cached.name.clone();
+            let pool = self.pool;
             let bridge = blocking(&self.tasks, move || Bridge::open(&name, pool));
             let bridge = bridge.await.map_err(Error::node_fault)?;
             self.firewall

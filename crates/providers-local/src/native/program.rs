@@ -48,7 +48,8 @@ async fn create_and_start(
     spec: &LaunchSpec,
     phases: &mut Phases,
 ) -> Result<StartedProgram, Error> {
-    let (setup, function) = (&native.0.setup, &spec.function);
+    let setup = &native.0.setup;
+    let function = &spec.function;
     let contract = function.contract().unwrap_or(Contract::Http);
     let (image, pulled) = native
         .0
@@ -167,7 +168,8 @@ fn program(
     env: Vec<String>,
     limits: Limits,
 ) -> Result<Program, Error> {
-    let (record, sandbox) = (provider(&spec.function)?, spec.function.sandbox());
+    let record = provider(&spec.function)?;
+    let sandbox = spec.function.sandbox();
     let working_dir = record
         .working_directory
         .clone()

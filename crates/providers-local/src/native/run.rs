@@ -23,7 +23,8 @@ pub(super) async fn run(
     invocation: &Invocation,
     phases: &mut Phases,
 ) -> Result<Reply, Error> {
-    let (setup, limits) = (&native.0.setup, spec.function.limits());
+    let setup = &native.0.setup;
+    let limits = spec.function.limits();
     // Holds the image and the token until the run ends.
     let program = program::start(native, spec, phases).await?;
     let container = DropInBackground::new(program.started.container, &setup.tasks);

@@ -40,7 +40,8 @@ pub(super) async fn give_to(
     let claimed = NodeDisks(native.clone()).claim(spec).await?;
     let mut devices = Vec::new();
     for ((lock, state), mount) in claimed.into_iter().zip(&spec.volumes) {
-        let (shared, holder) = (native.0.clone(), sandbox.container().cgroup().clone());
+        let shared = native.0.clone();
+        let holder = sandbox.container().cgroup().clone();
         let function = spec.function.clone();
         let prepared = native.store().with_lock(&lock, move |lock| {
             shared
@@ -96,7 +97,8 @@ impl Storage for Native {
     }
 
     async fn discard(&self, disk: &DiskId) -> io::Result<()> {
-        let (shared, disk) = (self.0.clone(), disk.clone());
+        let shared = self.0.clone();
+        let disk = disk.clone();
         blocking(&self.0.setup.tasks, move || shared.volumes.release(&disk)).await;
         Ok(())
     }
@@ -155,7 +157,8 @@ async fn fill_from_image(
 ) -> io::Result<()> {
     let record = provider(&function).map_err(io::Error::other)?;
     let ensured = native.0.images.ensure(&function.space, record).await;
-    let ((image, _), shared) = (ensured.map_err(io::Error::other)?, native.0.clone());
+    let (image, _) = ensured.map_err(io::Error::other)?;
+    let shared = native.0.clone();
     let fill = move |lock: &DiskLock| {
         let mut sandbox = shared.runtime.prepare(None).map_err(io::Error::other)?;
         let root = sandbox

@@ -46,7 +46,8 @@ impl Names {
             tracing::debug!(%from, "private connection of an unknown container refused");
             return false;
         };
-        let (space, port) = (&client.function.space, to.port());
+        let space = &client.function.space;
+        let port = to.port();
         let Some(worker) = self.addresses.lock().worker_at(space, *to.ip()) else {
             self.add_notice(
                 &client,
@@ -70,7 +71,8 @@ impl Names {
         if Arc::strong_count(&waiting) > UNIDENTIFIED_MAX {
             return None;
         }
-        let (accepted_at, runtime) = (Instant::now(), self.runtime.upgrade()?);
+        let accepted_at = Instant::now();
+        let runtime = self.runtime.upgrade()?;
         loop {
             let added = self.client_added.notified();
             let known = self.clients.lock().get(&from).cloned();

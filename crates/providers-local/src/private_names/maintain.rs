@@ -93,7 +93,8 @@ impl Names {
     }
 
     async fn set_rule(&self, runtime: &dyn NameRuntime, bridge: String) -> RuleState {
-        let (port, range) = (self.args.inner_port, range_of(self.args.inner_port));
+        let port = self.args.inner_port;
+        let range = range_of(self.args.inner_port);
         let rule = format!("-t nat -i {bridge} -d {range} -p tcp -j REDIRECT --to-ports {port}");
         let words: Vec<_> = rule.split(' ').collect();
         let outcome = runtime.ensure_rule(&words).await;

@@ -233,7 +233,8 @@ fn watch(task: &Task, link: &mut UnixStream, command: Child) -> i64 {
 }
 
 fn spawn_threads(link: &UnixStream, group: Pid, events: Sender<Event>) -> io::Result<()> {
-    let (link, of_link) = (link.try_clone()?, events.clone());
+    let link = link.try_clone()?;
+    let of_link = events.clone();
     thread::Builder::new().spawn(move || listen(link, &of_link))?;
     thread::Builder::new().spawn(move || reap(group, &events))?;
     Ok(())

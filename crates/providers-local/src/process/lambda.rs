@@ -16,9 +16,11 @@ use crate::{Error, LaunchSpec, LaunchedInstance};
 /// Starts an instance, and waits until it asks for an invocation.
 pub(super) async fn start(process: &Process, spec: &LaunchSpec) -> Result<LaunchedInstance, Error> {
     let until = Instant::from_std(spec.deadline.instant());
-    let (setup, function) = (&process.shared.setup, &spec.function);
+    let setup = &process.shared.setup;
+    let function = &spec.function;
     let local = IpAddr::V4(Ipv4Addr::LOCALHOST);
-    let (limits, stop) = (setup.answer_limits, &setup.stop);
+    let limits = setup.answer_limits;
+    let stop = &setup.stop;
     let lambda = setup.lambda.for_start(spec);
     let bound = Server::bind(local, function, &lambda, limits, stop).await;
     let mut server = bound.map_err(|error| Error::NodeFault {

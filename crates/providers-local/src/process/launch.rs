@@ -267,7 +267,8 @@ impl StartingInstance {
         let id = self.id;
         let tasks = &process.shared.setup.tasks;
         if let Some(broken) = broken {
-            let (handle, end) = (Arc::clone(&instance.handle), Arc::clone(&end));
+            let handle = Arc::clone(&instance.handle);
+            let end = Arc::clone(&end);
             tasks.spawn(async move {
                 tokio::select! {
                     () = broken.cancelled() => {
@@ -294,7 +295,8 @@ async fn watch_exit(
     (log, output): (InstanceLog, JoinHandle<String>),
 ) {
     let state = wait(&mut state, |state| state.exit_code.is_some()).await;
-    let (at_us, was_idle) = (now_us(), log.is_idle());
+    let at_us = now_us();
+    let was_idle = log.is_idle();
     let code = state.exit_code.unwrap_or(-1);
     let exit = describe_exit(code, state.note.as_deref(), "");
     let why = format!("the instance ended with {exit}");
@@ -337,7 +339,8 @@ pub(super) fn spawn(
     variables: &[(&'static str, String)],
     input: Input,
 ) -> Result<Spawned, Error> {
-    let (setup, function) = (&process.shared.setup, &spec.function);
+    let setup = &process.shared.setup;
+    let function = &spec.function;
     let Provider::Process(provider) = &function.provider else {
         return Err(Error::StartFailed {
             why: format!("a function of type {} has no command", function.type_name()),
@@ -411,10 +414,8 @@ pub(super) fn spawn(
         }
     })?;
     let missing = || failed("starting a guard", &"it has no output");
-    let (stdout, stderr) = (
-        socket.or_else(|| child.stdout.take()).ok_or_else(missing)?,
-        child.stderr.take().ok_or_else(missing)?,
-    );
+    let stdout = socket.or_else(|| child.stdout.take()).ok_or_else(missing)?;
+    let stderr = child.stderr.take().ok_or_else(missing)?;
     let (reports, link) = node_end.into_split();
     let (sender, state) = watch::channel(State::default());
     let guard = child.id();

@@ -187,7 +187,8 @@ async fn lines_written_while_the_engine_restarts_are_stored_once() {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     let stored = eventually("the last line is stored", || async {
-        let (space, id) = (&function.space, &function.function_id);
+        let space = &function.space;
+        let id = &function.function_id;
         let lines = node.outputs.read(space, id, false);
         let texts = lines.map(|line| serde_json::from_slice::<Line>(&line.unwrap()).unwrap().text);
         let texts: Vec<String> = texts.collect().await;

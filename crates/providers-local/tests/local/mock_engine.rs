@@ -376,7 +376,9 @@ async fn serve(state: Arc<State>, stream: UnixStream) {
 }
 
 async fn read(stream: &mut BufReader<UnixStream>) -> Option<Request> {
-    let (mut lines, mut length, mut credentials) = (Vec::new(), 0, String::new());
+    let mut lines = Vec::new();
+    let mut length = 0;
+    let mut credentials = String::new();
     loop {
         let mut line = String::new();
         if stream.read_line(&mut line).await.ok()? == 0 {
@@ -398,7 +400,8 @@ async fn read(stream: &mut BufReader<UnixStream>) -> Option<Request> {
     let mut body = vec![0; length];
     stream.read_exact(&mut body).await.ok()?;
     let mut words = lines.first()?.split(' ');
-    let (method, target) = (words.next()?, words.next()?);
+    let method = words.next()?;
+    let target = words.next()?;
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
     Some(Request {
         method: method.to_owned(),

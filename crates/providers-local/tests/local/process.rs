@@ -137,7 +137,8 @@ async fn an_instance_starts_answers_and_stops() {
 #[tokio::test]
 async fn kill_ends_a_slow_stop() {
     let process_provider = provider(&outputs());
-    let (script, program) = ("trap '' TERM; exec \"$0\" http", program::build());
+    let script = "trap '' TERM; exec \"$0\" http";
+    let program = program::build();
     let function = function(json!({
         "functionId": "f",
         "type": "process",
@@ -299,7 +300,8 @@ async fn a_stdio_function_runs_once_an_invocation() {
     let process_provider = provider(&outputs);
     let function = process("stdio", "stdio", json!({"timeoutMs": 2000}));
     let run = |payload: &'static str| {
-        let (process_provider, function) = (&process_provider, &function);
+        let process_provider = &process_provider;
+        let function = &function;
         async move {
             process_provider
                 .run(spec(function), &invocation(function, payload))

@@ -287,7 +287,8 @@ async fn a_stdio_function_runs_once_an_invocation() {
     let docker = cluster.provider(1).await;
     let function = container("stdio", "stdio", json!({"limits": {"timeoutMs": 2000}}));
     let run = |payload: &'static str| {
-        let (docker, function) = (&docker, &function);
+        let docker = &docker;
+        let function = &function;
         async move {
             docker
                 .run(spec(function), &invocation(function, payload))
@@ -396,7 +397,8 @@ async fn instances_do_not_reach_each_other() {
     let (docker, other) = tokio::join!(cluster.provider(1), cluster.provider(1));
     let function = http(json!({}));
     let (one, two) = tokio::join!(docker.start(spec(&function)), other.start(spec(&function)));
-    let (one, two) = (one.unwrap(), two.unwrap());
+    let one = one.unwrap();
+    let two = two.unwrap();
     let inspected = cluster
         .client
         .inspect_container(two.id.as_str(), None)

@@ -55,10 +55,8 @@ fn send_message_json(queue_url: &str, message: &Message) -> String {
 
 /// <https://docs.aws.amazon.com/sns/latest/api/API_Publish.html>.
 fn publish_form(topic: &MessageArn, message: &Message) -> String {
-    let (topic, text) = (
-        percent_encode(topic.as_str()),
-        percent_encode(&message.body),
-    );
+    let topic = percent_encode(topic.as_str());
+    let text = percent_encode(&message.body);
     let mut pairs = vec![format!(
         "Action=Publish&Version=2010-03-31&TopicArn={topic}&Message={text}"
     )];
@@ -93,8 +91,10 @@ mod tests {
             spaces: vec!["default".to_owned()],
             ..AwsSettings::default()
         };
-        let (client, timeout) = (client(&settings, false), Duration::from_secs(20));
-        let (allowed, other) = (Space::default_space(), "other".parse::<Space>().unwrap());
+        let client = client(&settings, false);
+        let timeout = Duration::from_secs(20);
+        let allowed = Space::default_space();
+        let other = "other".parse::<Space>().unwrap();
         let message = Message {
             body: "a".to_owned(),
             attributes: Vec::new(),

@@ -86,7 +86,8 @@ impl S3 {
         bucket: &str,
         key: &str,
     ) -> Result<(String, Vec<(&'static str, String)>), RequestError> {
-        let (region, path) = (self.client.region().await, object_path(bucket, key)?);
+        let region = self.client.region().await;
+        let path = object_path(bucket, key)?;
         let region = region.as_deref().unwrap_or(DEFAULT_REGION);
         let url = self.client.url(&Request {
             endpoint: self.client.settings.s3_endpoint.as_deref(),

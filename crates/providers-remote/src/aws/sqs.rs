@@ -47,7 +47,8 @@ pub(super) fn call<'a>(
 
 /// The name of a function's message group, which has 128 characters at most.
 fn message_group_id(invocation: &Invocation) -> String {
-    let (space, function) = (&invocation.space, &invocation.function_id);
+    let space = &invocation.space;
+    let function = &invocation.function_id;
     let name = format!("{space}/{function}");
     name[name.len().saturating_sub(128)..].to_owned()
 }

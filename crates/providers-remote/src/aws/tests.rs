@@ -324,7 +324,8 @@ fn aws_error_codes_map_to_errors() {
         "no JSON",
     );
     for (status, name) in [(500, "InternalFailure"), (503, "ServiceUnavailable")] {
-        let (code, effect) = (ErrorCode::Interrupted, Effect::Interrupted);
+        let code = ErrorCode::Interrupted;
+        let effect = Effect::Interrupted;
         check(status, None, typed(name), code, effect, name);
     }
 }

@@ -72,16 +72,12 @@ fn claims(request: &str) -> Value {
 
 #[tokio::test]
 async fn a_token_is_requested_once_and_used_until_it_expires() {
-    let (one, two) = (
-        token("one", Duration::from_secs(3600)),
-        token("two", Duration::from_secs(30)),
-    );
+    let one = token("one", Duration::from_secs(3600));
+    let two = token("two", Duration::from_secs(30));
     let (tokens, mut token_requests) = server(vec![issued(&two), issued(&one)]).await;
     let (address, mut requests) = server(vec![answer("200 OK", "", "done")]).await;
-    let (url, token_uri) = (
-        format!("http://{address}/f?a=1"),
-        format!("http://{tokens}/token"),
-    );
+    let url = format!("http://{address}/f?a=1");
+    let token_uri = format!("http://{tokens}/token");
     let function = function(&url, &token_uri, KEY);
     let webhook = webhook();
     // The first one expires within a minute, so it is not used twice.
@@ -112,13 +108,12 @@ async fn a_token_is_requested_once_and_used_until_it_expires() {
 #[tokio::test]
 async fn concurrent_calls_share_one_token_and_a_changed_record_gets_another() {
     let hour = Duration::from_secs(3600);
-    let (one, two) = (token("one", hour), token("two", hour));
+    let one = token("one", hour);
+    let two = token("two", hour);
     let (tokens, mut token_requests) = server(vec![issued(&one), issued(&two)]).await;
     let (address, mut requests) = server(vec![answer("200 OK", "", "done")]).await;
-    let (url, token_uri) = (
-        format!("http://{address}/f"),
-        format!("http://{tokens}/token"),
-    );
+    let url = format!("http://{address}/f");
+    let token_uri = format!("http://{tokens}/token");
     let webhook = webhook();
     let first = function(&url, &token_uri, KEY);
     let invocation = invocation();
@@ -152,10 +147,8 @@ async fn a_refused_token_is_replaced_once() {
     let done = || answer("200 OK", "", "done");
     let answers = vec![done(), refused(), done(), refused()];
     let (address, mut requests) = server(answers).await;
-    let (url, token_uri) = (
-        format!("http://{address}/f"),
-        format!("http://{issuer}/token"),
-    );
+    let url = format!("http://{address}/f");
+    let token_uri = format!("http://{issuer}/token");
     let function = function(&url, &token_uri, KEY);
     let webhook = webhook();
     let mut check = async |shown: &[&String]| {
@@ -182,10 +175,8 @@ async fn token_and_function_errors_are_distinguished() {
         async |tokens: String, function_says: String, private_key: &str, code, message: &str| {
             let (tokens, _token_requests) = server(vec![tokens]).await;
             let (address, _requests) = server(vec![function_says]).await;
-            let (url, token_uri) = (
-                format!("http://{address}/f"),
-                format!("http://{tokens}/token"),
-            );
+            let url = format!("http://{address}/f");
+            let token_uri = format!("http://{tokens}/token");
             let function = function(&url, &token_uri, private_key);
             let error = webhook()
                 .invoke(&function, &invocation())
@@ -202,7 +193,8 @@ async fn token_and_function_errors_are_distinguished() {
         };
     let good = || issued(&token("good", hour));
     let done = || answer("200 OK", "", "done");
-    let (unreachable, failed) = (ErrorCode::Unreachable, ErrorCode::FunctionFailed);
+    let unreachable = ErrorCode::Unreachable;
+    let failed = ErrorCode::FunctionFailed;
     let grant = r#"{"error":"invalid_grant","error_description":"Invalid JWT Signature."}"#;
     check(
         answer("400 Bad Request", "", grant),
@@ -276,6 +268,7 @@ async fn failing_token_endpoint_is_named() {
         (error.code(), error.effect()),
         (ErrorCode::Unreachable, Effect::Refused)
     );
-    let (why, origin) = (error.to_string(), protocol::shown_origin(&token_uri));
+    let why = error.to_string();
+    let origin = protocol::shown_origin(&token_uri);
     assert!(why.contains(&origin) && !why.contains(&token_uri), "{why}");
 }

@@ -102,7 +102,8 @@ impl Tokens {
     }
 
     fn slot(&self, function: &Function) -> Slot {
-        let (space, id) = (function.space.clone(), function.function_id.clone());
+        let space = function.space.clone();
+        let id = function.function_id.clone();
         let key = (space, id, function.version);
         let mut slots = self.slots.lock();
         if slots.len() >= TOKENS_MAX && !slots.contains_key(&key) {

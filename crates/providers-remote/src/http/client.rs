@@ -172,7 +172,8 @@ impl Client {
             .body(body);
         let response = request.send().await.map_err(classify)?;
         self.client.check_response(&url, &response);
-        let (status, headers) = (response.status().as_u16(), response.headers().clone());
+        let status = response.status().as_u16();
+        let headers = response.headers().clone();
         let options = AnswerOptions {
             body_bytes_max: bytes_max,
             ..AnswerOptions::default()
@@ -201,7 +202,8 @@ fn text(fields: &HeaderMap, name: HeaderName) -> Option<String> {
 }
 
 pub(crate) fn retry_hints(fields: &HeaderMap) -> Option<Box<RetryHints>> {
-    let (location, retry_after) = (text(fields, LOCATION), text(fields, RETRY_AFTER));
+    let location = text(fields, LOCATION);
+    let retry_after = text(fields, RETRY_AFTER);
     let has_hints = location.is_some() || retry_after.is_some();
     has_hints.then(|| {
         Box::new(RetryHints {

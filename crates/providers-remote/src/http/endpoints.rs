@@ -64,7 +64,8 @@ impl<W> Endpoints<W> {
         function: &Function,
         route: impl FnOnce() -> Result<W, Error>,
     ) -> Result<Arc<Endpoint<W>>, Error> {
-        let (space, id) = (function.space.clone(), function.function_id.clone());
+        let space = function.space.clone();
+        let id = function.function_id.clone();
         let key = (space, id, function.version);
         let mut endpoints = self.endpoints.lock();
         if let Some(endpoint) = endpoints.get(&key) {

@@ -89,7 +89,8 @@ impl NotificationClient {
             Err(error) => return Err(self.classify(&url, &error.without_url())),
         };
         self.client.check_response(&url, &response);
-        let (status, retry_hints) = (response.status(), retry_hints(response.headers()));
+        let status = response.status();
+        let retry_hints = retry_hints(response.headers());
         let mut body = Vec::new();
         while let Ok(Some(piece)) = response.chunk().await {
             body.extend_from_slice(&piece);

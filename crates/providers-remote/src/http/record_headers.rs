@@ -44,7 +44,8 @@ fn header(
             let value =
                 value.ok_or_else(|| refused(format!("needs the secret {secret} as a text")))?;
             // A secret that was read from a file often ends with a line break.
-            let (prefix, value) = (prefix.as_deref().unwrap_or_default(), value.trim());
+            let prefix = prefix.as_deref().unwrap_or_default();
+            let value = value.trim();
             Credential::new(parsed, &format!("{prefix}{value}"))
         }
     }

@@ -47,10 +47,8 @@ pub(super) enum Rest {
 
 impl Streaming {
     pub(super) fn into_body(self) -> BodyStream {
-        let (length, deadline) = (
-            self.rest.length(),
-            Deadline::at(self.bounds.until.into_std()),
-        );
+        let length = self.rest.length();
+        let deadline = Deadline::at(self.bounds.until.into_std());
         let pieces = stream::try_unfold(self, |mut streaming| async move {
             match streaming.next().await {
                 Ok(Some(piece)) => Ok(Some((piece, streaming))),

@@ -224,7 +224,8 @@ async fn an_idle_connection_is_reused_and_closed_after_its_timeout() {
 
 #[tokio::test]
 async fn connection_failures_in_a_row_eject_one_function_and_not_its_host() {
-    let (webhook, address) = (webhook(), closed_port().await);
+    let webhook = webhook();
+    let address = closed_port().await;
     let ejected = function("f", address, "{}");
     for _ in 0..5 {
         let failed = webhook.invoke(&ejected, &invocation()).await.unwrap_err();
@@ -270,7 +271,8 @@ async fn connection_failures_in_a_row_eject_one_function_and_not_its_host() {
 #[tokio::test]
 async fn failures_of_the_function_itself_never_eject() {
     let (address, _requests) = server(vec![answer("500 Internal Server Error", "", "")]).await;
-    let (webhook, function) = (webhook(), function("f", address, "{}"));
+    let webhook = webhook();
+    let function = function("f", address, "{}");
     for _ in 0..10 {
         let failed = webhook.invoke(&function, &invocation()).await.unwrap_err();
         assert!(matches!(failed, Error::Failed { .. }), "{failed:?}");
@@ -282,7 +284,8 @@ async fn a_slow_call_times_out_and_calls_over_the_concurrency_are_busy() {
     let (address, _requests) = server(vec![String::new()]).await;
     for function in both_ways(address, r#"{"timeoutMs":200,"concurrency":1}"#) {
         let webhook = webhook();
-        let (one, two) = (invocation(), invocation());
+        let one = invocation();
+        let two = invocation();
         let (first, second) = tokio::join!(
             webhook.invoke(&function, &one),
             webhook.invoke(&function, &two)
@@ -323,7 +326,8 @@ async fn garbage_is_malformed_and_a_cut_answer_interrupted() {
 
 #[tokio::test]
 async fn a_forgotten_function_is_no_longer_ejected() {
-    let (webhook, function) = (webhook(), function("f", closed_port().await, "{}"));
+    let webhook = webhook();
+    let function = function("f", closed_port().await, "{}");
     let is_ejected = async || {
         let error = webhook.invoke(&function, &invocation()).await.unwrap_err();
         matches!(

@@ -140,7 +140,8 @@ impl Run<'_> {
 
     /// Extends the run until the returned guard is dropped.
     pub fn into_owned(self, running: &Arc<RunningInvocations>) -> OwnedRun {
-        let (id, number) = (self.id.clone(), self.number);
+        let id = self.id.clone();
+        let number = self.number;
         // Dropping it would end the run.
         std::mem::forget(self);
         OwnedRun {

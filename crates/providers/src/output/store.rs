@@ -201,7 +201,8 @@ impl OutputStore {
     }
 
     fn output(&mut self, key: (Space, FunctionId)) -> &mut FunctionOutput {
-        let (epochs, read_at) = (&mut self.epochs, self.reads);
+        let epochs = &mut self.epochs;
+        let read_at = self.reads;
         self.functions.entry(key).or_insert_with(|| {
             *epochs += 1;
             FunctionOutput {

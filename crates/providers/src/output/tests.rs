@@ -223,7 +223,8 @@ async fn no_shape_of_output_exceeds_rate_of_space() {
         let outputs = Outputs::new(&settings, "n1");
         let writer =
             |space, id| Writer::new(&outputs, &function_in(space, id), "i1", Arc::default());
-        let (mut loud, began) = (writer("one", "loud"), tokio::time::Instant::now());
+        let mut loud = writer("one", "loud");
+        let began = tokio::time::Instant::now();
         loud.write_paced(Stream::Stderr, &unit.repeat(count), 0)
             .await;
         assert!(began.elapsed().as_secs_f64() > 1.5, "{shape}");
@@ -272,8 +273,10 @@ async fn space_with_most_output_loses_lines_over_the_total_limit() {
 
 #[tokio::test]
 async fn lines_from_before_a_restart_are_restored_once() {
-    let (dir, function) = (tempfile::tempdir().unwrap(), function("f"));
-    let (space, id) = (&function.space, &function.function_id);
+    let dir = tempfile::tempdir().unwrap();
+    let function = function("f");
+    let space = &function.space;
+    let id = &function.function_id;
     let start = || {
         let disk = LogStore::start(log_store::Args {
             path: dir.path().join("logs.redb"),

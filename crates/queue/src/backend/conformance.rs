@@ -397,7 +397,8 @@ pub async fn settled_deliveries_are_not_leased_again(queue: &dyn Queue) {
 pub async fn retried_delivery_returns_after_its_pause(queue: &dyn Queue) {
     queue.enqueue(deliveries("f", 1)).await.unwrap();
     let first = queue.lease(MANY).await.unwrap().remove(0);
-    let (began, after) = (Instant::now(), Duration::from_millis(300));
+    let began = Instant::now();
+    let after = Duration::from_millis(300);
     queue
         .settle(
             &first.lease,
@@ -478,7 +479,8 @@ pub async fn leased_delivery_can_be_cancelled(queue: &dyn Queue) {
 /// A delayed delivery counts as waiting, can be cancelled, and wakes [`Queue::ready`] when it is due.
 pub async fn delayed_delivery_waits_for_its_time(queue: &dyn Queue) {
     let delay = Duration::from_millis(300);
-    let (began, created) = (Instant::now(), SystemTime::now());
+    let began = Instant::now();
+    let created = SystemTime::now();
     let delayed = |function, delay| Delivery {
         not_before: Some(SystemTime::now() + delay),
         ..delivery(function, 0, 100)

@@ -165,7 +165,9 @@ impl EtcdQueue {
 async fn run(shared: &Shared, failure_detector: &dyn FailureDetector) {
     loop {
         let mut session = shared.begin_session().await;
-        let (id, lease, ttl) = (session.id, session.lease, session.ttl);
+        let id = session.id;
+        let lease = session.lease;
+        let ttl = session.ttl;
         let why = tokio::select! {
             why = shared.write(&mut session) => why,
             why = shared.renew_session(lease, ttl) => why,

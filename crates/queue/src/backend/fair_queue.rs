@@ -116,7 +116,8 @@ impl<T> FairQueue<T> {
         space: &Space,
         usage: impl Fn(&LaneKey, &Lane<T>) -> Option<Usage>,
     ) -> (Usage, Usage) {
-        let (mut all, mut of_space) = (Usage::default(), Usage::default());
+        let mut all = Usage::default();
+        let mut of_space = Usage::default();
         for (key, lane) in &self.lanes {
             let Some(usage) = usage(key, lane) else {
                 continue;
@@ -286,7 +287,8 @@ mod tests {
 
     #[test]
     fn begun_workflows_go_before_new_ones_of_their_function_unless_they_are_stuck() {
-        let (new, begun) = (LaneKind::NewWorkflows, LaneKind::Workflows);
+        let new = LaneKind::NewWorkflows;
+        let begun = LaneKind::Workflows;
         for (is_stuck, expected) in [(false, [3, 4, 5, 1, 2]), (true, [1, 3, 4, 2, 5])] {
             let mut lanes = FairQueue::default();
             for (function, kind, item) in [

@@ -212,7 +212,8 @@ impl JetStreamQueue {
         let client = connect::client(settings, options.node.as_str()).await?;
         let api = Api::new(client, settings.operation_timeout, &settings.servers);
         let clock = Clock::start();
-        let (node, generation) = (options.node.clone(), options.generation);
+        let node = options.node.clone();
+        let generation = options.generation;
         let sessions = Sessions::new(node, generation, failure_detector, settings.session_timeout);
         let stop = CancellationToken::new();
         let shared = Arc::new(Shared {
@@ -501,7 +502,8 @@ impl Meters {
 
     /// Changes the gauges by the difference, as other nodes in this process add to the same gauges.
     fn update(&self, held: &mut HeldDeliveries) {
-        let (before, now) = (held.reported, held.stats());
+        let before = held.reported;
+        let now = held.stats();
         held.reported = now;
         self.backlog
             .increment(count(now.waiting) - count(before.waiting));

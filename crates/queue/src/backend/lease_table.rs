@@ -175,7 +175,8 @@ impl<K: Clone> LeaseTable<K> {
         let mut taken = Vec::with_capacity(permits.free.min(self.held.len));
         let until = now + micros(self.limits.lease_timeout);
         loop {
-            let (lanes, entries) = (&mut self.lanes, &self.entries);
+            let lanes = &mut self.lanes;
+            let entries = &self.entries;
             let room = |id: &DeliveryId| entries.get(id).map_or(0, |entry| entry.room as usize);
             let Some((id, may_wait)) = lanes.take(permits, now, room) else {
                 break;
@@ -304,7 +305,9 @@ impl<K: Clone> LeaseTable<K> {
         let Some(entry) = self.unlease(lease) else {
             return false;
         };
-        let (lane, since, entries) = (entry.lane.clone(), entry.since, &self.entries);
+        let lane = entry.lane.clone();
+        let since = entry.since;
+        let entries = &self.entries;
         let is_older = |id: &DeliveryId| entries.get(id).is_some_and(|other| other.since < since);
         self.lanes.put_back(&lane, lease.id, is_older);
         true
@@ -321,7 +324,8 @@ impl<K: Clone> LeaseTable<K> {
     pub(super) fn insert_over_limit(&mut self, id: DeliveryId, entry: Entry<K>, now: u64) {
         // First, so that a pause from its earlier time here does not queue it a second time.
         self.end_pauses(now);
-        let (lane, room) = (entry.lane.clone(), entry.room as usize);
+        let lane = entry.lane.clone();
+        let room = entry.room as usize;
         self.held.add(room);
         self.lanes.reserve(&lane, room);
         self.insert(id, entry, now);
@@ -329,7 +333,8 @@ impl<K: Clone> LeaseTable<K> {
 
     /// Reserves room for one more in this lane, or returns the limit that this would exceed.
     pub(super) fn admit_one(&mut self, lane: &LaneKey, room: usize) -> Option<Bound> {
-        let (held, lanes) = (&mut self.held, &mut self.lanes);
+        let held = &mut self.held;
+        let lanes = &mut self.lanes;
         let exceeded = self.limits.reserve(held, lanes, lane, room)?;
         self.release_room(lane, room);
         Some(exceeded)
@@ -362,7 +367,8 @@ impl<K: Clone> LeaseTable<K> {
         let Some(entry) = self.entries.get(&id) else {
             return false;
         };
-        let (lane, room) = (entry.lane.clone(), entry.room as usize);
+        let lane = entry.lane.clone();
+        let room = entry.room as usize;
         match entry.status {
             Status::Dead(_) => return false,
             Status::Leased => {

@@ -62,9 +62,11 @@ impl Limits {
         deliveries: &[Delivery],
         added: &mut Vec<(LaneKey, usize)>,
     ) -> Option<Bound> {
-        let (mut overflowed, mut is_taken) = (None, false);
+        let mut overflowed = None;
+        let mut is_taken = false;
         for delivery in deliveries {
-            let (mut key, bytes) = (LaneKey::of(delivery), room(delivery));
+            let mut key = LaneKey::of(delivery);
+            let bytes = room(delivery);
             let mut exceeded = self.reserve(held, lanes, &key, bytes);
             if exceeded.is_some() && delivery.may_overflow && lanes.is_failing(&key) {
                 held.remove(bytes);
@@ -101,7 +103,8 @@ impl Limits {
         held.add(bytes);
         lanes.reserve(key, bytes);
         let space_share = self.space_share.max(self.function_share);
-        let (mut total, mut of_space) = (*held, lanes.usage_of(&key.space));
+        let mut total = *held;
+        let mut of_space = lanes.usage_of(&key.space);
         if self.exceeds(total, 1.0) || self.exceeds(of_space, space_share) {
             let (inherited, inherited_in_space) = self.inherited(lanes, key);
             (total, of_space) = (total.beyond(inherited), of_space.beyond(inherited_in_space));

@@ -328,7 +328,8 @@ mod tests {
         assert_eq!(next_audit(3).await, [1.0, 3.0]);
         assert!(queue.cancel(sent[0].id).await.unwrap());
         assert_eq!(next_audit(4).await, [1.0, 2.0]);
-        let (id, entry) = (sent[1].id, forgotten.unwrap());
+        let id = sent[1].id;
+        let entry = forgotten.unwrap();
         queue.state.lock().table.entries.insert(id, entry);
         assert_eq!(next_audit(5).await, [0.0, 2.0]);
     }

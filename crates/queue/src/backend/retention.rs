@@ -22,7 +22,8 @@ pub(crate) fn overflow_reason(function_id: &FunctionId) -> Failure {
     let message = format!(
         "not attempted: function {function_id} was failing, and had used its share of the queue (delivery.whenFull)"
     );
-    let (code, component) = (ErrorCode::FunctionBusy, Component::Queue);
+    let code = ErrorCode::FunctionBusy;
+    let component = Component::Queue;
     Failure::new(code, component, Effect::Refused, message)
 }
 

@@ -85,7 +85,8 @@ impl Export {
 
     /// Adds a letter after the others. Its position becomes the time of its end, since etcd derives a letter's age from its position.
     pub(super) fn add_dead(&mut self, letter: &DlqEntry) {
-        let (delivery, at) = (&letter.delivery, micros(letter.died_at));
+        let delivery = &letter.delivery;
+        let at = micros(letter.died_at);
         let position = at.max(self.dead.last().map_or(0, |last| last.position) + 1);
         let since = micros(delivery.accepted_at);
         let mut put = Put::accepted(std::slice::from_ref(delivery), since);

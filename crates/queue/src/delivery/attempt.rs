@@ -59,7 +59,8 @@ impl<'a> Attempt<'a> {
         if let Some(deliver) = self.deliver
             && deliver.function_state(&self.leased.delivery) == FunctionState::Paused
         {
-            let (code, queue) = (ErrorCode::FunctionBusy, Component::Queue);
+            let code = ErrorCode::FunctionBusy;
+            let queue = Component::Queue;
             return Err(Failure::new(
                 code,
                 queue,
@@ -73,7 +74,8 @@ impl<'a> Attempt<'a> {
             .start(&self.leased.lease, self.must_store())
             .await;
         started.map_err(|error| {
-            let (code, queue) = (ErrorCode::StoreUnavailable, Component::Queue);
+            let code = ErrorCode::StoreUnavailable;
+            let queue = Component::Queue;
             Failure::new(code, queue, Effect::Refused, error.to_string())
         })
     }

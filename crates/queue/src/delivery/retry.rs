@@ -312,7 +312,8 @@ mod tests {
     #[test]
     fn longer_requested_pause_is_used() {
         let failed = |by_node, by_function| {
-            let (code, component) = (ErrorCode::FunctionFailed, Component::Function);
+            let code = ErrorCode::FunctionFailed;
+            let component = Component::Function;
             let answered = FailureResponse {
                 status: 503,
                 said: String::new(),

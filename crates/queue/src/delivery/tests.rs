@@ -295,7 +295,8 @@ async fn a_long_delivery_keeps_its_lease() {
         Ok(())
     }));
     sandbox.emit("slow", 1).await;
-    let (functions, began) = (Arc::clone(&sandbox.functions), Instant::now());
+    let functions = Arc::clone(&sandbox.functions);
+    let began = Instant::now();
     assert_eq!(sandbox.drain(PATIENCE).await, Stats::default());
     assert!(began.elapsed() >= Duration::from_secs(45));
     assert_eq!(functions.calls("slow").len(), 1);
@@ -329,7 +330,8 @@ async fn a_drain_works_off_what_waits_and_tells_what_is_left() {
     );
     sandbox.emit("slow", 15).await;
     sandbox.emit("hangs", 8).await;
-    let (functions, began) = (Arc::clone(&sandbox.functions), Instant::now());
+    let functions = Arc::clone(&sandbox.functions);
+    let began = Instant::now();
     let left = sandbox.drain(Duration::from_secs(20)).await;
     assert_eq!(functions.calls("slow").len(), 15);
     assert_eq!(left.waiting + left.leased, 8, "{left:?}");
@@ -498,7 +500,8 @@ async fn at_least_once_tries_again_what_may_pass() {
             async move { Err(failure) }
         });
     }
-    let (functions, directory) = (Arc::new(functions), DurableQueue::new());
+    let functions = Arc::new(functions);
+    let directory = DurableQueue::new();
     let queue = directory.open();
     let running = directory.start(&queue, &functions, retry);
     for (name, ..) in &cases {
@@ -540,7 +543,8 @@ async fn capacity_refusal_costs_no_attempt() {
             _ => Ok(()),
         }
     });
-    let (functions, directory) = (Arc::new(functions), DurableQueue::new());
+    let functions = Arc::new(functions);
+    let directory = DurableQueue::new();
     let queue = directory.open();
     let running = directory.start(&queue, &functions, retry);
     queue
@@ -560,7 +564,8 @@ async fn exhausted_delivery_is_not_started() {
         until_age: Duration::from_secs(60),
         attempts_max: 2,
     };
-    let (functions, directory) = (Arc::new(Scripted::default()), DurableQueue::new());
+    let functions = Arc::new(Scripted::default());
+    let directory = DurableQueue::new();
     let permits = Permits { free: 8, total: 8 };
     let mut queue = directory.open();
     queue

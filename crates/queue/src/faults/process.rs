@@ -141,7 +141,8 @@ async fn use_queue(order: &Order) {
     let unknown = DeliveryId::random();
     until(async || queue.cancel(unknown).await == Ok(false)).await;
     let text = std::fs::read_to_string(&order.history).unwrap();
-    let (late, cancelled) = (ids_of(&text, "late"), ids_of(&text, "cancelled"));
+    let late = ids_of(&text, "late");
+    let cancelled = ids_of(&text, "cancelled");
     for id in late.difference(&cancelled) {
         cancel(&*queue, &history, *id).await;
     }
@@ -156,8 +157,10 @@ async fn use_queue(order: &Order) {
 
 async fn open(order: &Order) -> Arc<dyn Queue> {
     let limits = conformance::limits();
-    let (node, generation) = ("n1".parse().unwrap(), Generation(order.generation));
-    let (dead_len_max, dead_bytes_max) = (1_000, 1 << 20);
+    let node = "n1".parse().unwrap();
+    let generation = Generation(order.generation);
+    let dead_len_max = 1_000;
+    let dead_bytes_max = 1 << 20;
     let dead_age_max = Duration::from_secs(3_600);
     match &order.place {
         Place::Directory(directory) => Arc::new(on_disk(directory, limits)),
@@ -175,7 +178,8 @@ async fn open(order: &Order) -> Arc<dyn Queue> {
                 dead_bytes_max,
                 dead_age_max,
             };
-            let (settings, meters) = (settings([url.clone()]), etcd::Meters::none());
+            let settings = settings([url.clone()]);
+            let meters = etcd::Meters::none();
             let opened =
                 EtcdQueue::open(&settings, cluster, options, Arc::new(NoFailures), meters).await;
             Arc::new(opened.unwrap())
@@ -280,7 +284,8 @@ async fn handle_dead(queue: &dyn Queue, history: &History) {
         letters.len() >= 2
     })
     .await;
-    let (redriven, purged) = (letters[0].delivery.id, letters[1].delivery.id);
+    let redriven = letters[0].delivery.id;
+    let purged = letters[1].delivery.id;
     assert!(queue.redrive(redriven).await.unwrap());
     history.record("purges", purged);
     assert!(queue.purge(purged).await.unwrap());

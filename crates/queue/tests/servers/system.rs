@@ -10,9 +10,11 @@ use crate::{PATIENCE, until};
 /// The firewall for containers blocks the announced servers.
 #[tokio::test]
 async fn server_that_joins_after_the_queue_has_connected_is_announced() {
-    let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::reserve());
+    let dir = tempfile::tempdir().unwrap();
+    let ports = Ports::reserve();
     let mut trio = NatsCluster::start(dir.path(), "127.0.0.1", &ports).await;
-    let (first, late) = (trio.servers()[0].url(), trio.servers()[2].address());
+    let first = trio.servers()[0].url();
+    let late = trio.servers()[2].address();
     trio.servers()[2].kill9();
     until("the killed server is not announced", async || {
         let client = async_nats::connect(&first).await.unwrap();
@@ -33,7 +35,8 @@ async fn server_that_joins_after_the_queue_has_connected_is_announced() {
 /// Replicated streams of this version refuse even a replacement at their limit.
 #[tokio::test]
 async fn replicated_stream_at_its_limit_of_records_empties_after_a_restart() {
-    let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::reserve());
+    let dir = tempfile::tempdir().unwrap();
+    let ports = Ports::reserve();
     let trio = NatsCluster::start(dir.path(), "127.0.0.1", &ports).await;
     let options = || {
         let mut options = options(&trio.servers()[0].url(), "c");
@@ -45,7 +48,8 @@ async fn replicated_stream_at_its_limit_of_records_empties_after_a_restart() {
 
 #[tokio::test]
 async fn workflows_pass_a_replicated_stream_at_either_limit() {
-    let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::reserve());
+    let dir = tempfile::tempdir().unwrap();
+    let ports = Ports::reserve();
     let trio = NatsCluster::start(dir.path(), "127.0.0.1", &ports).await;
     for (cluster, len_max, bytes_max) in [("len", 20, "1MiB"), ("bytes", 1_000, "16KiB")] {
         let options = || {

@@ -41,7 +41,8 @@ impl Source {
             after,
             counts: true,
         };
-        let (code, effect) = (ErrorCode::FunctionFailed, Effect::Finished);
+        let code = ErrorCode::FunctionFailed;
+        let effect = Effect::Finished;
         let dead_letter = Outcome::DeadLetter {
             reason: Failure::new(code, Component::Function, effect, "status 404"),
             answer: Bytes::from_static(b"the answer"),

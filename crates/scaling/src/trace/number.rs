@@ -33,7 +33,8 @@ impl DecimalMark {
                     (Some(_), None) => return Ok(Self::Point),
                     (None, Some(_)) => return Ok(Self::Comma),
                     (Some(_), Some(_)) if has_mark && ambiguous.is_none() => {
-                        let (name, whole) = (column.name, text.replace([',', '.'], ""));
+                        let name = column.name;
+                        let whole = text.replace([',', '.'], "");
                         ambiguous = Some(row.error(format!(
                             "{name} is {text:?}, which may have a decimal mark or a thousands separator; write {whole} or {text}0"
                         )));
@@ -48,7 +49,8 @@ impl DecimalMark {
     /// Reads a cell as a time in seconds, unless its exponent form has lost whole seconds.
     pub(super) fn timestamp(self, row: &Row<'_>, column: Column) -> Result<f64, Error> {
         let seconds = self.number(row, column, 0.0, 1e12, "seconds")?;
-        let (name, text) = (column.name, row.text(column));
+        let name = column.name;
+        let text = row.text(column);
         if self.lacks_units_digit(text) {
             return Err(row.error(format!(
                 "{name} is {text:?}, which has too few digits for whole seconds; spreadsheets round large numbers to this form, so format the column as a number with all its digits and save the original again"
@@ -77,7 +79,8 @@ impl DecimalMark {
         max: f64,
         unit: &str,
     ) -> Result<f64, Error> {
-        let (name, text) = (column.name, row.text(column));
+        let name = column.name;
+        let text = row.text(column);
         let (mark, other) = match self {
             Self::Point => ("point", Self::Comma),
             Self::Comma => ("comma", Self::Point),

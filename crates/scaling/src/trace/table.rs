@@ -51,7 +51,8 @@ impl<'a> Table<'a> {
     /// Takes the first line with all required columns as the header. Without one, the error describes the closest line.
     pub(super) fn find(text: &'a str) -> Result<Self, Error> {
         let mut separators = vec![b',', b';', b'\t'];
-        let (mut closest, mut closest_score) = (StringRecord::new(), (0, 0));
+        let mut closest = StringRecord::new();
+        let mut closest_score = (0, 0);
         for (start, line) in lines(text).take(HEADER_LINES_MAX) {
             if let Some(separator) = declared_separator(line) {
                 separators.insert(0, separator);
@@ -101,7 +102,8 @@ impl<'a> Table<'a> {
         if record.iter().all(str::is_empty) {
             return Ok(None);
         }
-        let (len, width) = (record.len(), self.width);
+        let len = record.len();
+        let width = self.width;
         let row = Row {
             start: self.offset(record.position()),
             text: self.text,

@@ -114,10 +114,8 @@ fn later_number_decides_the_decimal_mark() {
 
 #[test]
 fn ambiguous_input_is_refused_with_its_cause() {
-    let (commas, semicolons) = (
-        "func,end_timestamp,duration\n",
-        "func;end_timestamp;duration\n",
-    );
+    let commas = "func,end_timestamp,duration\n";
+    let semicolons = "func;end_timestamp;duration\n";
     let either = "a decimal mark or a thousands separator; write 1234 or";
     refuse(
         &format!("{semicolons}f;1,234;1"),

@@ -35,7 +35,8 @@ impl NatsCluster {
         let routes: Vec<u16> = (0..SERVERS).map(|_| ports.take()).collect();
         let url = |port: &u16| format!("nats://{host}:{port}");
         let all: Vec<String> = routes.iter().map(url).collect();
-        let (mut servers, mut monitors) = (Vec::new(), Vec::new());
+        let mut servers = Vec::new();
+        let mut monitors = Vec::new();
         for (place, route) in all.iter().enumerate() {
             let name = name(place);
             let monitor = ports.take();

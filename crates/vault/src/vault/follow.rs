@@ -65,7 +65,8 @@ impl Vault {
     pub(super) async fn rewrap(&self) -> Result<(), Error> {
         retry_on_conflict!(RECORD, {
             let (key, entry) = self.load().await?;
-            let (wrapped, stored) = (self.wrap(&key), read(&entry)?);
+            let wrapped = self.wrap(&key);
+            let stored = read(&entry)?;
             if stored.wraps.keys().eq(wrapped.wraps.keys()) {
                 self.write_copy(&stored).await;
                 return Ok(());

@@ -19,7 +19,8 @@ impl KeyCopy {
 
     /// Writes the copy atomically.
     pub(super) async fn write(&self, wrapped: &Wrapped) {
-        let (path, value) = (self.0.clone(), serde_json::to_vec(wrapped));
+        let path = self.0.clone();
+        let value = serde_json::to_vec(wrapped);
         let value = value.expect("texts have a JSON form");
         let written = tokio::task::spawn_blocking(move || write(&path, &value)).await;
         if let Ok(Err(error)) = written {

@@ -54,10 +54,8 @@ async fn a_node_with_another_secret_gets_an_error_that_names_the_setting() {
 #[tokio::test]
 async fn key_is_rewrapped_when_secrets_change() {
     let store = store();
-    let (nodes, stop) = (
-        [vault(&store, &[OLD]), vault(&store, &[OLD])],
-        CancellationToken::new(),
-    );
+    let nodes = [vault(&store, &[OLD]), vault(&store, &[OLD])];
+    let stop = CancellationToken::new();
     let sealed = nodes[0].0.key().await.unwrap().seal("a/record", b"x");
     let tasks = tokio_util::task::TaskTracker::new();
     for (vault, _) in &nodes {
@@ -100,7 +98,8 @@ fn copying(
 #[tokio::test]
 async fn copied_key_opens_records_without_the_store() {
     let dir = tempfile::tempdir().unwrap();
-    let (known, empty) = (store(), store());
+    let known = store();
+    let empty = store();
     let (first, _keyring) = copying(&known, &[OLD], dir.path());
     let sealed = first.key().await.unwrap().seal("a/record", b"x");
     first.rewrap().await.unwrap();
@@ -120,7 +119,8 @@ async fn copied_key_opens_records_without_the_store() {
 
 #[tokio::test]
 async fn foreign_key_opens_only_with_its_secret() {
-    let (store, other) = (store(), store());
+    let other = store();
+    let store = store();
     let (exported, _keyring) = vault(&store, &[OLD]);
     let sealed = exported.key().await.unwrap().seal("a/record", b"x");
     let record = store.get(RECORD).await.unwrap().unwrap().value;
@@ -135,7 +135,8 @@ async fn foreign_key_opens_only_with_its_secret() {
 
 #[tokio::test]
 async fn wiped_store_gets_the_key_of_a_running_or_restarted_node() {
-    let (dir, store) = (tempfile::tempdir().unwrap(), store());
+    let dir = tempfile::tempdir().unwrap();
+    let store = store();
     let (running, _keyring) = copying(&store, &[OLD], dir.path());
     let sealed = running.key().await.unwrap().seal("a/record", b"x");
     running.rewrap().await.unwrap();
@@ -149,7 +150,8 @@ async fn wiped_store_gets_the_key_of_a_running_or_restarted_node() {
 
 #[tokio::test(start_paused = true)]
 async fn node_follows_a_store_that_has_another_key() {
-    let (store, backup) = (store(), store());
+    let backup = store();
+    let store = store();
     let other = vault(&backup, &[OLD]).0.key().await.unwrap();
     let record = backup.get(RECORD).await.unwrap().unwrap().value;
     let (node, _keyring) = vault(&store, &[OLD]);
@@ -173,7 +175,8 @@ async fn node_follows_a_store_that_has_another_key() {
 #[tokio::test]
 async fn new_key_opens_old_values_and_the_old_key_no_new_ones() {
     let store = store();
-    let ((one, _keyring), (other, _other)) = (vault(&store, &[OLD]), vault(&store, &[OLD]));
+    let (one, _keyring) = vault(&store, &[OLD]);
+    let (other, _other) = vault(&store, &[OLD]);
     let stolen = other.key().await.unwrap();
     let before = stolen.seal("a/record", b"x");
     for _ in 0..2 {

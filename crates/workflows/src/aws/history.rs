@@ -54,7 +54,9 @@ impl Arns {
         let events = events
             .into_iter()
             .skip_while(|(id, _)| query.from.is_some_and(|from| from != *id));
-        let (mut page, mut bytes, mut next) = (Vec::new(), 0, None);
+        let mut page = Vec::new();
+        let mut bytes = 0;
+        let mut next = None;
         for (id, event) in events {
             if page.len() == query.len_max || (query.includes_data && bytes > PAGE_BYTES_MAX) {
                 next = Some(id.to_string());

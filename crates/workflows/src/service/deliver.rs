@@ -154,10 +154,8 @@ impl Workflows {
             "{} {} {} {}",
             head.id, timer.number, timer.due_ms, self.args.node_name
         ));
-        let (now, due) = (
-            support::clock::now(),
-            UNIX_EPOCH + Duration::from_millis(timer.due_ms),
-        );
+        let now = support::clock::now();
+        let due = UNIX_EPOCH + Duration::from_millis(timer.due_ms);
         Some(Delivery {
             id: DeliveryId::from_bytes(std::array::from_fn(|index| hash[index])),
             event: [].as_slice().into(),
@@ -187,7 +185,8 @@ impl Workflows {
 
 impl Run<'_> {
     async fn work(&self, functions: &dyn FunctionCaller) -> Result<Completion, Error> {
-        let (workflows, space) = (self.workflows, self.key.0);
+        let workflows = self.workflows;
+        let space = self.key.0;
         let mut read = Read::First;
         let mut first = self.first_invocation().await;
         loop {
@@ -232,7 +231,8 @@ impl Run<'_> {
         let slot = self.workflows.cache.slot(self.key.0, self.key.1);
         let cached = slot.loaded.lock().await;
         let loaded = cached.as_ref()?;
-        let (state, now_ms) = (&loaded.state, now_ms());
+        let state = &loaded.state;
+        let now_ms = now_ms();
         let is_first = loaded.is_committed_within(UNCHANGED_FOR)
             && (state.head.invocations, state.events.len()) == (0, 1)
             && state.needs_invocation(now_ms);
@@ -307,7 +307,8 @@ impl Run<'_> {
         let basis = (state.head.invocations, state.events.len());
         let view = state.trial_view(now_ms);
         let state = view.as_ref().unwrap_or(state);
-        let (head, registry) = (&state.head, self.workflows.args.registry.get());
+        let head = &state.head;
+        let registry = self.workflows.args.registry.get();
         let function = registry.at(&head.space, &head.function_id, head.version);
         let limits = function.map(|registered| registered.function.limits());
         let invocation = Invocation {
@@ -405,11 +406,9 @@ impl Run<'_> {
 
     /// Ignores the answer of an invocation that was superseded.
     async fn finish(&self, id: &InvocationId, read: Read, answer: &Answer) -> Result<(), Error> {
-        let (rules, until, mut backoff) = (
-            self.workflows.rules,
-            Instant::now() + RECORD_TIMEOUT,
-            OUTAGE_BACKOFF,
-        );
+        let rules = self.workflows.rules;
+        let until = Instant::now() + RECORD_TIMEOUT;
+        let mut backoff = OUTAGE_BACKOFF;
         loop {
             let changed = self.workflows.change(self.key, read, |state, now_ms| {
                 if state.is_running(id)
@@ -458,7 +457,8 @@ impl Run<'_> {
     }
 
     async fn report(&self, caller: Caller) -> Result<(), Error> {
-        let (workflows, (space, id)) = (self.workflows, self.key);
+        let workflows = self.workflows;
+        let (space, id) = self.key;
         let called = workflows.outcome(space, id).await?;
         let completed = workflows.change((space, caller.id), Read::First, |state, now_ms| {
             state.complete_call(caller.operation, &called, now_ms);

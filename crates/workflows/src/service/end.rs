@@ -76,7 +76,9 @@ impl Workflows {
     }
 
     pub(super) async fn run_end_hook(&self, ended: EndedWorkflow) -> Result<(), Error> {
-        let (space, id, number) = (ended.head.space.clone(), ended.head.id, ended.number);
+        let space = ended.head.space.clone();
+        let id = ended.head.id;
+        let number = ended.number;
         let told = self.call_hook(ended).await?;
         let settled = self.change((&space, id), Read::IfNeeded, |state, _| {
             state.head.settle_end(number, &told);

@@ -60,10 +60,13 @@ impl WorkflowFixture {
     /// The writes of the workflows with their indexes and the usage of the space, and evenly spread samples.
     pub fn writes(&self) -> (Vec<Write>, Vec<FixtureSample>) {
         let span_ms = duration_ms(self.span);
-        let (first_ms, steps) = (now_ms() - span_ms, checkpoints());
+        let first_ms = now_ms() - span_ms;
+        let steps = checkpoints();
         let success = Answer::Succeeded(Outcome::result(Some(RESULT.into())));
         let (mut succeeded, _) = self.run(&identify(0, first_ms), first_ms, &[], success);
-        let (mut writes, mut samples, mut bytes) = (Vec::new(), Vec::new(), 0_u64);
+        let mut writes = Vec::new();
+        let mut samples = Vec::new();
+        let mut bytes = 0_u64;
         for number in 0..self.len {
             let at_ms = first_ms + span_ms * number / self.len;
             let workflow = identify(number, at_ms);
@@ -114,7 +117,8 @@ impl WorkflowFixture {
         };
         state.begin(invocation.clone(), (0, 1));
         for (number, step) in (0_u32..).zip(steps) {
-            let (stored, mut checkpoint) = (state.events.len(), step.clone());
+            let stored = state.events.len();
+            let mut checkpoint = step.clone();
             checkpoint.checkpoint_token = invocation.token(number);
             let resolve = |name: &str| Err::<Target, String>(name.to_owned());
             let applied = state.checkpoint(&checkpoint, &resolve, rules, at_ms);

@@ -87,7 +87,8 @@ impl Workflows {
     }
 
     async fn index(&self, mut head: Head, mut revision: Revision) -> Result<(), Error> {
-        let (space, id) = (head.space.clone(), head.id);
+        let space = head.space.clone();
+        let id = head.id;
         retry_on_conflict!(format!("execution {id}"), {
             let entries = keys::of_end(&head).into_iter();
             let writes: Vec<_> = entries.map(|(key, value)| Write::Put(key, value)).collect();

@@ -43,7 +43,8 @@ pub(super) fn derived(head: &Head) -> BTreeMap<String, Bytes> {
 
 /// Those of them that index ended executions. Nodes without `workflows.summaries` neither write nor delete these.
 pub(super) fn of_end(head: &Head) -> BTreeMap<String, Bytes> {
-    let (space, mut keys) = (&head.space, BTreeMap::new());
+    let space = &head.space;
+    let mut keys = BTreeMap::new();
     if head.status.is_failure() && head.durable.is_some() {
         for function_id in [None, Some(&head.function_id)] {
             keys.insert(

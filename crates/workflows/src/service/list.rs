@@ -126,7 +126,9 @@ impl Workflows {
         after: Option<ExecutionId>,
         len_max: usize,
     ) -> Result<Page, Error> {
-        let (mut oldest, mut has_more, mut from) = (VecDeque::new(), false, None);
+        let mut oldest = VecDeque::new();
+        let mut has_more = false;
+        let mut from = None;
         loop {
             let page = self.list(space, filter, from, SCANNED_MAX).await?;
             for head in page.heads.into_iter().filter(|head| Some(head.id) > after) {
@@ -163,7 +165,8 @@ impl Workflows {
     ) -> Result<Vec<Entry>, Error> {
         // The embedded store never waits, so a pass over all heads would keep its thread, and hold up the timers.
         tokio::task::yield_now().await;
-        let (store, prefix) = (&self.args.store, keys::heads(space));
+        let store = &self.args.store;
+        let prefix = keys::heads(space);
         let from_ms = after.map_or_else(now_ms, |id| unix_ms(id.created_at()));
         let end = keys::heads_since(space, from_ms.saturating_sub(WINDOW_MS));
         let after = after.map(|id| keys::head(space, id));

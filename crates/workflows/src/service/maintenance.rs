@@ -101,8 +101,9 @@ impl Workflows {
     }
 
     pub(super) async fn queue_timers(&self, now_ms: u64) -> Result<(), Error> {
-        let (end, mut after, mut outcome) =
-            (keys::timers_at(now_ms + HORIZON_MS), None::<String>, Ok(()));
+        let end = keys::timers_at(now_ms + HORIZON_MS);
+        let mut after = None::<String>;
+        let mut outcome = Ok(());
         loop {
             let range = (after.as_deref(), end.as_str());
             let entries = self
@@ -174,7 +175,8 @@ impl Workflows {
 
     /// Removes a head. A timer without a head is left, which leads to the removal of its log.
     async fn remove(&self, head: &Head, revision: Revision) -> Result<(), Error> {
-        let (space, key) = (&head.space, keys::head(&head.space, head.id));
+        let space = &head.space;
+        let key = keys::head(&head.space, head.id);
         let deleted = keys::derived(head).into_keys().chain([key.clone()]);
         let mut writes: Vec<_> = deleted.map(Write::Delete).collect();
         writes.push(Write::Put(keys::timer(0, space, head.id), Bytes::new()));
@@ -221,7 +223,8 @@ impl Workflows {
 
     /// Counts, unless a node has done so since the request, or recently.
     async fn count_if_requested(&self, request: &CountRequest) -> Result<(), Error> {
-        let (store, now_ms) = (&self.args.store, now_ms());
+        let store = &self.args.store;
+        let now_ms = now_ms();
         let is_full = !self.usage.spaces_above(100).is_empty();
         let was_full = request.was_full.swap(is_full, Ordering::Relaxed);
         if is_full && !was_full {
@@ -250,7 +253,9 @@ impl Workflows {
     pub(super) async fn count(&self) -> Result<(), Error> {
         for space in self.usage.spaces() {
             self.usage.exchange(&*self.args.store).await?;
-            let (recorded, mut counted, mut after) = (self.usage.bytes_of(&space), 0_u64, None);
+            let recorded = self.usage.bytes_of(&space);
+            let mut counted = 0_u64;
+            let mut after = None;
             loop {
                 let entries = self.head_entries(&space, after, 4 * PAGE_LEN).await?;
                 let heads = entries.iter().filter_map(|entry| parse_head(entry).ok());
@@ -273,12 +278,10 @@ pub(super) async fn for_each<T, F: Future<Output = Result<(), Error>>>(
     items: Vec<T>,
     handle: impl FnMut(T) -> F,
 ) -> Result<(), Error> {
-    let (mut handled, mut outcome) = (
-        stream::iter(items)
-            .map(handle)
-            .buffer_unordered(CONCURRENCY),
-        Ok(()),
-    );
+    let mut handled = stream::iter(items)
+        .map(handle)
+        .buffer_unordered(CONCURRENCY);
+    let mut outcome = Ok(());
     while let Some(result) = handled.next().await {
         match ignore_race(result) {
             // Each further one would wait for the store as well.

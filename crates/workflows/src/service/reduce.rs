@@ -35,10 +35,11 @@ impl Workflows {
             .args
             .store
             .list_range(&prefix, (None, end.as_str()), STEP_LEN);
-        let (mut entries, mut outcome) = (listed.await?.into_iter(), Ok(()));
+        let mut entries = listed.await?.into_iter();
+        let mut outcome = Ok(());
         loop {
-            let (mut excess, mut batch) =
-                (self.usage.excess_of(space, REDUCTION_PERCENT.1), Vec::new());
+            let mut excess = self.usage.excess_of(space, REDUCTION_PERCENT.1);
+            let mut batch = Vec::new();
             while excess > 0
                 && let Some(entry) = entries.next()
             {

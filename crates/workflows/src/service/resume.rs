@@ -45,7 +45,8 @@ impl Workflows {
         Box::pin(self.check_called(space, called, options)).await?;
         let mut head = Box::pin(self.store_resumption((space, id), &resumption)).await?;
         let is_paused = self.registry()?.is_paused(space, &head.function_id);
-        let (until, mut backoff) = (Instant::now() + TRIAL_WAIT, TRIAL_BACKOFF);
+        let until = Instant::now() + TRIAL_WAIT;
+        let mut backoff = TRIAL_BACKOFF;
         while head.is_moving() && !is_paused && Instant::now() < until {
             backoff.sleep().await;
             head = self.head(space, id).await?;
@@ -130,7 +131,8 @@ impl Workflows {
             lost_calls: Vec::new(),
         };
         let calls = self.read(space, id, |state| state.calls_to_resume(&resumption));
-        let (calls, mut failed) = (calls.await?, Vec::new());
+        let calls = calls.await?;
+        let mut failed = Vec::new();
         for (position, called) in calls {
             match self.head(space, called).await {
                 Ok(head) if head.status != Status::Stopped => {
@@ -184,7 +186,9 @@ impl Workflows {
 
     /// The live code for a move. Otherwise checks that the execution's own code still exists.
     fn code_for(&self, head: &Head, options: Resume) -> Result<Option<Code>, Error> {
-        let (registry, space, id) = (self.registry()?, &head.space, &head.function_id);
+        let registry = self.registry()?;
+        let space = &head.space;
+        let id = &head.function_id;
         if !options.latest {
             let own = registry.at(space, id, head.version);
             if head.durable.is_none() || own.is_some_and(|it| it.function.is_durable()) {

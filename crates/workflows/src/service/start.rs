@@ -81,7 +81,8 @@ impl Workflows {
         let name = start.name.clone();
         let mut new = self.new_execution(None, request, start)?;
         if new.target.durable.is_none() {
-            let (code, why) = (ErrorCode::Overloaded, "the function is no longer durable");
+            let code = ErrorCode::Overloaded;
+            let why = "the function is no longer durable";
             return Err(Failure::new(code, Component::Queue, Effect::Refused, why).into());
         }
         new.target.id = id;
@@ -129,9 +130,11 @@ impl Workflows {
         request: &Request,
         start: StartOptions,
     ) -> Result<Head, Error> {
-        let (space, function_id) = (&request.space, &request.function_id);
+        let space = &request.space;
+        let function_id = &request.function_id;
         let new = self.new_execution(caller, request, start)?;
-        let (name, input) = (new.name.clone(), Arc::clone(&new.input));
+        let name = new.name.clone();
+        let input = Arc::clone(&new.input);
         let created = match self.usage.admit_start(space) {
             Err(full) if !caller.is_some_and(|chain| chain.is_of_release) => Err(full),
             _ => self.create(self.new_state(new)).await,
@@ -163,7 +166,8 @@ impl Workflows {
     }
 
     async fn wait_for_end(&self, space: &Space, id: ExecutionId) -> Result<(Head, Outcome), Error> {
-        let (until, mut backoff) = (Instant::now() + WAIT_MAX, POLL_BACKOFF);
+        let until = Instant::now() + WAIT_MAX;
+        let mut backoff = POLL_BACKOFF;
         let slot = self.cache.slot(space, id);
         let ended = |state: &State| {
             (state.head.status != Status::Running)
@@ -222,7 +226,8 @@ impl Workflows {
     }
 
     pub(super) fn new_state(&self, mut new: NewExecution) -> State {
-        let (registry, target) = (self.args.registry.load(), &new.target);
+        let registry = self.args.registry.load();
+        let target = &new.target;
         new.release =
             registry.release_running(&new.space, &target.function_id, target.version, new.release);
         State::new(new, &self.args.node_name, new_secret(), now_ms())
@@ -395,7 +400,8 @@ fn read_input(payload: &Bytes, function: &Function) -> Result<Arc<str>, Error> {
         .limits()
         .body_bytes
         .map_or(usize::MAX, |max| max as usize);
-    let (bytes, max) = (payload.len(), own_max.min(EXECUTION_PAYLOAD_BYTES_MAX));
+    let bytes = payload.len();
+    let max = own_max.min(EXECUTION_PAYLOAD_BYTES_MAX);
     if bytes > max {
         let message = format!(
             "the payload has {bytes} bytes, and a workflow of this function takes at most {max}"

@@ -87,8 +87,10 @@ impl Workflows {
                 known => (self.load((space, id), known).await?, true),
             };
             trusts_cache = false;
-            let (state, now_ms) = (&mut loaded.state, now_ms());
-            let (before, events_len) = (state.head.clone(), state.events.len());
+            let state = &mut loaded.state;
+            let now_ms = now_ms();
+            let before = state.head.clone();
+            let events_len = state.events.len();
             state.advance(self.rules, now_ms);
             let decided = decide(state, now_ms);
             self.conclude(state, &before, now_ms);
@@ -184,7 +186,9 @@ impl Workflows {
     /// The events after a known part of the log; `None` if the head's log does not continue that.
     async fn read_log(&self, head: &Head, known: Log) -> Result<Option<Vec<Event>>, Error> {
         let prefix = keys::log(&head.space, head.id);
-        let (mut number, mut checksum, mut events) = (known.entries, known.checksum, Vec::new());
+        let mut number = known.entries;
+        let mut checksum = known.checksum;
+        let mut events = Vec::new();
         while number < head.log.entries {
             let after = number.checked_sub(1).map(|last| keys::entry(&prefix, last));
             let len = PAGE_LEN.min((head.log.entries - number) as usize);
@@ -271,7 +275,9 @@ impl Workflows {
         if events.is_empty() {
             return Ok(Vec::new());
         }
-        let (space, number, mut writes) = (&head.space, head.log.entries, Vec::new());
+        let space = &head.space;
+        let number = head.log.entries;
+        let mut writes = Vec::new();
         let mut value = encode(&LogEntry::Events(events));
         if let Some(packages) = self
             .args

@@ -163,10 +163,8 @@ impl FunctionCaller for Node {
             );
             let id =
                 crate::execution_id_of(payload["DurableExecutionArn"].as_str().unwrap()).unwrap();
-            let (key, checkpoint) = (
-                (&self.space, id),
-                Checkpoint::parse(body.as_bytes()).unwrap(),
-            );
+            let key = (&self.space, id);
+            let checkpoint = Checkpoint::parse(body.as_bytes()).unwrap();
             let foreign = self
                 .workflows
                 .checkpoint(key, Some(&"plain".parse().unwrap()), &checkpoint)
@@ -353,7 +351,8 @@ async fn cached_history_is_dropped_when_the_store_is_restored() {
 #[tokio::test]
 async fn running_workflow_keeps_the_version_that_equals_its_function() {
     let node = Node::start(WorkflowsSettings::default()).await;
-    let (catalog, one) = (&node.catalog.catalog, Version::new(1).unwrap());
+    let catalog = &node.catalog.catalog;
+    let one = Version::new(1).unwrap();
     catalog.publish("default", "f", None, None).await.unwrap();
     let pinned = node.begin(None, &callback()).await.unwrap();
     catalog.update(function("f", "two"), None).await.unwrap();
@@ -390,7 +389,8 @@ async fn execution_with_a_lost_part_of_its_history_can_be_stopped() {
     let first = Node::start(WorkflowsSettings::default()).await;
     let id = first.begin(None, &callback()).await.unwrap().id;
     first.work().await;
-    let (store, space) = (first.store(), &first.space);
+    let store = first.store();
+    let space = &first.space;
     let key = keys::entry(&keys::log(space, id), 1);
     let lost = store.get(&key).await.unwrap().unwrap();
     store.delete(&key, None).await.unwrap();

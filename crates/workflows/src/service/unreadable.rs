@@ -39,7 +39,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn workflow_is_listed_until_it_is_read_or_no_longer_tried() {
-        let (unreadable, space) = (Unreadable::default(), "shop".parse().unwrap());
+        let unreadable = Unreadable::default();
+        let space = "shop".parse().unwrap();
         let [read, ended] = [(); 2].map(|()| ExecutionId::at(support::clock::now()));
         for (id, is_unavailable) in [(read, true), (ended, true), (read, false)] {
             unreadable.record(&space, id, is_unavailable);

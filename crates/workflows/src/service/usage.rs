@@ -133,7 +133,8 @@ impl Usage {
 
     fn admit(&self, space: &Space, percent: u64, consequence: &str) -> Result<(), Error> {
         let known = self.known.lock();
-        let (own, max) = (known.bytes.get(space).copied().unwrap_or(0), self.bytes_max);
+        let own = known.bytes.get(space).copied().unwrap_or(0);
+        let max = self.bytes_max;
         if self.excess(own, known.total, percent) == 0 {
             return Ok(());
         }

@@ -142,7 +142,8 @@ impl State {
     }
 
     fn create(&mut self, update: &Update, rules: Rules, now_ms: u64) -> Result<usize, String> {
-        let (position, max) = (self.operations.len(), rules.operations_max);
+        let position = self.operations.len();
+        let max = rules.operations_max;
         if position > max {
             return Err(format!(
                 "the execution has {max} operations, the maximum (workflows.operations_max)"
@@ -253,7 +254,8 @@ fn is_token(invocation: &Invocation, checkpoint: u32, token: &str) -> bool {
 /// Checks that an operation with this status, or a new one, allows the action.
 fn check_transition(update: &Update, status: Option<OperationStatus>) -> Result<(), String> {
     use {Action as A, OperationStatus as S, OperationType as T};
-    let (kind, action) = (update.kind, update.action);
+    let kind = update.kind;
+    let action = update.action;
     match (kind, action, status) {
         (T::Context | T::Step | T::Wait | T::Callback | T::ChainedInvoke, A::Start, None)
         | (T::Step, A::Start, Some(S::Ready))

@@ -39,7 +39,8 @@ pub(crate) struct NewExecution {
 impl State {
     /// A new execution, accepted by this node. The secret must be random.
     pub(crate) fn new(new: NewExecution, node: &str, secret: String, now_ms: u64) -> Self {
-        let (target, invoke_at_ms) = (new.target, now_ms.max(new.not_before_ms));
+        let target = new.target;
+        let invoke_at_ms = now_ms.max(new.not_before_ms);
         let timeout_seconds = DurableSpec::timeout_seconds(target.durable.unwrap_or_default());
         let mut state = Self::empty(Head {
             id: target.id,
@@ -77,7 +78,8 @@ impl State {
             log: Log::default(),
             unknown: serde_json::Map::new(),
         });
-        let (input, trace) = (new.input, new.trace);
+        let input = new.input;
+        let trace = new.trace;
         state.record(now_ms, 0, EventKind::ExecutionStarted { input, trace });
         state
     }
@@ -85,7 +87,8 @@ impl State {
     /// Stands in for an execution whose history cannot be read. Only its end may be stored, which is all after its first event.
     pub(crate) fn without_history(head: Head) -> Self {
         let mut state = Self::empty(head);
-        let (input, trace) = ("".into(), TraceContext::default());
+        let input = "".into();
+        let trace = TraceContext::default();
         state.record(0, 0, EventKind::ExecutionStarted { input, trace });
         state
     }
@@ -132,7 +135,8 @@ impl State {
 
     /// Sets the timer to the next moment at which a node has work. Follows every change.
     pub(crate) fn schedule(&mut self, now_ms: u64) {
-        let (due_ms, is_settled) = (self.due_ms(), self.head.is_settled());
+        let due_ms = self.due_ms();
+        let is_settled = self.head.is_settled();
         let timer = &mut self.head.timer;
         let is_pending = timer.is_queued && timer.due_ms.max(due_ms) <= now_ms;
         if timer.due_ms == due_ms || is_pending {

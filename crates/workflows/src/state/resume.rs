@@ -171,7 +171,8 @@ impl State {
             self.accept_trial(now_ms);
             return true;
         };
-        let (trial, invocation) = (self.head.trial.take(), self.head.invocation.take());
+        let trial = self.head.trial.take();
+        let invocation = self.head.invocation.take();
         let invocation = invocation.map(|it| format!(" (invocation {})", it.id));
         if let Answer::Interrupted(error) | Answer::Refused(error) = answer {
             let error = error.shortened(TRIAL_ERROR_BYTES_MAX);
@@ -187,7 +188,8 @@ impl State {
                 "; force (--force) goes back to the last failed operation, but {risks}"
             ))
         });
-        let (invocation, guessed) = (invocation.unwrap_or_default(), guessed.unwrap_or_default());
+        let invocation = invocation.unwrap_or_default();
+        let guessed = guessed.unwrap_or_default();
         self.head.trial_error = Some(format!("the live code {why}{invocation}{guessed}"));
         false
     }

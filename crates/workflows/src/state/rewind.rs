@@ -108,8 +108,11 @@ impl<'a> Tree<'a> {
                 children[operation.identity.parent.unwrap_or(0)].push(position);
             }
         }
-        let (mut successors, mut next, mut has_crashed) = (vec![len; len], 1, false);
-        let (mut started, mut started_last) = (BTreeSet::new(), BTreeSet::new());
+        let mut successors = vec![len; len];
+        let mut next = 1;
+        let mut has_crashed = false;
+        let mut started = BTreeSet::new();
+        let mut started_last = BTreeSet::new();
         for event in &state.events {
             match &event.kind {
                 EventKind::Created(_) => next += 1,
@@ -151,7 +154,8 @@ impl<'a> Tree<'a> {
 
     /// The children whose failures a context has passed on.
     fn causes(&self, context: usize, guesses: bool) -> BTreeSet<usize> {
-        let (operations, children) = (&self.state.operations, &self.children[context]);
+        let operations = &self.state.operations;
+        let children = &self.children[context];
         let failed = || children.iter().filter(|it| self.has_failed(**it)).copied();
         if operations[context].is_batch() {
             return failed().collect();

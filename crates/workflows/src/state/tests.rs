@@ -70,7 +70,8 @@ impl Machine {
             depth: 0,
             notify: CompletionOptions::default(),
         };
-        let (mut state, now_ms) = (State::new(new, "n1", "secret".into(), 1000), 1000);
+        let mut state = State::new(new, "n1", "secret".into(), 1000);
+        let now_ms = 1000;
         state.schedule(now_ms);
         Self { state, now_ms }
     }
@@ -167,7 +168,8 @@ fn crash() -> Answer {
 #[test]
 fn repeated_checkpoint_gets_the_same_answer_and_a_used_token_none() {
     let mut machine = Machine::running();
-    let (token, updates) = (machine.token(), [update("a", "STEP", "SUCCEED")]);
+    let token = machine.token();
+    let updates = [update("a", "STEP", "SUCCEED")];
     let first = machine.send(&token, Some("c1"), &updates).unwrap();
     assert_eq!(machine.send(&token, Some("c1"), &updates), Ok(first));
     assert_eq!(
@@ -423,7 +425,8 @@ proptest! {
 
     #[test]
     fn history_only_grows_and_gives_every_node_the_same_state(commands in prop::collection::vec(command(), 1..60)) {
-        let (mut machine, mut used) = (Machine::new(), Vec::new());
+        let mut machine = Machine::new();
+        let mut used = Vec::new();
         let mut follower = machine.state.clone();
         for command in commands {
             let before = machine.state.clone();

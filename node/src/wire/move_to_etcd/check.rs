@@ -77,10 +77,8 @@ mod tests {
     use crate::wire::queue::embedded_options;
 
     async fn enqueue(settings: &Settings, bytes: usize) -> DeliveryId {
-        let (path, options) = (
-            settings.node.data_dir.join(QUEUE),
-            embedded_options(&settings.queue),
-        );
+        let path = settings.node.data_dir.join(QUEUE);
+        let options = embedded_options(&settings.queue);
         let queue = EmbeddedQueue::open(&path, options, embedded::Meters::none()).unwrap();
         let id = DeliveryId::random();
         let delivery = Delivery {

@@ -150,7 +150,9 @@ pub fn read_structured(body: &Bytes, received_at_ms: u64) -> Result<Event, Inval
         return version01::read_members(&members, body, received_at_ms);
     }
     let mut parsed = ParsedAttributes::default();
-    let (mut data, mut data_base64, mut data_type) = (None, None, None);
+    let mut data = None;
+    let mut data_base64 = None;
+    let mut data_type = None;
     for (name, value) in members {
         match &*name {
             "data" => data = Some(value),

@@ -218,7 +218,8 @@ fn authorizer(request: &Request<'_>) -> Option<Value> {
             Some(jwt) => json!({"jwt": jwt, "lambda": lambda}),
         });
     };
-    let (account, user) = (&request.account.id, &caller.user_id);
+    let account = &request.account.id;
+    let user = &caller.user_id;
     Some(json!({"iam": {
         "accessKey": caller.access_key,
         "accountId": account,

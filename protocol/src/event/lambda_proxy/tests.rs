@@ -73,7 +73,8 @@ fn flatten(path: &str, value: &Value) -> BTreeMap<String, Value> {
 
 /// Checks that exactly the listed fields differ from the documented event.
 fn compare(format: Format, event: &Value, documented: &Value, expected: &[&str]) {
-    let (ours, theirs) = (flatten("", event), flatten("", documented));
+    let ours = flatten("", event);
+    let theirs = flatten("", documented);
     let all: BTreeSet<_> = ours.keys().chain(theirs.keys()).collect();
     let (equal, different): (Vec<_>, Vec<_>) = all
         .into_iter()
@@ -88,7 +89,8 @@ fn compare(format: Format, event: &Value, documented: &Value, expected: &[&str])
 /// Checks that exactly the listed fields change when the event is read into the type and written again.
 fn compare_with_type<T: Serialize + DeserializeOwned>(event: &Value, expected: &[&str]) {
     let typed: T = serde_json::from_str(&event.to_string()).unwrap();
-    let (ours, theirs) = (flatten("", event), flatten("", &json!(typed)));
+    let ours = flatten("", event);
+    let theirs = flatten("", &json!(typed));
     let (equal, different): (Vec<_>, Vec<_>) = ours
         .keys()
         .partition(|path| ours[*path] == *theirs.get(*path).unwrap_or(&Value::Null));

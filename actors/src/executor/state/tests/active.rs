@@ -63,10 +63,8 @@ async fn pool_is_active_from_a_call_until_its_demand_has_expired() {
 
 #[tokio::test(start_paused = true)]
 async fn pool_is_active_while_its_function_has_a_minimum() {
-    let (idle, kept) = (
-        function(json!({})),
-        function(json!({"scaling": {"min": 1}})),
-    );
+    let idle = function(json!({}));
+    let kept = function(json!({"scaling": {"min": 1}}));
     let mut fixture = StateFixture::new(&[&idle]);
     fixture.sweep_after(1);
     fixture.set_registry(&[&kept]);

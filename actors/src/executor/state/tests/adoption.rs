@@ -4,7 +4,8 @@ use super::*;
 
 #[tokio::test(start_paused = true)]
 async fn instances_of_current_functions_are_adopted_and_others_removed() {
-    let (record, deleted) = (function(json!({})), registered("deleted", &json!({})));
+    let record = function(json!({}));
+    let deleted = registered("deleted", &json!({}));
     let mut fixture = StateFixture::new(&[&record]);
     let unfit = FoundInstance {
         is_adoptable: false,

@@ -8,10 +8,8 @@ use crate::instances::budget::one_off::OneOffRequest;
 #[tokio::test(start_paused = true)]
 async fn longest_idle_instance_above_min_is_evicted() {
     let kept = registered("kept", &json!({"scaling": {"min": 1}}));
-    let (idle, wanted) = (
-        registered("idle", &json!({})),
-        registered("wanted", &json!({})),
-    );
+    let idle = registered("idle", &json!({}));
+    let wanted = registered("wanted", &json!({}));
     let mut fixture = StateFixture::with_budget(&[&kept, &idle, &wanted], 256);
     fixture.start_instance(&kept).await.finish(true);
     tokio::time::advance(Duration::from_secs(1)).await;
@@ -38,11 +36,9 @@ async fn longest_idle_instance_above_min_is_evicted() {
 
 #[tokio::test(start_paused = true)]
 async fn instance_that_does_not_stop_does_not_block_eviction() {
-    let (stuck, idle, wanted) = (
-        registered("stuck", &json!({})),
-        registered("idle", &json!({})),
-        registered("wanted", &json!({})),
-    );
+    let stuck = registered("stuck", &json!({}));
+    let idle = registered("idle", &json!({}));
+    let wanted = registered("wanted", &json!({}));
     let mut fixture = StateFixture::with_budget(&[&stuck, &idle, &wanted], 256);
     fixture.start_instance(&stuck).await.finish(true);
     fixture.start_instance(&idle).await.finish(true);
@@ -87,10 +83,8 @@ async fn slow_stop_of_an_evicted_instance_is_awaited_and_ended_by_force() {
 
 #[tokio::test(start_paused = true)]
 async fn nothing_is_evicted_for_instance_that_never_fits() {
-    let (idle, large) = (
-        registered("idle", &json!({})),
-        registered("large", &json!({"limits": {"memoryMb": 512}})),
-    );
+    let idle = registered("idle", &json!({}));
+    let large = registered("large", &json!({"limits": {"memoryMb": 512}}));
     let mut fixture = StateFixture::with_budget(&[&idle, &large], 256);
     fixture.start_instance(&idle).await.finish(true);
     fixture.wait(&large, 1).await;
@@ -103,11 +97,9 @@ async fn nothing_is_evicted_for_instance_that_never_fits() {
 
 #[tokio::test(start_paused = true)]
 async fn instance_with_fewest_expected_calls_is_evicted() {
-    let (often, once, wanted) = (
-        registered("often", &json!({"scaling": {"idleSeconds": 3600}})),
-        registered("once", &json!({})),
-        registered("wanted", &json!({})),
-    );
+    let often = registered("often", &json!({"scaling": {"idleSeconds": 3600}}));
+    let once = registered("once", &json!({}));
+    let wanted = registered("wanted", &json!({}));
     let mut fixture = StateFixture::with_budget(&[&often, &once, &wanted], 256);
     fixture.start_instance(&often).await.finish(true);
     for call in 0..30 {
@@ -130,10 +122,8 @@ async fn instance_with_fewest_expected_calls_is_evicted() {
 
 #[tokio::test(start_paused = true)]
 async fn function_with_half_of_the_memory_evicts_nothing() {
-    let (idle, greedy) = (
-        registered("idle", &json!({})),
-        registered("greedy", &json!({})),
-    );
+    let idle = registered("idle", &json!({}));
+    let greedy = registered("greedy", &json!({}));
     let mut fixture = StateFixture::with_budget(&[&idle, &greedy], 512);
     fixture.start_instance(&idle).await.finish(true);
     fixture.wait(&greedy, 10).await;

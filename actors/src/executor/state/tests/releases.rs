@@ -7,7 +7,8 @@ async fn checked_instance_stays_until_the_alias_of_its_release_can_have_arrived(
     let record = registered("f", &json!({"scaling": {"idleSeconds": 1}}));
     let mut fixture = StateFixture::new(&[&record]);
     fixture.start_instance(&record).await.finish(true);
-    let (state, now) = (&mut fixture.state, fixture.now);
+    let state = &mut fixture.state;
+    let now = fixture.now;
     state.entries.get_mut(&record.key).unwrap().candidate_at = Some(now);
     for (seconds, expected) in [(5, 0), (11, 1)] {
         let actions = state.stop_idle(record.key, now + Duration::from_secs(seconds), &NOT_HOME);
@@ -17,10 +18,8 @@ async fn checked_instance_stays_until_the_alias_of_its_release_can_have_arrived(
 
 #[tokio::test(start_paused = true)]
 async fn instance_that_waits_for_its_health_check_lets_others_start() {
-    let (web, other) = (
-        registered("web", &json!({})),
-        registered("other", &json!({})),
-    );
+    let web = registered("web", &json!({}));
+    let other = registered("other", &json!({}));
     let mut fixture = StateFixture::new(&[&web, &other]);
     fixture.state.dependencies.settings.starts_max = 1;
     fixture.wait(&web, 1).await;

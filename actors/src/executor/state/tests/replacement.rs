@@ -75,7 +75,8 @@ async fn function_restored_to_earlier_record_reopens_its_pool() {
 #[tokio::test(start_paused = true)]
 async fn new_record_gets_an_instance_where_the_old_one_had_some() {
     let record = |more| function(json!({"scaling": {"max": 1}, "limits": more}));
-    let (old, new) = (record(json!({})), record(json!({"memoryMb": 64})));
+    let old = record(json!({}));
+    let new = record(json!({"memoryMb": 64}));
     let other = registered("other", &json!({}));
     let mut fixture = StateFixture::new(&[&old]);
     let actions = fixture.set_registry(&[&new]);
@@ -120,7 +121,8 @@ async fn instance_of_new_record_stays_when_calls_are_likely() {
 #[tokio::test(start_paused = true)]
 async fn instances_of_a_version_start_the_next_version_but_not_the_current_record() {
     for (fields, expected) in [(json!({"version": 2}), 1), (json!({}), 0)] {
-        let (old, new) = (function(json!({"version": 1})), function(fields));
+        let old = function(json!({"version": 1}));
+        let new = function(fields);
         let mut fixture = StateFixture::new(&[&old]);
         fixture.start_instance(&old).await.finish(true);
         assert_eq!(starts(&fixture.set_registry(&[&new])), expected);

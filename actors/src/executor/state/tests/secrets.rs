@@ -36,7 +36,8 @@ fn server(version: &str, follows: Option<&str>) -> Arc<RegisteredFunction> {
 
 #[tokio::test(start_paused = true)]
 async fn server_with_old_secret_serves_until_its_replacement_is_ready() {
-    let (old, new) = (server("1", None), server("2", Some("1")));
+    let old = server("1", None);
+    let new = server("2", Some("1"));
     let mut fixture = StateFixture::new(&[&old]);
     let running = fixture.start_instance(&old).await;
     let start = only(fixture.set_registry(&[&new]));
@@ -87,7 +88,8 @@ async fn forced_secret_ends_a_gradual_replacement() {
 
 #[tokio::test(start_paused = true)]
 async fn old_secret_is_out_of_use_after_the_start_timeout() {
-    let (old, new) = (server("1", None), server("2", Some("1")));
+    let old = server("1", None);
+    let new = server("2", Some("1"));
     let mut fixture = StateFixture::new(&[&old]);
     fixture.start_instance(&old).await.finish(true);
     let start = only(fixture.set_registry(&[&new]));

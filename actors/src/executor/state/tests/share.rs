@@ -76,7 +76,8 @@ async fn spaces_that_want_everything_get_equal_shares() {
 
 #[tokio::test(start_paused = true)]
 async fn busy_instance_ends_its_call_and_its_room_is_kept_for_the_other_space() {
-    let (hog, other) = (in_space("hog", 0), in_space("other", 0));
+    let hog = in_space("hog", 0);
+    let other = in_space("other", 0);
     let mut fixture = StateFixture::with_budget(&[&hog, &other], 3 * 128);
     let mut calls = Vec::new();
     for _ in 0..3 {
@@ -96,7 +97,8 @@ async fn busy_instance_ends_its_call_and_its_room_is_kept_for_the_other_space() 
 
 #[tokio::test(start_paused = true)]
 async fn room_is_not_kept_for_a_call_that_gave_up() {
-    let (hog, other) = (in_space("hog", 2), in_space("other", 0));
+    let hog = in_space("hog", 2);
+    let other = in_space("other", 0);
     let mut fixture = StateFixture::with_budget(&[&hog, &other], 2 * 128);
     fixture.sweep_and_complete();
     fixture.wait(&other, 1).await;
@@ -147,7 +149,8 @@ async fn slow_stop_is_ended_by_force_only_in_a_larger_space() {
 
 #[tokio::test(start_paused = true)]
 async fn start_that_does_not_become_ready_gives_way_to_a_smaller_space() {
-    let (hog, other) = (in_space("hog", 3), in_space("other", 0));
+    let hog = in_space("hog", 3);
+    let other = in_space("other", 0);
     let mut fixture = StateFixture::with_budget(&[&hog, &other], 3 * 128);
     let mut warming = fixture.check_pool(&hog, &HOME);
     assert_eq!(starts(&warming), 3);

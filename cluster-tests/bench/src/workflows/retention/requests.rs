@@ -48,7 +48,8 @@ pub(super) async fn register(node: &Node) -> anyhow::Result<()> {
     let workflow = Record::command(FUNCTION, [existing(&program)?]);
     let reminder = Record::command(REMINDER, ["cat"]).stdio();
     for record in [workflow.lambda().durable(), reminder] {
-        let (path, body) = ("/v1/spaces/default/functions", record.json());
+        let path = "/v1/spaces/default/functions";
+        let body = record.json();
         let answer = node.config(Method::POST, path, Some(body)).await;
         ensure!(answer.status == 201, "register {body}: {answer:?}");
     }
@@ -70,7 +71,8 @@ pub(super) async fn findings(node: &Node) -> anyhow::Result<Vec<Finding>> {
 
 /// Lists all executions with a status, and returns their number.
 pub(super) async fn count(node: &Node, status: &str) -> anyhow::Result<usize> {
-    let (mut len, mut after) = (0, String::new());
+    let mut len = 0;
+    let mut after = String::new();
     loop {
         let path = format!("{EXECUTIONS}?status={status}&limit=1000{after}");
         let page: Page = serde_json::from_str(&get(node, &path).await?.body)?;
@@ -109,10 +111,8 @@ pub(super) async fn delay_job(node: &Node) -> anyhow::Result<()> {
 
 /// Schedules backups, waits for the first, and returns its size in bytes.
 pub(super) async fn back_up(node: &Node, destination: &str) -> anyhow::Result<u64> {
-    let (path, body) = (
-        "/v1/cluster/backups/schedule",
-        json!({ "destination": destination }),
-    );
+    let path = "/v1/cluster/backups/schedule";
+    let body = json!({ "destination": destination });
     let answer = node.config(Method::PUT, path, Some(&body)).await;
     ensure!(answer.status < 300, "schedule backups: {answer:?}");
     let ended = eventually("the backup ends", WAIT_MAX, || async {

@@ -28,10 +28,8 @@ async fn send_image(fixture: &Fixture, node: &Node, name: &str) -> String {
         let answer = answer.expect("the node answers");
         assert_eq!(answer.status, 200, "{answer:?}");
     }
-    let (path, body) = (
-        format!("/v1/spaces/default/images?name={name}"),
-        json!({"digest": id}),
-    );
+    let path = format!("/v1/spaces/default/images?name={name}");
+    let body = json!({"digest": id});
     let answer = node.config(Method::PUT, &path, Some(&body)).await;
     assert_eq!(answer.status, 200, "{answer:?}");
     id
@@ -57,7 +55,8 @@ async fn images_outlast_their_node(survivor: (&str, bool), receiver: (&str, bool
     // The runtime has the image now. The name is that of a registry which is down.
     let provider = json!({"image": format!("{name}@{sent}")});
     let record = json!({"functionId": "f", "type": "container", "provider": provider});
-    let (survivor, path) = (fixture.sandbox.node(0), "/v1/spaces/other/functions");
+    let survivor = fixture.sandbox.node(0);
+    let path = "/v1/spaces/other/functions";
     let answer = survivor.config(Method::POST, path, Some(&record)).await;
     assert_eq!(answer.status, 503, "{answer:?}");
 }

@@ -43,7 +43,8 @@ async fn private_images_stay_out_of_personal_spaces(runtime: &str) {
         &logins.path().to_string_lossy(),
     );
     let fixture = &Fixture::start_with(builder, &[(runtime, true), ("native", false)]).await;
-    let (node, image) = (fixture.sandbox.node(0), fixture.image.as_str());
+    let node = fixture.sandbox.node(0);
+    let image = fixture.image.as_str();
     let user = json!({"email": "ada@example.com", "password": "password123"});
     let user = node.config(Method::POST, "/v1/users", Some(&user)).await;
     let personal = &format!("u-{}", user.json()["id"].as_str().expect("an id"));

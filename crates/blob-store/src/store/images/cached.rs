@@ -93,7 +93,8 @@ impl Packages {
         let query = Query::ExportCachedImage { sha256 };
         let image = self.request_export(peer, &query, limit).await?;
         if image.space.is_some() || image.sha256 != sha256 {
-            let (found, expected) = (image.key(), StoredImage::key_for(None, sha256));
+            let found = image.key();
+            let expected = StoredImage::key_for(None, sha256);
             let why = format!("the peer exported {found}, expected {expected}");
             return Err(Error::Unavailable(why));
         }

@@ -60,7 +60,8 @@ impl Packages {
     /// # Errors
     /// When no live node has one of them.
     pub async fn open_image(&self, image: &StoredImage) -> Result<(File, Vec<File>), Error> {
-        let (space, mut layers) = (image.space.as_ref(), Vec::new());
+        let space = image.space.as_ref();
+        let mut layers = Vec::new();
         for layer in &image.layers {
             layers.push(self.open_blob(space, *layer).await?);
         }
@@ -143,7 +144,8 @@ impl Packages {
             sha256,
             architecture: Some(ARCH.to_owned()),
         };
-        let (mut answers, mut holders) = (self.ask_all(&query), Vec::new());
+        let mut answers = self.ask_all(&query);
+        let mut holders = Vec::new();
         while let Some((peer, answer)) = answers.next().await {
             if answer == CACHED {
                 holders.push(peer);
@@ -179,7 +181,8 @@ impl Packages {
 
     /// Makes an image of this node's runtime one of the cluster, without a name.
     pub(crate) async fn adopt_image(&self, sha256: Digest) -> Result<StoredImage, Error> {
-        let (store, key) = (&self.0.args.store, StoredImage::key_for(None, sha256));
+        let store = &self.0.args.store;
+        let key = StoredImage::key_for(None, sha256);
         let lease = self.0.manifests.lease(&format!("export-{sha256}"));
         let _creation = lease.creation.acquire().await;
         if let Some(entry) = store.get(&key).await? {

@@ -85,7 +85,8 @@ impl Packages {
                 LAYERS_MAX + 1
             )));
         }
-        let (sizes, mut missing) = (self.blob_sizes(Some(space)).await?, Vec::new());
+        let sizes = self.blob_sizes(Some(space)).await?;
+        let mut missing = Vec::new();
         for sha256 in digests {
             let size = sizes.get(&sha256).copied();
             let is_available = match size {
@@ -139,7 +140,8 @@ impl Packages {
             space: space.cloned(),
             blob: writer.blob(),
         };
-        let (key, value) = (upload.key(), encode(&upload));
+        let key = upload.key();
+        let value = encode(&upload);
         self.0.args.store.put(&key, value, None).await?;
         self.blocking(move |shared| writer.finish(shared, upload.space.as_ref()))
             .await
@@ -152,7 +154,8 @@ impl Packages {
     /// When a blob is missing, the configuration is invalid, the space is full, or the image is not stored durably.
     pub async fn publish_upload(&self, name: &ImageName) -> Result<(), Error> {
         let space = name.space.as_ref();
-        let (images, names) = (self.images(space).await?, self.image_names(space).await?);
+        let images = self.images(space).await?;
+        let names = self.image_names(space).await?;
         let other_images = images.iter().filter(|image| image.sha256 != name.sha256);
         let other_names = names.iter().filter(|other| other.name != name.name);
         if other_images.count().max(other_names.count()) >= IMAGES_MAX {

@@ -74,8 +74,8 @@ impl Packages {
     pub async fn adopt_used_images(&self) -> Result<(), Error> {
         let uses = self.runtime().map(|runtime| runtime.uses());
         let images = self.read_all::<StoredImage>(StoredImage::PREFIX).await?;
-        let (unstored, mut outcome) =
-            (unstored_digests(&images, &uses.unwrap_or_default()), Ok(()));
+        let unstored = unstored_digests(&images, &uses.unwrap_or_default());
+        let mut outcome = Ok(());
         for sha256 in unstored {
             if self.can_export(sha256).await {
                 outcome = outcome.and(self.adopt_image(sha256).await.map(drop));
@@ -94,7 +94,8 @@ impl Packages {
         let uploads = self.read_all::<Upload>(Upload::PREFIX).await?;
         // Read before their names and uses, so one that is not seen has moved the revision.
         let images = self.read_all::<StoredImage>(StoredImage::PREFIX).await?;
-        let (mut blobs, mut manifests) = (HashSet::new(), HashSet::new());
+        let mut blobs = HashSet::new();
+        let mut manifests = HashSet::new();
         for (image, _) in &images {
             let space = image.space.as_ref();
             manifests.insert(blob_name(space, image.sha256));
@@ -138,7 +139,8 @@ impl Packages {
         image: &StoredImage,
         state: &mut ImageSweep,
     ) -> Result<(), Error> {
-        let (live, key) = (self.0.args.peers.live(), image.key());
+        let live = self.0.args.peers.live();
+        let key = image.key();
         let needed = self.settings().copies_min.min(live.len() + 1);
         let has_enough = state.copies.get(&key).is_some_and(|(holders, _)| {
             holders.iter().filter(|peer| live.contains(peer)).count() + 1 >= needed
@@ -209,7 +211,8 @@ impl Packages {
         if !images.is_empty() {
             names = self.read_all::<ImageName>(ImageName::PREFIX).await?;
         }
-        let (used, mut kept) = (used_keys(known_uses), HashSet::new());
+        let used = used_keys(known_uses);
+        let mut kept = HashSet::new();
         for (name, _) in &names {
             if name.keep {
                 kept.insert(StoredImage::key_for(name.space.as_ref(), name.sha256));

@@ -20,10 +20,12 @@ async fn code_is_listed_once_read_from_peers_and_found_at_its_path() {
     holder.deploy("app").await;
     for (number, config) in [(1, "one"), (2, "two")] {
         let layers = vec![Cursor::new("shared"), Cursor::new("")];
-        let (packages, sha256) = (&holder.packages, Digest([number; 32]));
+        let packages = &holder.packages;
+        let sha256 = Digest([number; 32]);
         let image = packages.write_image(sha256, Vec::new(), Cursor::new(config), layers);
         let image: StoredImage = image.await.unwrap();
-        let (key, value) = (image.key(), json!(image).to_string());
+        let key = image.key();
+        let value = json!(image).to_string();
         holder.store.put(&key, value.into(), None).await.unwrap();
     }
     reader.connect(Some(&holder));

@@ -318,7 +318,8 @@ async fn damaged_layer_leaves_a_pulled_image_to_the_registry() {
 #[tokio::test(start_paused = true)]
 async fn pulled_image_is_not_offered_to_earlier_versions_or_other_architectures() {
     let [node] = nodes(&PackagesSettings::default());
-    let (_cache, sha256) = (node.pull(Duration::ZERO), digest("pulled"));
+    let _cache = node.pull(Duration::ZERO);
+    let sha256 = digest("pulled");
     let own = std::env::consts::ARCH;
     for (fields, expected) in [
         (json!({"sha256": sha256}), ""),
@@ -335,7 +336,8 @@ async fn pulled_image_is_not_offered_to_earlier_versions_or_other_architectures(
 async fn space_has_only_the_blobs_that_it_sent() {
     let [node] = nodes(&PackagesSettings::default());
     node.import("1").await.unwrap();
-    let (own, other) = (space(), "other".parse::<protocol::Space>().unwrap());
+    let own = space();
+    let other = "other".parse::<protocol::Space>().unwrap();
     let layer = vec![digest("layer")];
     let refused = node.send_image("layer").await.unwrap_err().to_string();
     assert!(refused.contains("has no blob"), "{refused}");
@@ -362,7 +364,8 @@ async fn blobs_and_archives_share_the_quota_until_they_expire() {
         space_max: ByteSize::b(150),
         ..PackagesSettings::default()
     });
-    let (first, second) = ("1".repeat(100), "2".repeat(100));
+    let first = "1".repeat(100);
+    let second = "2".repeat(100);
     for _ in 0..2 {
         node.send_blob(&first, first.clone().into()).await.unwrap();
     }
@@ -389,11 +392,13 @@ async fn sweep_keeps_only_named_images_and_those_of_versions() {
     let function =
         json!({"space": space(), "functionId": "f", "type": "container", "provider": provider});
     let version = json!({"version": 1, "function": function, "publishedAtMs": 0, "digest": ""});
-    let (key, version) = ("versions/default/f/1", version.to_string());
+    let key = "versions/default/f/1";
+    let version = version.to_string();
     node.store.put(key, version.into(), None).await.unwrap();
 
     node.sweep_images(5).await;
-    let (packages, own) = (&node.packages, space());
+    let packages = &node.packages;
+    let own = space();
     assert_eq!(packages.images(None).await.unwrap().len(), 1);
     assert_eq!(node.imported().await, Some(digest("named")));
     assert_eq!(packages.image_names(Some(&own)).await.unwrap().len(), 1);
@@ -429,7 +434,8 @@ async fn blob_is_refused_below_the_disk_reserve() {
 
 #[tokio::test(start_paused = true)]
 async fn compressed_blob_is_refused_as_a_layer() {
-    let ([node], own) = (nodes(&PackagesSettings::default()), space());
+    let [node] = nodes(&PackagesSettings::default());
+    let own = space();
     for (format, content) in [
         ("gzip", gzip(b"layer")),
         ("zstd", b"\x28\xb5\x2f\xfd".to_vec()),
@@ -506,8 +512,11 @@ async fn download_passes_a_peers_blob_on_without_storing_it() {
 #[tokio::test(start_paused = true)]
 async fn alias_finds_and_keeps_an_image() {
     let [node] = nodes(&PackagesSettings::default());
-    let (packages, own, alias) = (&node.packages, space(), digest("manifest"));
-    let (config, layers) = (Cursor::new("1"), vec![Cursor::new("layer")]);
+    let packages = &node.packages;
+    let own = space();
+    let alias = digest("manifest");
+    let config = Cursor::new("1");
+    let layers = vec![Cursor::new("layer")];
     let written = packages.write_image(digest("1"), vec![alias], config, layers);
     let image = written.await.unwrap();
     packages.adopt_image(image.sha256).await.unwrap();
@@ -526,7 +535,8 @@ async fn alias_finds_and_keeps_an_image() {
 async fn sweep_reads_no_record_while_nothing_changes() {
     let [node] = nodes(&PackagesSettings::default());
     let key = node.import("1").await.unwrap().key();
-    let (packages, mut state) = (&node.packages, ImageSweep::default());
+    let packages = &node.packages;
+    let mut state = ImageSweep::default();
     packages.sweep_images(&mut state).await.unwrap();
     // A sweep that reads this record fails.
     node.store.put(&key, "damaged".into(), None).await.unwrap();

@@ -20,7 +20,8 @@ async fn function_in_service_is_kept_though_an_earlier_node_left_it_in_retained(
         let value = application.to_string().into();
         shop.store.put(&key, value, None).await.unwrap();
         if is_sweep {
-            let (space, name) = (Space::default_space(), "shop".parse().unwrap());
+            let space = Space::default_space();
+            let name = "shop".parse().unwrap();
             let swept = shop.node.catalog.delete_retained(&space, &name);
             Box::pin(swept).await.unwrap();
         } else {
@@ -41,7 +42,8 @@ async fn pruning_keeps_ten_releases_and_the_versions_of_users() {
         if round == 1 {
             let own = catalog.publish("default", "web", None, None).await.unwrap();
             assert!(own.is_new);
-            let (id, name) = ("web".parse().unwrap(), "first".parse().unwrap());
+            let id = "web".parse().unwrap();
+            let name = "first".parse().unwrap();
             let alias = Alias::parse(Space::default_space(), id, name, br#"{"version":1}"#);
             catalog
                 .set_alias(alias.unwrap(), AliasPrecondition::Any)
@@ -58,7 +60,8 @@ async fn pruning_keeps_ten_releases_and_the_versions_of_users() {
 
 #[tokio::test]
 async fn failed_workflow_keeps_the_versions_of_its_release_for_its_retention() {
-    let (shop, now_ms) = (Shop::start(), support::clock::now_ms());
+    let shop = Shop::start();
+    let now_ms = support::clock::now_ms();
     for (number, until_ms) in [(1, now_ms + 3_600_000), (2, now_ms - 1000)] {
         let release = protocol::application::ReleaseId {
             space: Space::default_space(),

@@ -106,7 +106,8 @@ async fn volume_outlives_releases_and_its_application() {
             .await
             .contains("belongs to function db")
     );
-    let (space, name) = (Space::default_space(), "shop".parse().unwrap());
+    let space = Space::default_space();
+    let name = "shop".parse().unwrap();
     Box::pin(catalog.delete_application(&space, &name))
         .await
         .unwrap();

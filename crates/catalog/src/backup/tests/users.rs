@@ -25,7 +25,8 @@ struct Cluster {
 impl Cluster {
     async fn start(secret: &str) -> Self {
         let (backup, keyring) = with_secrets(&[secret]);
-        let (dir, stop) = (tempfile::tempdir().unwrap(), CancellationToken::new());
+        let dir = tempfile::tempdir().unwrap();
+        let stop = CancellationToken::new();
         let accounts = Accounts::start(accounts::Args {
             store: Arc::clone(&backup.store),
             vault: backup.vault.clone(),
@@ -47,7 +48,8 @@ impl Cluster {
 
     /// Creates a user with an access key. Returns the user, and the key's id and secret.
     async fn add_user(&self, email: &str, password: &str, role: Role) -> (UserId, [String; 2]) {
-        let (operator, secret) = (Caller::operator(), Secret::new(password));
+        let operator = Caller::operator();
+        let secret = Secret::new(password);
         let user = self.accounts.sign_up(Some(&operator), email, &secret);
         let id = user.await.unwrap().id;
         self.accounts.set_role(&id, role).await.unwrap();
@@ -64,7 +66,8 @@ impl Cluster {
     }
 
     async fn login(&self, email: &str, password: &str) -> Caller {
-        let (password, from) = (Secret::new(password), IpAddr::V4(Ipv4Addr::LOCALHOST));
+        let password = Secret::new(password);
+        let from = IpAddr::V4(Ipv4Addr::LOCALHOST);
         let tokens = eventually(
             async || match self.accounts.login(email, &password, from).await {
                 Err(accounts::Error::NoSigningKey) => None,
@@ -113,7 +116,8 @@ async fn eventually<T>(attempt: impl AsyncFn() -> Option<T>) -> T {
 
 #[tokio::test]
 async fn imported_admin_replaces_the_importer_with_the_same_email() {
-    let (from, into) = (Cluster::start(ONE).await, Cluster::start(ONE).await);
+    let from = Cluster::start(ONE).await;
+    let into = Cluster::start(ONE).await;
     let (restored, key) = from.add_user(ADA, "forgotten", Role::Admin).await;
     let (importer, _) = into
         .add_user("Ada@example.com", "remembered", Role::Admin)
@@ -146,7 +150,8 @@ async fn imported_admin_replaces_the_importer_with_the_same_email() {
 
 #[tokio::test]
 async fn member_with_the_email_of_the_importer_is_refused() {
-    let (from, into) = (Cluster::start(ONE).await, Cluster::start(ONE).await);
+    let from = Cluster::start(ONE).await;
+    let into = Cluster::start(ONE).await;
     from.add_user(ADA, "of a stranger", Role::Member).await;
     let (importer, _) = into.add_user(ADA, "of the admin", Role::Admin).await;
     let before = into.export().await;
@@ -160,7 +165,8 @@ async fn member_with_the_email_of_the_importer_is_refused() {
 
 #[tokio::test]
 async fn edited_email_logs_in() {
-    let (from, into) = (Cluster::start(ONE).await, Cluster::start(ONE).await);
+    let from = Cluster::start(ONE).await;
+    let into = Cluster::start(ONE).await;
     let (id, _) = from.add_user(ADA, "password", Role::Member).await;
     let mut exported = from.export().await;
     exported.get_mut(&format!("users/{id}")).unwrap()["email"] = json!("new@example.com");
@@ -176,10 +182,8 @@ async fn edited_email_logs_in() {
 async fn deleting_one_of_two_accounts_with_one_email_leaves_the_login_of_the_other() {
     let cluster = Cluster::start(ONE).await;
     let (id, _) = cluster.add_user(ADA, "password", Role::Admin).await;
-    let (record, double) = (
-        &cluster.export().await[&format!("users/{id}")],
-        UserId::random(),
-    );
+    let record = &cluster.export().await[&format!("users/{id}")];
+    let double = UserId::random();
     let key = format!("users/{double}");
     cluster
         .backup
@@ -199,7 +203,8 @@ async fn access_key_keeps_its_secret_from_cluster_to_cluster() {
     let first = from.export().await;
     assert_eq!(from.import(&first, None).await.unwrap().written, 0);
     for _ in 0..2 {
-        let (exported, into) = (from.export().await, Cluster::start(ONE).await);
+        let exported = from.export().await;
+        let into = Cluster::start(ONE).await;
         for written in [3, 0] {
             let imported = into.import(&exported, None).await.unwrap();
             assert_eq!((imported.written, imported.warnings.len()), (written, 0));
@@ -212,7 +217,8 @@ async fn access_key_keeps_its_secret_from_cluster_to_cluster() {
 
 #[tokio::test]
 async fn access_key_without_its_data_key_is_reported_and_repaired_later() {
-    let (from, into) = (Cluster::start(ONE).await, Cluster::start(OTHER).await);
+    let from = Cluster::start(ONE).await;
+    let into = Cluster::start(OTHER).await;
     let (_, key) = from.add_user(ADA, "password", Role::Member).await;
     let exported = from.export().await;
     let mut without = exported.clone();

@@ -38,7 +38,8 @@ impl Disk {
     }
 
     fn write(&mut self) {
-        let (before, snapshot) = (self.written.take(), self.snapshot.clone());
+        let before = self.written.take();
+        let snapshot = self.snapshot.clone();
         self.written = Some(write(&self.path, "one", before, snapshot).unwrap());
     }
 
@@ -141,7 +142,8 @@ fn file_is_written_anew_when_it_is_missing_or_the_store_was_restored() {
 
 #[tokio::test]
 async fn dropped_writer_writes_its_last_snapshot() {
-    let (mut disk, tracker) = (Disk::new(0), TaskTracker::new());
+    let mut disk = Disk::new(0);
+    let tracker = TaskTracker::new();
     let writer = Writer::start(disk.path.clone(), "one".into(), &tracker);
     disk.put(0);
     writer.write(disk.snapshot.clone());

@@ -132,7 +132,8 @@ fn apply<R: Record>(replica: &mut Replica, changes: Vec<Change>) {
 fn large_replica() -> Replica {
     let mut replica = Replica::default();
     apply::<SecretRecord>(&mut replica, vec![Change::Put(secret("a", 1))]);
-    let (mut functions, mut versions) = (Vec::new(), Vec::new());
+    let mut functions = Vec::new();
+    let mut versions = Vec::new();
     for number in 0..500 {
         let id = format!("f{number}");
         let name = |user: i32| if number == user { "a" } else { "b" };
@@ -148,7 +149,8 @@ fn large_replica() -> Replica {
 /// Applies a change, which must touch one record of the snapshot on disk. Returns the functions and versions that the registry
 /// has lost by it, and those that it has gained.
 fn rebuilt<R: Record>(replica: &mut Replica, change: Change) -> [String; 2] {
-    let (earlier, snapshot) = (replica.registry(), replica.snapshot());
+    let earlier = replica.registry();
+    let snapshot = replica.snapshot();
     apply::<R>(replica, vec![change]);
     assert_eq!(replica.entries.changes_since(&snapshot.entries).len(), 1);
     let registry = replica.registry();

@@ -84,7 +84,8 @@ impl Cache {
     }
 
     fn resolve(&self, qualifier: &str, dice: f64) -> Result<Option<u32>, QualifierError> {
-        let (space, id) = ("default".parse().unwrap(), "f".parse().unwrap());
+        let space = "default".parse().unwrap();
+        let id = "f".parse().unwrap();
         let registry = self.0.registry();
         let qualifier = qualifier.parse().unwrap();
         let version = registry.resolve(&space, &id, &qualifier, |_| None, dice)?;
@@ -98,7 +99,8 @@ impl Cache {
     }
 
     fn min(&self, number: u32) -> u32 {
-        let (space, id) = ("default".parse().unwrap(), "f".parse().unwrap());
+        let space = "default".parse().unwrap();
+        let id = "f".parse().unwrap();
         let registry = self.0.registry();
         let registered = registry.version(&space, &id, version(number)).unwrap();
         registered.function.scaling().min

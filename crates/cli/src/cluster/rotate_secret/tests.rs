@@ -22,7 +22,8 @@ fn check(secrets: &[&str], again: bool, expected: &Step) {
 
 #[test]
 fn the_new_secret_opens_then_seals_then_stays() {
-    let (new, older) = (&*made(999), &*made(900));
+    let new = &*made(999);
+    let older = &*made(900);
     let owned = |secrets: &[&str]| secrets.iter().map(|&secret| secret.into()).collect();
     check(&[OLD], false, &Step::Add);
     check(&[older], false, &Step::Add);
@@ -43,7 +44,8 @@ fn the_new_secret_opens_then_seals_then_stays() {
 
 #[test]
 fn a_secret_of_this_hour_is_replaced_only_when_that_is_asked_for() {
-    let (new, other) = (&*made(999), &*made(998));
+    let new = &*made(999);
+    let other = &*made(998);
     check(&[new], true, &Step::Add);
     for begun in [None, Some(name_of(other))] {
         let failure = step(&[new], begun, false).unwrap_err();
@@ -73,7 +75,8 @@ fn ambiguous_newest_secret_is_refused() {
 
 #[test]
 fn a_secret_says_when_it_was_made_and_nobody_can_guess_it() {
-    let (one, other) = (fresh(), fresh());
+    let one = fresh();
+    let other = fresh();
     assert_ne!(one, other);
     let age = SystemTime::now().duration_since(made_at(&one).unwrap());
     assert!(age.unwrap() < Duration::from_secs(60), "{one}");

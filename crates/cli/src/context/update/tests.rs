@@ -51,7 +51,8 @@ fn hash(pem: &str) -> String {
 
 /// Two nodes, and a user who has logged in through the first.
 fn cluster() -> (FakeNode, FakeNode, Home) {
-    let (first, second) = (FakeNode::start(None), FakeNode::start(None));
+    let first = FakeNode::start(None);
+    let second = FakeNode::start(None);
     let nodes = json!({"nodes": [first.addresses(), second.addresses()]});
     first.respond(ADDRESSES, nodes.clone());
     second.respond(ADDRESSES, nodes);
@@ -63,7 +64,8 @@ fn cluster() -> (FakeNode, FakeNode, Home) {
 
 #[test]
 fn config_api_alone_leads_to_the_other_apis() {
-    let (config, other) = (FakeNode::start(None), FakeNode::start(None));
+    let config = FakeNode::start(None);
+    let other = FakeNode::start(None);
     let mut addresses = other.addresses();
     addresses["api"] = json!(config.url);
     config.respond("/v1/addresses", addresses);
@@ -175,10 +177,8 @@ fn named_node_of_the_context_is_used_alone() {
 fn silent_machine_is_skipped_within_the_timeout() {
     let authority = Authority::new("cluster");
     let identity = authority.issue("127.0.0.1", None);
-    let (first, last) = (
-        FakeNode::start(Some(&identity)),
-        FakeNode::start(Some(&identity)),
-    );
+    let first = FakeNode::start(Some(&identity));
+    let last = FakeNode::start(Some(&identity));
     // Nothing accepts its connections, so no handshake ends.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("https://{}", silent.local_addr().unwrap());
@@ -197,7 +197,8 @@ fn silent_machine_is_skipped_within_the_timeout() {
 
 #[test]
 fn authority_is_trusted_only_with_its_hash() {
-    let (real, other) = (Authority::new("real"), Authority::new("other"));
+    let real = Authority::new("real");
+    let other = Authority::new("other");
     let node = FakeNode::start(Some(&other.issue("127.0.0.1", None)));
     let home = Home::new();
     let token = home.0.path().join("token");
@@ -256,7 +257,8 @@ fn replaced_authority_is_adopted_and_the_old_one_dropped() {
 
 #[test]
 fn changed_ca_file_goes_before_its_stored_copy() {
-    let (old, new) = (Authority::new("old"), Authority::new("new"));
+    let old = Authority::new("old");
+    let new = Authority::new("new");
     let node = FakeNode::start(Some(&old.issue("127.0.0.1", None)));
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(file.path(), old.pem()).unwrap();
@@ -273,7 +275,8 @@ fn changed_ca_file_goes_before_its_stored_copy() {
 
 #[test]
 fn context_through_a_tunnel_learns_no_nodes() {
-    let (tunnel, foreign) = (FakeNode::start(None), FakeNode::start(None));
+    let tunnel = FakeNode::start(None);
+    let foreign = FakeNode::start(None);
     tunnel.respond(ADDRESSES, json!({"nodes": [foreign.addresses()]}));
     let home = Home::with_context(&tunnel, "");
     home.succeed(LOGIN);
@@ -285,7 +288,8 @@ fn context_through_a_tunnel_learns_no_nodes() {
 #[test]
 fn nodes_are_kept_while_they_overlap_the_known_ones() {
     let (first, second, home) = cluster();
-    let (third, foreign) = (FakeNode::start(None), FakeNode::start(None));
+    let third = FakeNode::start(None);
+    let foreign = FakeNode::start(None);
     for (reported, kept) in [
         (vec![second.addresses(), third.addresses()], 2),
         (vec![third.addresses()], 1),
@@ -351,7 +355,8 @@ fn another_port_of_the_same_host_is_asked_for_its_addresses() {
 
 #[test]
 fn refreshed_login_is_not_sent_to_another_config_api() {
-    let (node, other) = (FakeNode::start(None), FakeNode::start(None));
+    let node = FakeNode::start(None);
+    let other = FakeNode::start(None);
     let expired = json!({"token": "t", "refreshToken": "r", "expiresInSeconds": 0});
     node.respond("/api/v1/users/login", expired.clone());
     node.respond("/api/v1/users/refresh", expired);
@@ -364,7 +369,8 @@ fn refreshed_login_is_not_sent_to_another_config_api() {
 
 #[test]
 fn expired_login_of_a_stopped_node_does_not_affect_another_on_its_host() {
-    let (node, other) = (FakeNode::start(None), FakeNode::start(None));
+    let node = FakeNode::start(None);
+    let other = FakeNode::start(None);
     let expired = json!({"token": "t", "refreshToken": "r", "expiresInSeconds": 0});
     node.respond("/api/v1/users/login", expired.clone());
     node.respond("/api/v1/users/refresh", expired);

@@ -38,7 +38,8 @@ fn request_lines(server: &Server) -> Vec<String> {
 #[test]
 fn named_execution_is_retried_and_the_new_one_is_printed() {
     let server = Server::new(&[("202 Accepted", &[], &accepted())]);
-    let (old, new) = (id(1), id(99));
+    let old = id(1);
+    let new = id(99);
     let expected = format!("{old} is retried as {new}\nretried: 1\n");
     check_ok(&server.run(&format!("execution retry {old}")), &expected);
     assert_eq!(server.request().line, format!("POST {PATH}/{old}/retry"));

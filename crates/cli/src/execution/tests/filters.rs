@@ -93,7 +93,8 @@ fn workflow_that_its_caller_has_resumed_is_no_failure() {
 
 #[test]
 fn pending_move_is_neither_resumed_nor_an_end() {
-    let (id, mut moving) = (id(1), workflow(1, "failed"));
+    let id = id(1);
+    let mut moving = workflow(1, "failed");
     let server = Server::new(&[
         ("200 OK", &[], &page(std::slice::from_ref(&moving))),
         ("202 Accepted", &[], "{}"),
@@ -201,7 +202,8 @@ fn unclear_selection_sends_nothing() {
 
 #[test]
 fn failed_workflow_points_to_resume() {
-    let (id, failed) = (id(1), workflow(1, "failed"));
+    let id = id(1);
+    let failed = workflow(1, "failed");
     let server = Server::new(&[("200 OK", &[], &failed.to_string())]);
     let outcome = server.run(&format!("execution wait {id} --space shop"));
     let command = format!("`hearth execution resume {id} --space shop`");

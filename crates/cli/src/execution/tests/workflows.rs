@@ -24,7 +24,8 @@ fn lines(server: &Server) -> Vec<String> {
 
 #[test]
 fn list_selects_and_names_waiting_workflows() {
-    let (busy, waiting) = (execution("running", ""), waiting());
+    let busy = execution("running", "");
+    let waiting = waiting();
     let page = format!(r#"{{"executions":[{busy},{waiting}],"next":null}}"#);
     let server = Server::new(&[("200 OK", &[], &page)]);
     let outcome = server.run("execution list --status waiting");

@@ -61,7 +61,8 @@ pub(super) async fn run(
 
 /// The items of a file, and the number of each one's line.
 fn parse(text: &[u8], file: &str) -> Result<(Vec<usize>, Vec<BatchItem>), Failure> {
-    let (mut lines, mut items) = (Vec::new(), Vec::new());
+    let mut lines = Vec::new();
+    let mut items = Vec::new();
     for (number, line) in (1..).zip(text.split(|byte| *byte == b'\n')) {
         // Files that were joined have a byte order mark in the middle.
         let line = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(line);

@@ -105,19 +105,18 @@ fn lines(lines: &[(u64, &str, &str)]) -> String {
 
 #[test]
 fn stored_lines_of_all_nodes_are_printed_oldest_first() {
-    let (a, b, c, d) = (
-        (1, "n1", "a"),
-        (1, "n1", "b"),
-        (2, "n2", "c"),
-        (3, "n1", "d"),
-    );
+    let a = (1, "n1", "a");
+    let b = (1, "n1", "b");
+    let c = (2, "n2", "c");
+    let d = (3, "n1", "d");
     let server = Server::new(&[("200 OK", &[], &lines(&[a, c, b, d]))]);
     check_ok(&server.run("logs hello --json"), &lines(&[a, b, c, d]));
 }
 
 #[test]
 fn tail_prints_the_last_lines_of_all_nodes() {
-    let (c, d) = ((3, "n1", "c"), (4, "n2", "d"));
+    let c = (3, "n1", "c");
+    let d = (4, "n2", "d");
     let stored = lines(&[(1, "n1", "a"), c, (2, "n2", "b"), d]);
     let server = Server::new(&[("200 OK", &[], &stored)]);
     check_ok(&server.run("logs hello --tail 2 --json"), &lines(&[c, d]));
@@ -130,13 +129,12 @@ fn tail_prints_the_last_lines_of_all_nodes() {
 
 #[test]
 fn tail_with_follow_continues_with_new_lines() {
-    let (a, b, c, new) = (
-        (1, "n1", "a"),
-        (2, "n2", "b"),
-        (3, "n1", "c"),
-        (4, "n1", "d"),
-    );
-    let (followed, stored) = (lines(&[a, c, b, new]), lines(&[b, a, c]));
+    let a = (1, "n1", "a");
+    let b = (2, "n2", "b");
+    let c = (3, "n1", "c");
+    let new = (4, "n1", "d");
+    let followed = lines(&[a, c, b, new]);
+    let stored = lines(&[b, a, c]);
     let server = Server::new(&[("200 OK", &[], &followed), ("200 OK", &[], &stored)]);
     check_ok(
         &server.run("logs hello --tail 1 --follow --json"),

@@ -46,7 +46,8 @@ fn existing_function_is_replaced_after_the_new_version_answered() {
     assert!(outcome.err.contains("updated greet"), "{}", outcome.err);
     let requests = server.requests();
     assert_eq!(lines(&requests), [GET, POST, INVOKE, DELETE, PUT]);
-    let (tried, record) = (body(&requests[1]), body(&requests[4]));
+    let tried = body(&requests[1]);
+    let record = body(&requests[4]);
     assert_eq!(tried["functionId"], "greet.candidate");
     assert_eq!(tried["provider"], record["provider"]);
     assert_eq!(tried["scaling"]["min"], 0);
@@ -323,7 +324,8 @@ async fn ctrl_c_deletes_the_candidate() {
         is_terminal: false,
         is_watched: false,
     };
-    let (target, record) = ("greet".parse().unwrap(), br#"{"type":"process"}"#);
+    let target = "greet".parse().unwrap();
+    let record = br#"{"type":"process"}"#;
     let trial = Trial::Invoke(serde_json::value::to_raw_value("Ada").unwrap());
     let outcome =
         candidate::invoke_until(invoked, &options, &target, record, &trial, &mut console).await;

@@ -49,7 +49,8 @@ impl Absences {
         members: &Members,
         now: Instant,
     ) -> Vec<(String, Revision)> {
-        let (before, mut gone) = (std::mem::take(&mut self.0), Vec::new());
+        let before = std::mem::take(&mut self.0);
+        let mut gone = Vec::new();
         for (node, record) in records {
             if members.contains_key(node.as_str()) {
                 continue;

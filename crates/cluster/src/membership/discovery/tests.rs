@@ -33,7 +33,8 @@ impl Node {
     ) -> Self {
         let members = watch::Sender::new(alive(peers));
         let (contact, contacts) = mpsc::channel(1024);
-        let (history, stop) = (History::default(), CancellationToken::new());
+        let history = History::default();
+        let stop = CancellationToken::new();
         let discovery = Discovery {
             store: Arc::clone(store),
             history: history.clone(),
@@ -95,7 +96,8 @@ async fn announced(store: &Arc<dyn Store>) -> Vec<String> {
 
 #[tokio::test(start_paused = true)]
 async fn node_announces_itself_once_and_contacts_the_others() {
-    let (store, dir) = (store_with(&[2]).await, tempfile::tempdir().unwrap());
+    let store = store_with(&[2]).await;
+    let dir = tempfile::tempdir().unwrap();
     store.put("peers/n3", "damaged".into(), None).await.unwrap();
     let mut node = Node::start(&store, dir.path(), &[]);
     assert_eq!(node.contacted_within(MOMENT).await, Some(2));
@@ -113,7 +115,8 @@ async fn node_announces_itself_once_and_contacts_the_others() {
 
 #[tokio::test(start_paused = true)]
 async fn node_with_seeds_announces_itself_and_contacts_nobody() {
-    let (store, dir) = (store_with(&[2]).await, tempfile::tempdir().unwrap());
+    let store = store_with(&[2]).await;
+    let dir = tempfile::tempdir().unwrap();
     let remembered = serde_json::to_vec(&[address(3)]).unwrap();
     std::fs::write(dir.path().join(FILE), remembered).unwrap();
     let mut node = Node::start_with(&store, dir.path(), &[], false);
@@ -145,7 +148,8 @@ async fn lone_node_looks_often_and_one_with_peers_seldom() {
 #[tokio::test(start_paused = true)]
 async fn round_contacts_a_bounded_number_of_nodes() {
     let numbers = Vec::from_iter(1..500);
-    let (store, dir) = (store_with(&numbers).await, tempfile::tempdir().unwrap());
+    let store = store_with(&numbers).await;
+    let dir = tempfile::tempdir().unwrap();
     let node = Node::start(&store, dir.path(), &[]);
     sleep(MOMENT).await;
     // The first listing starts a round of its own.
@@ -155,7 +159,8 @@ async fn round_contacts_a_bounded_number_of_nodes() {
 
 #[tokio::test(start_paused = true)]
 async fn restarted_node_contacts_its_last_peers_without_their_records() {
-    let (store, dir) = (store_with(&[]).await, tempfile::tempdir().unwrap());
+    let store = store_with(&[]).await;
+    let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join(FILE), "damaged").unwrap();
     let node = Node::start(&store, dir.path(), &[2]);
     sleep(MOMENT).await;
@@ -168,7 +173,8 @@ async fn restarted_node_contacts_its_last_peers_without_their_records() {
 
 #[tokio::test(start_paused = true)]
 async fn node_announces_itself_again_when_the_history_changes() {
-    let (store, dir) = (store_with(&[]).await, tempfile::tempdir().unwrap());
+    let store = store_with(&[]).await;
+    let dir = tempfile::tempdir().unwrap();
     let node = Node::start(&store, dir.path(), &[2]);
     sleep(MOMENT).await;
     store.delete("peers/n1", None).await.unwrap();
@@ -180,7 +186,8 @@ async fn node_announces_itself_again_when_the_history_changes() {
 
 #[tokio::test(start_paused = true)]
 async fn record_is_removed_when_its_node_is_long_gone() {
-    let (store, dir) = (store_with(&[2, 3, 4]).await, tempfile::tempdir().unwrap());
+    let store = store_with(&[2, 3, 4]).await;
+    let dir = tempfile::tempdir().unwrap();
     let _node = Node::start(&store, dir.path(), &[2]);
     sleep(GONE_AFTER.saturating_sub(MOMENT)).await;
     assert_eq!(announced(&store).await, ["n1", "n2", "n3", "n4"]);

@@ -67,7 +67,8 @@ impl Cluster {
     }
 
     async fn bytes_per_node_and_second(&self) -> f64 {
-        let (before, window) = (self.network.sent_bytes(), Duration::from_secs(2));
+        let before = self.network.sent_bytes();
+        let window = Duration::from_secs(2);
         sleep(window).await;
         let bytes = self.network.sent_bytes() - before;
         bytes as f64 / self.nodes.len() as f64 / window.as_secs_f64()

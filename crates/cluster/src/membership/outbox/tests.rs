@@ -21,7 +21,8 @@ struct Node {
 
 impl Node {
     fn new(nodes: usize, hints: Vec<CapacityHint>) -> Self {
-        let (mut state, now) = (local_state("n1"), Instant::now());
+        let mut state = local_state("n1");
+        let now = Instant::now();
         state.hints = hints;
         let interval = INTERVAL;
         Self {
@@ -72,7 +73,8 @@ fn small_cluster_publishes_every_change_at_once() {
 #[test]
 fn busy_node_of_large_cluster_keeps_to_its_share_and_starves_no_key() {
     let mut node = Node::new(500, hints(0..50, 1));
-    let (mut bytes, mut seen) = (0, BTreeMap::new());
+    let mut bytes = 0;
+    let mut seen = BTreeMap::new();
     for tick in 0..100 {
         node.state.load.in_flight = tick + 1;
         node.state.hints = hints(0..50, tick + 2);

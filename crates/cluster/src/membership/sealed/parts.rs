@@ -62,7 +62,8 @@ impl Reassembly {
         let Some(first) = counter.checked_sub(u64::from(*index)) else {
             return Added::Malformed;
         };
-        let (index, count) = (usize::from(*index), usize::from(*count));
+        let index = usize::from(*index);
+        let count = usize::from(*count);
         if index >= count || count > PARTS_MAX || bytes.len() > PART_BYTES_MAX {
             return Added::Malformed;
         }
@@ -95,7 +96,8 @@ mod tests {
 
     #[test]
     fn lost_part_loses_only_its_message() {
-        let (lost, next) = (vec![1; 3000], vec![2; 2000]);
+        let lost = vec![1; 3000];
+        let next = vec![2; 2000];
         let parts: Vec<_> = split(&lost).chain(split(&next)).collect();
         let mut reassembly = Reassembly::default();
         assert_eq!(reassembly.add(0, &parts[0]), Added::Pending);

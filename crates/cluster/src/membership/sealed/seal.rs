@@ -274,7 +274,8 @@ mod tests {
 
     #[test]
     fn the_first_key_seals_and_all_open() {
-        let (old, new) = ([1; 32], [2; 32]);
+        let old = [1; 32];
+        let new = [2; 32];
         let opens =
             |datagram: &[u8], keys: &[[u8; 32]]| Seal::new(keys, "hearth").open(datagram).is_ok();
         let mut seal = Seal::new(&[old, new], "hearth");

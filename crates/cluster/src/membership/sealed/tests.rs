@@ -40,7 +40,8 @@ async fn pass(from: &mut SealedSocket, to: &mut SealedSocket) -> RecvOutcome {
 
 #[tokio::test]
 async fn a_message_arrives_with_the_address_of_its_sender() {
-    let (mut one, mut other) = (sealed().await, sealed().await);
+    let mut one = sealed().await;
+    let mut other = sealed().await;
     for _ in 0..3 {
         let outcome = pass(&mut one, &mut other).await;
         assert_eq!(outcome.from_addr, one.local_addr().unwrap());
@@ -53,7 +54,8 @@ async fn a_message_arrives_with_the_address_of_its_sender() {
 #[tokio::test]
 async fn plain_gossip_on_the_private_sockets_is_dropped() {
     test_counters::install();
-    let (mut one, mut other) = (sealed().await, sealed().await);
+    let mut one = sealed().await;
+    let mut other = sealed().await;
     pass(&mut one, &mut other).await;
     let mut intruder = UdpTransport
         .open((Ipv4Addr::LOCALHOST, 0).into())
@@ -87,13 +89,15 @@ async fn plain_gossip_on_the_private_sockets_is_dropped() {
 
 #[tokio::test]
 async fn a_receive_that_is_dropped_loses_nothing() {
-    let (mut one, mut other) = (sealed().await, sealed().await);
+    let mut one = sealed().await;
+    let mut other = sealed().await;
     pass(&mut one, &mut other).await;
     let to = other.local_addr().unwrap();
     for _ in 0..50 {
         one.send(to, message()).await.unwrap();
     }
-    let (from, mut received) = (Instant::now(), 0);
+    let from = Instant::now();
+    let mut received = 0;
     while received < 50 {
         assert!(from.elapsed() < BOUND, "{received} of 50 messages arrived");
         // `recv` is polled once and then dropped, at whichever await it is.
@@ -111,7 +115,8 @@ async fn a_receive_that_is_dropped_loses_nothing() {
 #[tokio::test]
 async fn unreadable_message_is_counted_and_does_not_block() {
     test_counters::install();
-    let (mut one, mut other) = (sealed().await, sealed().await);
+    let mut one = sealed().await;
+    let mut other = sealed().await;
     pass(&mut one, &mut other).await;
     let to = other.local_addr().unwrap();
     let junk = one.sessions.outgoing(to, b"junk");
@@ -127,7 +132,8 @@ async fn unreadable_message_is_counted_and_does_not_block() {
 #[tokio::test]
 async fn a_message_recorded_on_the_network_is_taken_once() {
     test_counters::install();
-    let (mut one, mut other) = (sealed().await, sealed().await);
+    let mut one = sealed().await;
+    let mut other = sealed().await;
     pass(&mut one, &mut other).await;
     let to = other.local_addr().unwrap();
     // A valid chitchat message, sealed once and sent three times.

@@ -92,7 +92,8 @@ mod tests {
     proptest! {
         #[test]
         fn agrees_with_a_set(counters in counters()) {
-            let (mut window, mut model) = (Window::new(), Model::default());
+            let mut window = Window::new();
+            let mut model = Model::default();
             for counter in counters {
                 prop_assert_eq!(window.accept(counter), model.accept(counter), "{}", counter);
             }

@@ -213,7 +213,8 @@ impl Pair {
     }
 
     fn with(settings: &ClusterSettings) -> Self {
-        let ((caller, caller_dir), (callee, callee_dir)) = (identity(), identity());
+        let (caller, caller_dir) = identity();
+        let (callee, callee_dir) = identity();
         let kill = CancellationToken::new();
         let (server_sees, members) = watch::channel(member(&peer(&caller, any_port()), true));
         let (server, address, scenario) = serve(&callee, any_port(), members, settings, &kill);
@@ -443,7 +444,8 @@ async fn query_is_answered_or_refused() {
 #[tokio::test]
 async fn scaling_is_reported() {
     let pair = Pair::new();
-    let (space, id) = (Space::default_space(), "hello".parse().unwrap());
+    let space = Space::default_space();
+    let id = "hello".parse().unwrap();
     let deadline = Deadline::at((Instant::now() + BOUND).into_std());
     let report = pair.client.scaling(&pair.peer, &space, &id, deadline).await;
     assert_eq!(report.unwrap().node, "node of default/hello");
@@ -452,7 +454,8 @@ async fn scaling_is_reported() {
 #[tokio::test]
 async fn output_comes_as_it_is_written() {
     let pair = Pair::new();
-    let (space, id) = (Space::default_space(), "hello".parse().unwrap());
+    let space = Space::default_space();
+    let id = "hello".parse().unwrap();
     let lines = pair
         .client
         .logs(&pair.peer, &space, &id, false)

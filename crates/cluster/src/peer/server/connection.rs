@@ -76,7 +76,8 @@ fn spawn_relay(stream: TlsStream<TcpStream>, shared: &Arc<Shared>) {
     let Some(caller) = fingerprint(&stream) else {
         return;
     };
-    let (relays, shared) = (&shared.relays, Arc::clone(shared));
+    let relays = &shared.relays;
+    let shared = Arc::clone(shared);
     relays.spawn(async move {
         let relaying = pin!(relay::serve(stream, &*shared.handler));
         let closed = pin!(

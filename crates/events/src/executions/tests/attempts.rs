@@ -21,7 +21,8 @@ async fn waiting(cluster: &Cluster, node: usize, id: ExecutionId) -> Run {
 
 /// Fails an execution whose payload has this many bytes.
 async fn fail_with_payload(cluster: &Cluster, bytes: usize) -> Execution {
-    let (node, id) = (&cluster.nodes[0], cluster.queued(0).await);
+    let node = &cluster.nodes[0];
+    let id = cluster.queued(0).await;
     let submitted = Submitted {
         claim: 1,
         payload: vec![b'x'; bytes].into(),
@@ -44,10 +45,8 @@ async fn fail_with_payload(cluster: &Cluster, bytes: usize) -> Execution {
 async fn only_one_node_starts_the_only_attempt() {
     let cluster = three_nodes();
     let id = cluster.queued(0).await;
-    let (paused, run) = (
-        waiting(&cluster, 0, id).await,
-        waiting(&cluster, 1, id).await,
-    );
+    let paused = waiting(&cluster, 0, id).await;
+    let run = waiting(&cluster, 1, id).await;
     let (execution, _) = cluster.get(id).await;
     assert_eq!(
         (execution.status, execution.attempts_made),
@@ -86,7 +85,8 @@ async fn refusal_after_the_start_returns_the_attempt() {
 #[tokio::test]
 async fn start_with_unknown_result_is_taken_back() {
     let cluster = three_nodes();
-    let (id, since) = (cluster.queued(0).await, now_ms());
+    let id = cluster.queued(0).await;
+    let since = now_ms();
     drop(cluster.begin(0, id, 1).await);
     cluster.nodes[0].running.lock().unstarted.insert(id, since);
     let run = waiting(&cluster, 0, id).await;

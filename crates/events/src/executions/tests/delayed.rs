@@ -182,7 +182,8 @@ async fn interrupted_release_is_repeated_and_leaves_one_valid_delivery() {
         let mut valid = 0;
         for node in [&dying, &other] {
             if node.queue().stats().waiting > 0 {
-                let (space, claim) = (Space::default_space(), lease(node).await.1.claim);
+                let space = Space::default_space();
+                let claim = lease(node).await.1.claim;
                 let outcome = other.executions().prepare(&space, id, claim, 9).await;
                 valid += usize::from(matches!(outcome, Ok(BeginOutcome::Run(_))));
             }
@@ -261,7 +262,8 @@ async fn list_merges_delayed_executions_with_the_others() {
     for options in [after(WEEK), Options::default(), after(WEEK), after(WEEK)] {
         ids.push(send(&node, "default/f", 1, options).await.unwrap());
     }
-    let (executions, space) = (node.executions(), Space::default_space());
+    let executions = node.executions();
+    let space = Space::default_space();
     executions.cancel(&space, ids[3]).await.unwrap();
     for (status, function, mut expected) in [
         (None, None, ids.clone()),
@@ -274,7 +276,8 @@ async fn list_merges_delayed_executions_with_the_others() {
             status,
             ..Filter::default()
         };
-        let (mut listed, mut next) = (Vec::new(), None);
+        let mut listed = Vec::new();
+        let mut next = None;
         loop {
             let page = executions.list(&space, &filter, next, 1).await.unwrap();
             listed.extend(page.executions.iter().map(|execution| execution.id));

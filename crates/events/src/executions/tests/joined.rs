@@ -40,7 +40,8 @@ async fn accept(node: &Emitter, key: Option<(&str, &str)>) -> Result<ExecutionId
 
 /// Leases the one delivery, and returns its execution.
 async fn lease(node: &Emitter) -> ExecutionId {
-    let (free, total) = (100, 100);
+    let free = 100;
+    let total = 100;
     let leased = node.queue().lease(Permits { free, total }).await.unwrap();
     let Origin::Execution(id) = leased[0].delivery.origin else {
         panic!("{leased:?}");
@@ -49,7 +50,8 @@ async fn lease(node: &Emitter) -> ExecutionId {
 }
 
 async fn prepare(node: &Emitter) -> Result<BeginOutcome, Error> {
-    let (space, id) = (Space::default_space(), lease(node).await);
+    let space = Space::default_space();
+    let id = lease(node).await;
     Box::pin(node.executions().prepare(&space, id, 1, 1)).await
 }
 
@@ -76,7 +78,8 @@ async fn delivery_is_not_given_up_before_its_record_arrives() {
     let (_, node) = node();
     let accepting = tokio::time::timeout(COMMIT_DELAY / 2, accept(&node, None));
     accepting.await.unwrap_err();
-    let (space, id) = (Space::default_space(), lease(&node).await);
+    let space = Space::default_space();
+    let id = lease(&node).await;
     let failure = super::super::deliver::changed_meanwhile();
     let give_up = || Box::pin(node.executions().give_up(&space, id, 1, &failure, false));
     give_up().await.unwrap_err();

@@ -72,7 +72,8 @@ async fn ended_execution_needs_notification_until_marked_notified() {
 #[tokio::test]
 async fn every_way_to_end_execution_returns_pending_notification() {
     let cluster = three_nodes();
-    let (node, space) = (&cluster.nodes[0], &cluster.space);
+    let node = &cluster.nodes[0];
+    let space = &cluster.space;
     let failed = failure(ErrorCode::FunctionFailed);
     for has_destination in [false, true] {
         let id = cluster.queued(0).await;

@@ -7,7 +7,8 @@ const MINUTE: Duration = Duration::from_secs(60);
 const DAY_MS: u64 = 86_400_000;
 
 async fn queued_at(cluster: &Cluster, accepted_at: SystemTime) -> ExecutionId {
-    let (node, new) = (&cluster.nodes[0], cluster.new_at(accepted_at, None));
+    let node = &cluster.nodes[0];
+    let new = cluster.new_at(accepted_at, None);
     let Accepted::New(claim) = node.accept(&new).await.unwrap() else {
         panic!("it has no key");
     };
@@ -28,7 +29,8 @@ async fn scan_returns_the_records_of_its_time_in_all_spaces() {
     }
     let at = |minute: u32| unix_ms(begun + MINUTE * minute);
     for (range, expected) in [(at(30)..at(60), 90), (at(99)..u64::MAX, 3), (0..at(0), 0)] {
-        let (mut scan, mut found) = (TimeScan::new(range), 0);
+        let mut scan = TimeScan::new(range);
+        let mut found = 0;
         while let Some(entries) = scan.next_page(&*cluster.store).await.unwrap() {
             found += entries.len();
         }
@@ -39,7 +41,8 @@ async fn scan_returns_the_records_of_its_time_in_all_spaces() {
 #[tokio::test]
 async fn only_a_late_end_writes_an_index_and_both_are_removed() {
     let cluster = three_nodes();
-    let (node, now) = (&cluster.nodes[0], SystemTime::now());
+    let node = &cluster.nodes[0];
+    let now = SystemTime::now();
     let late = queued_at(&cluster, now - MINUTE * 10).await;
     let quick = queued_at(&cluster, now).await;
     node.sweep(now_ms(), &NullNotifier).await.unwrap();

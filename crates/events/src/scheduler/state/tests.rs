@@ -171,7 +171,8 @@ fn new_schedule_starts_when_node_learns_of_it() {
 #[test]
 fn new_schedules_begin_together_once_a_second() {
     let mut state = State::new(SchedulesSettings::default(), node_id("n1"), Generation(1));
-    let (mut registry, now) = (registry(&[]), Instant::now());
+    let mut registry = registry(&[]);
+    let now = Instant::now();
     let daily = json!({"every": "1day"});
     let mut rounds = Vec::new();
     for passed_ms in 0..4 * SECOND {
@@ -457,7 +458,8 @@ fn schedule_goes_on_after_the_clock_was_set_back() {
     assert_eq!(alone.takes(now_ms), [AttemptKind::Begin(now_ms)]);
 
     let mut daily = Alone::new(&json!({"every": "24h"}));
-    let (key, slot_ms) = (daily.key.clone(), T.next_multiple_of(DAY));
+    let key = daily.key.clone();
+    let slot_ms = T.next_multiple_of(DAY);
     daily.state.on_progress(&key, Some(known(slot_ms, 4)), T);
     assert_eq!(daily.takes(slot_ms), [], "its one slot has fired early");
 }

@@ -29,7 +29,8 @@ fn mappings() -> Keys {
 
 #[tokio::test(start_paused = true)]
 async fn each_mapping_keeps_one_holder_while_heartbeats_continue() {
-    let ([mut one, mut two], all) = (two_nodes().await, mappings());
+    let [mut one, mut two] = two_nodes().await;
+    let all = mappings();
     let first = one.renew(&all).await.unwrap();
     assert!(!first.is_empty() && first != all, "{first:?}");
     for _ in 0..10 {
@@ -42,7 +43,8 @@ async fn each_mapping_keeps_one_holder_while_heartbeats_continue() {
 
 #[tokio::test(start_paused = true)]
 async fn silent_node_loses_its_mappings_after_the_timeout() {
-    let ([mut one, mut two], all) = (two_nodes().await, mappings());
+    let [mut one, mut two] = two_nodes().await;
+    let all = mappings();
     one.renew(&all).await.unwrap();
     let own = two.renew(&all).await.unwrap();
     advance(TIMEOUT / 2).await;
@@ -72,10 +74,12 @@ async fn store_is_empty_after_the_last_mapping_is_deleted() {
 
 #[tokio::test(start_paused = true)]
 async fn paused_node_leaves_its_mappings_and_takes_some_after_the_pause() {
-    let ([one, mut two], all) = (two_nodes().await, mappings());
+    let [one, mut two] = two_nodes().await;
+    let all = mappings();
     let (_enabled, keys) = watch::channel(mappings());
     let (held, mut own) = watch::channel(Keys::new());
-    let ((pause, paused), stop) = (watch::channel(false), CancellationToken::new());
+    let (pause, paused) = watch::channel(false);
+    let stop = CancellationToken::new();
     let steps = async {
         own.wait_for(|keys| !keys.is_empty()).await.unwrap();
         pause.send_replace(true);

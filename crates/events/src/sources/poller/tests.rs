@@ -157,10 +157,8 @@ fn queued(count: usize) -> State {
 async fn poll(mapping: EventSourceMapping, state: State) -> State {
     let function = json!({"functionId": "f", "type": "http", "provider": {"url": "http://f.invalid/"}, "limits": {"bodyBytes": 10_000}});
     let function = Function::parse("default", None, function.to_string().as_bytes()).unwrap();
-    let (mut registry, mapping) = (
-        catalog::testing::registry([function], []),
-        Arc::new(mapping),
-    );
+    let mut registry = catalog::testing::registry([function], []);
+    let mapping = Arc::new(mapping);
     registry.insert::<EventSourceMapping>(Versioned {
         record: Arc::clone(&mapping),
         revision: config::Revision(1),

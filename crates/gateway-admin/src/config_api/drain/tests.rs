@@ -6,10 +6,8 @@ use super::*;
 fn nodes(states: &[&str]) -> Vec<ClusterNode> {
     let mut nodes = Vec::new();
     for (index, state) in states.iter().enumerate() {
-        let (name, address) = (
-            format!("n{}", index + 1),
-            format!("10.0.0.{}:7400", index + 1),
-        );
+        let name = format!("n{}", index + 1);
+        let address = format!("10.0.0.{}:7400", index + 1);
         let node = json!({"name": name, "id": name, "generation": 1, "peerAddress": address, "state": state, "version": "0.1.0",
             "inFlight": 0, "instances": 0, "memoryUsedMb": 0, "memoryMaxMb": 1, "hints": []});
         nodes.push(serde_json::from_value(node).unwrap());

@@ -31,7 +31,8 @@ pub(super) async fn submit_all<F: Future<Output = Outcome>>(
             // The request's own permit counts for one item.
             let permits = take_spare(in_flight, (round.len() - start).min(CONCURRENT_MAX) - 1);
             let end = start + 1 + permits.as_ref().map_or(0, SemaphorePermit::num_permits);
-            let (mut indexes, mut calls) = (Vec::new(), Vec::new());
+            let mut indexes = Vec::new();
+            let mut calls = Vec::new();
             for &index in &round[start..end] {
                 let group = items[index].group.as_ref();
                 if let Some(error) = group.and_then(|group| stopped_groups.get(group)) {

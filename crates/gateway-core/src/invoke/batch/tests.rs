@@ -65,7 +65,8 @@ async fn run(
     permits: usize,
     failing: &[(usize, Error)],
 ) -> (Vec<Option<u64>>, Vec<u16>) {
-    let (begun, seconds) = (Instant::now(), Mutex::new(vec![None; items.len()]));
+    let begun = Instant::now();
+    let seconds = Mutex::new(vec![None; items.len()]);
     let submit_item = |index: usize| {
         seconds.lock()[index] = Some(begun.elapsed().as_secs());
         let outcome: Outcome = match failing.iter().find(|(failed, _)| *failed == index) {

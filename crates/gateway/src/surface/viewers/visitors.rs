@@ -148,7 +148,8 @@ mod tests {
         ] {
             let text = request.to_string();
             let nested = (0..4).fold(text.clone(), |text, _| json!([text]).to_string());
-            let (truncated, printed) = (&text[..text.len() - 1], text.replace('"', "'"));
+            let truncated = &text[..text.len() - 1];
+            let printed = text.replace('"', "'");
             let all = json!([request, text, nested, truncated, printed]);
             let lines = redact_lines(format!("{all}\n{all}\n").as_bytes());
             assert!(

@@ -12,8 +12,11 @@ use crate::support::{Call, PATIENCE, failed};
 fn lines(page: &Value) -> Vec<String> {
     let line = |entry: &Value| {
         let text = |name: &str| entry[name].as_str().unwrap_or("-").to_owned();
-        let (kind, status) = (entry["actor"]["kind"].as_str().unwrap(), &entry["status"]);
-        let (method, path, name) = (text("method"), text("path"), text("name"));
+        let kind = entry["actor"]["kind"].as_str().unwrap();
+        let status = &entry["status"];
+        let method = text("method");
+        let path = text("path");
+        let name = text("name");
         format!("{kind} {status} {method} {path} {name}")
     };
     let entries = page["entries"].as_array().unwrap();
@@ -24,11 +27,10 @@ fn lines(page: &Value) -> Vec<String> {
 async fn changes_of_all_apis_are_recorded_without_bodies() {
     let scene = Scene::start(AuthMode::Required).await;
     let ports = scene.sandbox.addresses;
-    let (config, functions) = (ports.config, ports.functions);
-    let (member, stranger) = (
-        scene.member.1.token.expose(),
-        scene.stranger.1.token.expose(),
-    );
+    let config = ports.config;
+    let functions = ports.functions;
+    let member = scene.member.1.token.expose();
+    let stranger = scene.stranger.1.token.expose();
     let key = scene.key(&[Scope::Write]).await;
     let provider = json!({"url": "http://a.example/s3cret"});
     let record = json!({"functionId": "f", "type": "http", "provider": provider});
@@ -83,21 +85,18 @@ async fn changes_of_all_apis_are_recorded_without_bodies() {
 #[tokio::test]
 async fn entries_name_the_user_the_change_and_the_outcome() {
     let scene = Scene::start(AuthMode::Required).await;
-    let (ports, id) = (scene.sandbox.addresses, &scene.member.0.id);
+    let ports = scene.sandbox.addresses;
+    let id = &scene.member.0.id;
     let login = |password| {
         let body = json!({"email": "member@example.com", "password": password});
         Call::post("/api/v1/users/login", body.to_string())
     };
     check(ports.functions, login(super::PASSWORD), "", 201, "login").await;
     check(ports.functions, login("a wrong one"), "", 401, "login").await;
-    let (user, member) = (
-        format!("/v1/users/{id}"),
-        format!("/v1/spaces/team/members/{id}"),
-    );
-    let (reset, promotion) = (
-        r#"{"password":"reset"}"#,
-        r#"{"previousRole":"member","role":"admin"}"#,
-    );
+    let user = format!("/v1/users/{id}");
+    let member = format!("/v1/spaces/team/members/{id}");
+    let reset = r#"{"password":"reset"}"#;
+    let promotion = r#"{"previousRole":"member","role":"admin"}"#;
     let changes = [
         (
             "PATCH",

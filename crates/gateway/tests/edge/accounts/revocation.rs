@@ -33,13 +33,16 @@ async fn rest(mut stream: TcpStream) -> String {
 #[tokio::test]
 async fn streams_end_with_user_role_membership_and_key() {
     let scene = Scene::start(AuthMode::Required).await;
-    let (sandbox, accounts, ports) = (&scene.sandbox, &scene.accounts, scene.sandbox.addresses);
+    let sandbox = &scene.sandbox;
+    let accounts = &scene.accounts;
+    let ports = scene.sandbox.addresses;
     let record = r#"{"functionId":"f","type":"http","provider":{"url":"http://a.example/"}}"#;
     let register = Call::post("/v1/spaces/default/functions", record);
     check(ports.config, register, OPERATOR, 201, "register").await;
     subscribe(sandbox, &[("default", http("GET", "/s", "raw"))]);
     let mut calls = stream_raw(sandbox, None, 10 * PATIENCE);
-    let (deleted, default) = (user(accounts, "d@example.com").await, space("default"));
+    let deleted = user(accounts, "d@example.com").await;
+    let default = space("default");
     for (user, _) in [&scene.member, &scene.stranger, &deleted] {
         accounts.join_space(&user.id, &default).await.unwrap();
     }

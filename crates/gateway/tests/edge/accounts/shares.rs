@@ -19,7 +19,8 @@ async fn followed_logs_of_one_user_leave_room_for_others() {
         ..LimitsSettings::default()
     };
     let scene = Scene::with_limits(AuthMode::Required, limits).await;
-    let (sandbox, member) = (&scene.sandbox, scene.member.1.token.expose());
+    let sandbox = &scene.sandbox;
+    let member = scene.member.1.token.expose();
     let record = r#"{"functionId":"f","type":"http","provider":{"url":"http://a.example/"}}"#;
     let register = with(Call::post("/v1/spaces/team/functions", record), OPERATOR);
     assert_eq!(sandbox.admin(register).await.status, 201);
@@ -65,7 +66,8 @@ async fn waiting_calls_of_users_leave_room_for_others_and_for_admins() {
         ..LimitsSettings::default()
     };
     let scene = Scene::with_limits(AuthMode::Required, limits).await;
-    let (sandbox, address) = (&scene.sandbox, scene.sandbox.addresses.functions);
+    let sandbox = &scene.sandbox;
+    let address = scene.sandbox.addresses.functions;
     sandbox
         .node
         .on_invoke(async |_| std::future::pending().await);

@@ -10,10 +10,8 @@ use crate::support::Call;
 async fn viewer_reads_records_without_their_credentials() {
     let scene = Scene::start(AuthMode::Required).await;
     let ports = scene.sandbox.addresses;
-    let (member, viewer) = (
-        scene.member.1.token.expose(),
-        scene.stranger.1.token.expose(),
-    );
+    let member = scene.member.1.token.expose();
+    let viewer = scene.stranger.1.token.expose();
     let config = async |call: Call, token: &str, status: u16| {
         check(ports.config, call, token, status, "config API").await
     };

@@ -309,7 +309,8 @@ proptest! {
                 _ => drop(bytes.remove(at)),
             }
         }
-        let (whole, cut) = (read(&bytes, &[]), read(&bytes, &pieces));
+        let whole = read(&bytes, &[]);
+        let cut = read(&bytes, &pieces);
         prop_assert_eq!(whole.ok(), cut.ok(), "{:?}", String::from_utf8_lossy(&bytes));
     }
 }

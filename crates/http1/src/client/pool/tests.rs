@@ -47,7 +47,8 @@ async fn send(
         payload: &Bytes::from(payload),
         is_idempotent,
     };
-    let (connect, options) = (|| TcpStream::connect(address), AnswerOptions::default());
+    let connect = || TcpStream::connect(address);
+    let options = AnswerOptions::default();
     let bounds = RequestTimeouts { began, until };
     let request = pool.request(connect, |head| head.push(0), content, options, bounds);
     let exchanged = request.await?;
@@ -213,7 +214,8 @@ async fn repeated_request_that_fails_again_may_have_run() {
 #[tokio::test]
 async fn request_that_cannot_be_repeated_takes_no_connection_that_may_time_out() {
     let mut scene = Scene::new().await;
-    let (pool, address) = (&scene.pool, scene.address());
+    let pool = &scene.pool;
+    let address = scene.address();
     for (request, delay) in [(POST, NOW), (GET, 2 * UNUSED_MAX)] {
         let sent = send(pool, address, request, delay);
         let (sent, ()) = tokio::join!(sent, answer(&mut scene.kept, OK));
@@ -229,7 +231,8 @@ async fn request_that_cannot_be_repeated_takes_no_connection_that_may_time_out()
 async fn busy_connection_is_not_reused_after_stray_bytes_or_its_end() {
     for is_closed in [false, true] {
         let mut scene = Scene::new().await;
-        let (pool, address) = (&scene.pool, scene.address());
+        let pool = &scene.pool;
+        let address = scene.address();
         for _ in 0..50 {
             let sent = send(pool, address, GET, NOW);
             let (sent, ()) = tokio::join!(sent, answer(&mut scene.kept, OK));
@@ -240,7 +243,8 @@ async fn busy_connection_is_not_reused_after_stray_bytes_or_its_end() {
         } else {
             scene.kept.try_write(b"stray").unwrap();
         }
-        let (connection, deadline) = (pool.take().unwrap(), Instant::now() + UNUSED_MAX * 30);
+        let connection = pool.take().unwrap();
+        let deadline = Instant::now() + UNUSED_MAX * 30;
         while connection.is_open(Instant::now()) {
             assert!(Instant::now() < deadline, "it still counts as open");
         }

@@ -24,7 +24,8 @@ pub(super) fn certificates(facts: &Facts<'_>) -> Outcome {
 }
 
 pub(super) fn serving(facts: &Facts<'_>) -> Outcome {
-    let (settings, statuses) = (facts.settings, &facts.domain_certificates);
+    let settings = facts.settings;
+    let statuses = &facts.domain_certificates;
     if statuses.is_empty() {
         return None;
     }

@@ -34,7 +34,8 @@ pub(super) fn groups(facts: &Facts<'_>) -> Outcome {
 
 pub(super) fn idempotency_keys(facts: &Facts<'_>) -> Outcome {
     let problems = facts.executions.as_ref()?.evictions.iter().map(|eviction| {
-        let (kind, time) = (eviction.kind, format_time(eviction.at_ms));
+        let kind = eviction.kind;
+        let time = format_time(eviction.at_ms);
         let spaces = eviction.spaces.join(", ");
         let text = format!(
             "idempotency keys of {kind} were removed before the end of their window, so a repeated request may run again; last at {time}, in: {spaces}"

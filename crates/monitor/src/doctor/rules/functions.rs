@@ -11,7 +11,9 @@ const LISTED_MAX: usize = 20;
 pub(super) fn paused(facts: &Facts<'_>) -> Outcome {
     let listed = facts.paused_functions.iter().take(LISTED_MAX);
     let problems = listed.map(|paused| {
-        let (space, id, queued) = (&paused.space, &paused.function_id, paused.queued);
+        let space = &paused.space;
+        let id = &paused.function_id;
+        let queued = paused.queued;
         let since = format_time(paused.paused_at_ms);
         let text = format!("function {id} of space {space} has been paused since {since}, with {queued} waiting in the node's queue");
         let remedy = format!("run `hearth function resume {id} --space {space}`");

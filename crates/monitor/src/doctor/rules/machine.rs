@@ -42,7 +42,8 @@ pub(super) fn disk(facts: &Facts<'_>) -> Outcome {
     } else {
         Warning
     };
-    let (free, needed) = (ByteSize::b(disk.free_bytes), ByteSize::b(needed));
+    let free = ByteSize::b(disk.free_bytes);
+    let needed = ByteSize::b(needed);
     let state = format!("has {free} free, and the node needs {needed} (containers.disk_reserve)");
     found(severity, state, remedy)
 }
@@ -57,7 +58,8 @@ pub(super) fn certificates(facts: &Facts<'_>) -> Outcome {
 }
 
 fn certificate(facts: &Facts<'_>, certificate: &Certificate) -> Option<Problem> {
-    let (machine, path) = (&facts.settings.machine, &certificate.path);
+    let machine = &facts.settings.machine;
+    let path = &certificate.path;
     let renews_itself = machine.managed && path.ends_with("cluster/node.pem");
     let remedy = if renews_itself {
         "the node renews it at half of its life; `journalctl -u hearth` says why that failed"

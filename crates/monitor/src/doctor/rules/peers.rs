@@ -97,7 +97,8 @@ fn closed_ports(facts: &Facts<'_>, peer: &LivePeer) -> Vec<Problem> {
         Reach::Open | Reach::Refused => (port, None),
     });
     let problems = needed.chain(of_etcd).filter_map(|(port, severity)| {
-        let (own, address) = (&facts.settings.node.name, peer.address.ip());
+        let own = &facts.settings.node.name;
+        let address = peer.address.ip();
         let text = format!("node {own} cannot connect to TCP port {port} of {address}");
         Some(Problem::new(severity?, text, open_ports(facts, peer.address)).on(&peer.name))
     });
@@ -115,9 +116,11 @@ fn no_gossip(facts: &Facts<'_>, address: SocketAddr) -> Problem {
 }
 
 fn open_ports(facts: &Facts<'_>, peer: SocketAddr) -> String {
-    let (port, machine) = (peer.port(), &facts.settings.machine);
+    let port = peer.port();
+    let machine = &facts.settings.machine;
     let tcp = if manages_etcd(facts.settings) {
-        let (client, members) = (machine.etcd_client_port, machine.etcd_peer_port);
+        let client = machine.etcd_client_port;
+        let members = machine.etcd_peer_port;
         format!("{port},{},{client},{members}", machine.port)
     } else if machine.managed {
         format!("{port},{}", machine.port)

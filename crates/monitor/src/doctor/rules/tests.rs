@@ -136,7 +136,8 @@ fn check(settings: &Settings, change: impl FnOnce(&mut Facts<'_>), expected: &st
     let mut facts = healthy(settings);
     change(&mut facts);
     let findings = apply(&facts).findings;
-    let (mut heads, mut texts) = (Vec::<String>::new(), Vec::<&str>::new());
+    let mut heads = Vec::<String>::new();
+    let mut texts = Vec::<&str>::new();
     for finding in &findings {
         let node = finding.node.as_deref().unwrap_or("-");
         let severity = finding.severity.as_str();
@@ -229,7 +230,8 @@ fn order_that_waits_for_a_limit_is_not_reported_as_failed() {
 #[test]
 #[rustfmt::skip]
 fn failed_and_expiring_certificates_of_domains_are_reported() {
-    let (hand, warning) = (&by_hand(), "warning domain_certificates -");
+    let hand = &by_hand();
+    let warning = "warning domain_certificates -";
     check(hand, |f| f.domain_certificates[0].error = Some("no A record".into()), warning, "no A record");
     check(hand, |f| f.domain_certificates[0].renews_at_ms = None, warning, "shop.dev expires at");
     check(hand, |f| f.domain_certificates[0].state = CertificateState::Expired, "error domain_certificates -", "shop.dev expired at");
@@ -247,7 +249,8 @@ fn reserved_hosts_and_acme_without_a_listener_are_reported() {
 #[test]
 #[rustfmt::skip]
 fn dead_nodes_and_closed_ports_are_told_apart() {
-    let (hand, managed) = (&by_hand(), &managed());
+    let hand = &by_hand();
+    let managed = &managed();
     let dead = |has_drained, accepts_tcp| vec![DeadPeer { name: "d".into(), address: address(), has_drained, accepts_tcp }];
     check(hand, |f| f.dead = dead(false, false), "error nodes d", "cluster.seeds");
     check(managed, |f| f.dead = dead(false, false), "error nodes d", "hearth cluster remove d");
@@ -265,7 +268,8 @@ fn dead_nodes_and_closed_ports_are_told_apart() {
 
 #[test]
 fn setting_that_must_agree_is_named_with_its_values() {
-    let (own, mut other) = (by_hand(), by_hand());
+    let own = by_hand();
+    let mut other = by_hand();
     other.lambda.region = "eu-west-9".to_owned();
     let differ = |facts: &mut Facts<'_>| {
         facts.peers[0].settings = own.agreed_values();
@@ -343,7 +347,8 @@ fn disk_is_compared_with_its_reserve() {
 #[test]
 #[rustfmt::skip]
 fn certificate_is_judged_by_the_time_that_is_left() {
-    let (hand, managed) = (&by_hand(), &managed());
+    let hand = &by_hand();
+    let managed = &managed();
     let days = |used: u64, left: u64| Ok((NOW_MS - used * DAY_MS, NOW_MS + left * DAY_MS));
     check(hand, |f| f.certificates[0].validity = days(70, 20), "", "");
     check(hand, |f| f.certificates[0].validity = days(3, 3), "", "");
@@ -360,8 +365,10 @@ fn certificate_is_judged_by_the_time_that_is_left() {
 #[test]
 #[rustfmt::skip]
 fn etcd_members_get_the_remedy_of_their_set_up() {
-    let (hand, managed) = (&by_hand(), &managed());
-    let (error, warning) = ("error etcd_members -", "warning etcd_members -");
+    let hand = &by_hand();
+    let managed = &managed();
+    let error = "error etcd_members -";
+    let warning = "warning etcd_members -";
     check(hand, |f| members(f)[1].0.status = None, error, "etcdctl member remove 2");
     check(managed, |f| members(f)[1].0.status = None, error, "hearth cluster remove b");
     check(hand, |f| f.etcd = Etcd::Unreachable, "error etcd_members a", "etcdctl snapshot restore");
@@ -385,7 +392,8 @@ fn etcd_members_get_the_remedy_of_their_set_up() {
 #[test]
 #[rustfmt::skip]
 fn etcd_size_is_compared_with_its_quota() {
-    let (hand, managed) = (&by_hand(), &managed());
+    let hand = &by_hand();
+    let managed = &managed();
     check(hand, |f| status(f).size = GIB * 17 / 10, "warning etcd_quota -", "etcdctl defrag");
     check(hand, |f| status(f).size = 2 * GIB, "error etcd_quota -", "95%");
     check(managed, |f| status(f).size = 2 * GIB, "", "");
@@ -409,7 +417,8 @@ fn etcd_needs_tls_off_loopback() {
 #[test]
 #[rustfmt::skip]
 fn backup_is_judged_by_its_interval() {
-    let (hand, managed) = (&by_hand(), &managed());
+    let hand = &by_hand();
+    let managed = &managed();
     let ago = |days: u64| (NOW_MS - days * DAY_MS).to_string();
     check(hand, |f| f.backup = Backup::Unscheduled, "", "");
     check(managed, |f| f.backup = Backup::Unscheduled, "warning backup -", "hearth cluster backup schedule DESTINATION");

@@ -202,7 +202,8 @@ mod tests {
 
     #[test]
     fn endpoint_stays_blocked_for_a_while_after_it_was_last_found() {
-        let (mut blocked, start) = (Destinations::new(&[], false), Instant::now());
+        let mut blocked = Destinations::new(&[], false);
+        let start = Instant::now();
         blocked.update(endpoints(&["192.0.2.1:2379", "192.0.2.2:2379"]), start);
         blocked.update(endpoints(&["192.0.2.2:2379"]), start + RETENTION / 2);
         assert_eq!(blocked.endpoints.len(), 2);

@@ -54,7 +54,8 @@ pub(crate) async fn is_set_up(bridge: &Bridge, reaches_outside: bool) -> bool {
 }
 
 async fn is_connected(tables: Tables, bridge: &Bridge) -> bool {
-    let (name, subnet) = (bridge.name(), subnet(tables, bridge));
+    let name = bridge.name();
+    let subnet = subnet(tables, bridge);
     tables.has("FORWARD", &drop_rule(&incoming(name))).await
         && tables.has("FORWARD", &["-i", name, "-j", "ACCEPT"]).await
         && tables.has("POSTROUTING", &masquerade(name, &subnet)).await
@@ -73,7 +74,8 @@ async fn isolate(name: &str) -> Result<(), Error> {
 }
 
 async fn connect(tables: Tables, bridge: &Bridge) -> Result<(), Error> {
-    let (name, subnet) = (bridge.name(), subnet(tables, bridge));
+    let name = bridge.name();
+    let subnet = subnet(tables, bridge);
     drop_packets(tables, &incoming(name)).await?;
     let (routes, switch) = match tables {
         Tables::Ipv4 => ("/proc/net/route", IP_FORWARD),

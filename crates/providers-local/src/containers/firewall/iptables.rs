@@ -102,10 +102,8 @@ impl Tables {
             input.extend(["-A ", chain, " ", rule, "\n"]);
         }
         input.push_str("COMMIT\n");
-        let (arguments, (_, program)) = (
-            [&WAIT_FOR_LOCK[..], &["--noflush"]].concat(),
-            self.programs(),
-        );
+        let arguments = [&WAIT_FOR_LOCK[..], &["--noflush"]].concat();
+        let (_, program) = self.programs();
         run(program, &arguments, &input).await.map(drop)
     }
 

@@ -94,7 +94,8 @@ pub(super) async fn change_port(
     port: u16,
     mark: &str,
 ) -> Result<(), Error> {
-    let (chain, port) = (chain(bridge), port.to_string());
+    let chain = chain(bridge);
+    let port = port.to_string();
     let rule = [command, &chain, "-p", "tcp", "--dport", &port];
     let rest = ["-m", "comment", "--comment", mark, "-j", "ACCEPT"];
     Tables::Ipv4.run(&[rule, rest].concat()).await.map(drop)

@@ -127,7 +127,9 @@ pub(crate) fn in_place(
     archives: Vec<DiskArchive>,
 ) -> DiskSnapshot {
     let archives = archives.into_iter().zip(states).map(|(archive, state)| {
-        let (store, disk, mounts) = (store.clone(), state.volume.disk.clone(), state.mounts);
+        let store = store.clone();
+        let disk = state.volume.disk.clone();
+        let mounts = state.mounts;
         ending_with(archive, async move {
             if store.load(&disk)?.mounts == mounts {
                 return Ok(());

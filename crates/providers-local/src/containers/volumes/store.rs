@@ -163,7 +163,8 @@ impl DiskStore {
     }
 
     pub(crate) async fn lock(&self, disk: &DiskId) -> io::Result<DiskLock> {
-        let (until, mut backoff) = (Instant::now() + LOCK_TIMEOUT, LOCK_BACKOFF);
+        let until = Instant::now() + LOCK_TIMEOUT;
+        let mut backoff = LOCK_BACKOFF;
         loop {
             match self.try_lock(disk) {
                 Err(error) if error.kind() == ErrorKind::ResourceBusy && Instant::now() < until => {

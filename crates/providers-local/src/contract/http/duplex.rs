@@ -121,7 +121,8 @@ impl Exchange {
     }
 
     async fn read_head(&mut self, parser: &mut Parser) -> Result<Answer, Error> {
-        let (progress, timeout) = (self.duplex.progress(), self.timeout);
+        let progress = self.duplex.progress();
+        let timeout = self.timeout;
         let reading = read_answer(&mut self.duplex, parser);
         let answer = within(&progress, timeout, timeout, reading).await;
         match answer {
@@ -151,7 +152,8 @@ impl Exchange {
     }
 
     async fn next(&mut self, rest: &mut RemainingBody) -> Result<Option<Bytes>, Error> {
-        let (progress, timeout) = (self.duplex.progress(), self.timeout);
+        let progress = self.duplex.progress();
+        let timeout = self.timeout;
         let idle_timeout = self.shared.limits.stream_idle_timeout;
         let piece = within(&progress, timeout, idle_timeout, self.duplex.next(rest)).await;
         match piece {

@@ -31,7 +31,8 @@ pub(super) struct Streaming {
 
 impl Streaming {
     pub(super) fn into_body(self) -> BodyStream {
-        let (length, until) = (self.rest.length(), self.until);
+        let length = self.rest.length();
+        let until = self.until;
         let pieces = stream::try_unfold(self, |mut streaming| async move {
             match streaming.next().await {
                 Ok(Some(piece)) => Ok(Some((piece, streaming))),

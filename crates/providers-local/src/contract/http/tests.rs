@@ -70,7 +70,8 @@ async fn echo() -> (SocketAddr, Arc<AtomicUsize>, TaskTracker) {
     let address = listener.local_addr().unwrap();
     let connections = Arc::new(AtomicUsize::new(0));
     let tasks = TaskTracker::new();
-    let (counted, spawner) = (Arc::clone(&connections), tasks.clone());
+    let counted = Arc::clone(&connections);
+    let spawner = tasks.clone();
     tasks.spawn(async move {
         loop {
             let (stream, _) = listener.accept().await.unwrap();
@@ -295,7 +296,8 @@ async fn a_slow_function_times_out_and_its_connection_is_closed() {
 async fn a_dropped_call_closes_its_connection() {
     let (address, closed) = scripted(b"", false).await;
     let instance = instance(address);
-    let (function, invocation) = (function(5_000), invocation("x"));
+    let function = function(5_000);
+    let invocation = invocation("x");
     let call = instance.invoke(&function, &invocation);
     assert!(
         tokio::time::timeout(Duration::from_millis(50), call)
@@ -350,7 +352,8 @@ async fn interrupted_call_waits_for_the_cause_if_the_instance_does_not_listen() 
         tokio::time::sleep(2 * END_DELAY).await;
         end.record_loss("the instance was removed");
     };
-    let (function, invocation) = (function(5_000), invocation("x"));
+    let function = function(5_000);
+    let invocation = invocation("x");
     let (outcome, ()) = tokio::join!(instance.invoke(&function, &invocation), dies);
     let error = outcome.unwrap_err().to_string();
     assert!(error.ends_with("the instance was removed"), "{error}");
@@ -449,7 +452,8 @@ async fn call_is_forwarded_and_answered_unchanged() {
         call: Some(Arc::new(call)),
         ..invocation("{}")
     };
-    let (instance, function) = (instance(address), function(5_000));
+    let instance = instance(address);
+    let function = function(5_000);
     let (reply, request) = tokio::join!(instance.invoke(&function, &invocation), serving);
     let reply = reply.unwrap();
     assert_eq!(

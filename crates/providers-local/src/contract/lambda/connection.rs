@@ -241,7 +241,8 @@ impl Connection {
 /// the beginning is acknowledged, which the kernel would delay by 40 ms.
 async fn read_rest<F: Future>(link: &Link, within: Duration, reading: F) -> Option<F::Output> {
     let mut reading = pin!(reading);
-    let (mut timer, mut deadline) = (Timer::default(), None);
+    let mut timer = Timer::default();
+    let mut deadline = None;
     poll_fn(|context| {
         if let Poll::Ready(read) = reading.as_mut().poll(context) {
             return Poll::Ready(Some(read));

@@ -133,7 +133,8 @@ fn trace_id(invocation: &Invocation) -> String {
         .or_else(|| x_ray(invocation.trace.parent.as_deref()?));
     let mut trace_id = known.unwrap_or_else(|| {
         let seconds = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
-        let (root, parent) = (rand::random::<u128>() >> 32, rand::random::<u64>());
+        let root = rand::random::<u128>() >> 32;
+        let parent = rand::random::<u64>();
         format!("Root=1-{seconds:08x}-{root:024x};Parent={parent:016x};Sampled=0")
     });
     if let Some(chain) = &invocation.trace.chain {
@@ -149,8 +150,10 @@ fn start(arn: &str) -> String {
 /// Converts a W3C `traceparent` to the form of X-Ray. Its root has the same 32 digits, and the first 8 are a time for AWS.
 fn x_ray(parent: &str) -> Option<String> {
     let mut parts = parent.split('-');
-    let (_version, trace, span, flags) =
-        (parts.next()?, parts.next()?, parts.next()?, parts.next()?);
+    let _version = parts.next()?;
+    let trace = parts.next()?;
+    let span = parts.next()?;
+    let flags = parts.next()?;
     let is_hex = |text: &str, len: usize| {
         text.len() == len && text.bytes().all(|byte| byte.is_ascii_hexdigit())
     };

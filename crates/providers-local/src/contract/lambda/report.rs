@@ -205,7 +205,8 @@ impl Shared {
     }
 
     fn report(&self, run: &EndedRun, init: Option<Duration>, used_mb: Option<u64>) {
-        let (id, size_mb) = (&run.id, self.memory_mb);
+        let id = &run.id;
+        let size_mb = self.memory_mb;
         let ended = self
             .extensions
             .finished_at()

@@ -212,7 +212,8 @@ impl Accepting {
                 self.shared.log_too_many_connections(self.connections_max);
                 continue;
             };
-            let (shared, closed) = (Arc::clone(&self.shared), self.shared.closed.clone());
+            let shared = Arc::clone(&self.shared);
+            let closed = self.shared.closed.clone();
             let tasks = self.tasks.clone();
             self.tasks.spawn(async move {
                 let served = connection::serve(shared, stream, from.ip(), tasks);

@@ -221,7 +221,8 @@ impl Shared {
     /// Adds a running invocation, and returns its id for the runtime: a new one if another invocation with its own id runs.
     pub(super) fn begin(&self, id: &InvocationId, pending: PendingAnswer) -> InvocationId {
         let mut state = self.state.lock();
-        let (mut id, mut pending) = (id.clone(), pending);
+        let mut id = id.clone();
+        let mut pending = pending;
         while let Err((_, returned)) = state.begin(id.clone(), pending) {
             (id, pending) = (InvocationId::random(), returned);
         }

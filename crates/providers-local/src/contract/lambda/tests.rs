@@ -112,7 +112,8 @@ impl Scene {
 
     /// Invokes in a task.
     fn invoke(&self, id: &str, call: Option<Call>) -> JoinHandle<Result<Reply, Error>> {
-        let (instance, function) = (Arc::clone(&self.instance), Arc::clone(&self.function));
+        let instance = Arc::clone(&self.instance);
+        let function = Arc::clone(&self.function);
         let invocation = Invocation {
             id: id.parse().unwrap(),
             space: "default".parse().unwrap(),
@@ -254,7 +255,8 @@ async fn successive_invocations_are_answered() {
 async fn instance_works_until_its_invocation_is_reported() {
     let (scene, _runtime) = Scene::one().await;
     let shared = &scene.instance.instance.shared;
-    let (id, until) = ("one".parse().unwrap(), Instant::now() + PATIENCE);
+    let id = "one".parse().unwrap();
+    let until = Instant::now() + PATIENCE;
     drop(super::report::Report::start(shared, &id, "trace", until));
     assert!(scene.instance.is_working());
     shared.flush_reports();
@@ -281,7 +283,8 @@ async fn invocation_waits_for_the_next_request_and_is_refused_without_one() {
 #[tokio::test]
 async fn answered_invocation_lasts_until_the_runtime_asks_for_the_next() {
     let (scene, mut runtimes) = Scene::up(1, 60_000).await;
-    let (first, runtime) = (scene.invoke("one", None), &mut runtimes[0]);
+    let first = scene.invoke("one", None);
+    let runtime = &mut runtimes[0];
     runtime.given().await;
     runtime.response("one", "1").await;
     ended(first).await.unwrap();

@@ -38,7 +38,8 @@ pub(super) fn is_accepted(stream: &TcpStream) -> Option<bool> {
 
 /// Like [`is_accepted`], for a server in the network namespace of this socket.
 pub(super) fn is_accepted_in(netlink: BorrowedFd<'_>, stream: &TcpStream) -> Option<bool> {
-    let (server, client) = (stream.peer_addr().ok()?, stream.local_addr().ok()?);
+    let server = stream.peer_addr().ok()?;
+    let client = stream.local_addr().ok()?;
     let request = request(server, client);
     send(netlink.as_raw_fd(), &request, MsgFlags::empty()).ok()?;
     let mut answer = [0; 512];
@@ -61,7 +62,8 @@ fn request(server: SocketAddr, client: SocketAddr) -> Vec<u8> {
         }
         IpAddr::V6(address) => address.octets(),
     };
-    let (any_interface, any_cookie) = ([0; 4], [u8::MAX; 8]);
+    let any_interface = [0; 4];
+    let any_cookie = [u8::MAX; 8];
     [
         &REQUEST_BYTES.to_ne_bytes()[..],
         &SOCK_DIAG_BY_FAMILY.to_ne_bytes(),

@@ -28,8 +28,8 @@ pub(super) async fn is_recovering(port: u16, address: SocketAddr) -> bool {
         return false;
     };
     let ask = async {
-        let (mut stream, mut answer) =
-            (TcpStream::connect(address).await?, Vec::with_capacity(512));
+        let mut stream = TcpStream::connect(address).await?;
+        let mut answer = Vec::with_capacity(512);
         stream.write_all(request).await?;
         stream.read_buf(&mut answer).await?;
         io::Result::Ok(answer.windows(mark.len()).any(|part| part == mark))

@@ -55,10 +55,8 @@ async fn find_or_load(
     let Some(image) = stored::locate(packages, settings, &space, &digest).await? else {
         return Ok(None);
     };
-    let (images, name) = (
-        &docker.shared.images,
-        private::name(image.space.as_ref(), &digest),
-    );
+    let images = &docker.shared.images;
+    let name = private::name(image.space.as_ref(), &digest);
     let waiting = tokio::time::timeout(settings.pull_timeout, images.loading.lock());
     let _loading = waiting
         .await
@@ -162,7 +160,8 @@ mod tests {
 
     #[test]
     fn image_of_another_architecture_is_not_loaded() {
-        let (dir, json) = (tempfile::tempdir().unwrap(), r#"{"architecture": "arm64"}"#);
+        let dir = tempfile::tempdir().unwrap();
+        let json = r#"{"architecture": "arm64"}"#;
         let path = dir.path().join("config.json");
         std::fs::write(&path, json).unwrap();
         let config = File::open(path).unwrap();

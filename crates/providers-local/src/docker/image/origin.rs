@@ -66,7 +66,8 @@ fn classify<'a>(inspected: &'a ImageInspect, digest: &str) -> Origin<'a> {
     if !references.is_empty() && tags.iter().all(|tag| tag.contains('@')) {
         return Origin::Registry;
     }
-    let (mut may_be_built, mut remote) = (inspected.id.as_deref() == Some(digest), None);
+    let mut may_be_built = inspected.id.as_deref() == Some(digest);
+    let mut remote = None;
     for text in references {
         let reference = Reference::parse(text);
         if reference.digest != Some(digest) {

@@ -122,7 +122,8 @@ impl LastRead {
                 |next: &Output| next.stream == line.stream && next.text.starts_with(&line.text);
             line.at_us >= attached_us && next.is_some_and(begins)
         };
-        let (stdout, stderr) = (self.stdout.next_index(&log), self.stderr.next_index(&log));
+        let stdout = self.stdout.next_index(&log);
+        let stderr = self.stderr.next_index(&log);
         let end = log.iter().position(is_repeated).unwrap_or(log.len());
         log.truncate(end);
         let mut index = 0;

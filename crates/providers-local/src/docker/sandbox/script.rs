@@ -40,7 +40,8 @@ pub(in crate::docker) struct Script<'a> {
 impl Script<'_> {
     /// Runs it within `docker.call_timeout`. The error is its output, or the engine's message.
     pub(in crate::docker) async fn run(self, docker: &Docker) -> Result<(), String> {
-        let (engine, setup) = (&docker.shared.engine, &docker.shared.setup);
+        let engine = &docker.shared.engine;
+        let setup = &docker.shared.setup;
         let describe =
             |(CallError::Answered { message, .. } | CallError::Unavailable(message))| message;
         let program = image::program(std::env::consts::ARCH).unwrap_or_default();

@@ -82,7 +82,8 @@ pub(in crate::docker) async fn maintain_spares(docker: Docker) {
 }
 
 async fn refill(docker: &Docker) {
-    let (setup, spares) = (&docker.shared.setup, &docker.shared.spares);
+    let setup = &docker.shared.setup;
+    let spares = &docker.shared.spares;
     let count = setup.containers.spare_sandboxes;
     let mut program = None;
     while count > 0 && !setup.stop.is_cancelled() {
@@ -188,7 +189,8 @@ mod tests {
     use super::*;
 
     fn pool_with_spare() -> (Pool<u8>, Instant) {
-        let (mut pool, now) = (Pool::default(), Instant::now());
+        let mut pool = Pool::default();
+        let now = Instant::now();
         assert_eq!(pool.next_start(1), None);
         assert_eq!(pool.take("a", now), None);
         assert_eq!(

@@ -46,7 +46,8 @@ pub(super) async fn from_archive(
     size_mb: u32,
     archive: DiskArchive,
 ) -> io::Result<()> {
-    let (store, input) = (&docker.shared.disks, ArchiveReader::new(archive));
+    let store = &docker.shared.disks;
+    let input = ArchiveReader::new(archive);
     let bytes_max = u64::from(size_mb) << 20;
     if let Some(tree) = named::locate(docker, &lock.disk).await? {
         return store
@@ -75,7 +76,8 @@ fn rewrite(input: ArchiveReader, out: &mut dyn Write, mut bytes_max: u64) -> io:
                 "it does not follow its directory in the archive",
             ));
         }
-        let (old, size) = (entry.header(), entry.size());
+        let old = entry.header();
+        let size = entry.size();
         let kind = old.entry_type();
         parents.extend(kind.is_dir().then(|| path.to_owned()));
         bytes_max = bytes_max.checked_sub(size).ok_or(ErrorKind::StorageFull)?;
@@ -110,10 +112,8 @@ async fn empty_directory(
         .map(str::to_owned)
         .or_else(|| config?.user)
         .unwrap_or_default();
-    let (passwd, groups) = (
-        image.download("/etc/passwd").await?,
-        image.download("/etc/group").await?,
-    );
+    let passwd = image.download("/etc/passwd").await?;
+    let groups = image.download("/etc/group").await?;
     Ok(written_by(&docker.shared.setup.tasks, move |out| {
         let (uid, gid) = resolve_owner(&user, &read_text(passwd), &read_text(groups))
             .map_err(io::Error::other)?;
@@ -126,7 +126,8 @@ async fn empty_directory(
 
 /// The content of the archive of a file; empty if the image lacks it.
 fn read_text(archive: DiskArchive) -> String {
-    let (input, mut bytes) = (ArchiveReader::new(archive).take(TEXT_BYTES_MAX), Vec::new());
+    let input = ArchiveReader::new(archive).take(TEXT_BYTES_MAX);
+    let mut bytes = Vec::new();
     let _ = read_archive(input, |entry, _, _| entry.read_to_end(&mut bytes).map(drop));
     String::from_utf8_lossy(&bytes).into_owned()
 }

@@ -108,7 +108,8 @@ impl Helper {
 
     /// Unpacks an archive at the root of a disk's helper, and flushes it.
     pub(super) async fn upload(&self, archive: DiskArchive) -> io::Result<()> {
-        let (engine, name) = (&self.docker.shared.engine, &self.name);
+        let engine = &self.docker.shared.engine;
+        let name = &self.name;
         // The client does not report the error of a body.
         let failure = Arc::new(Mutex::new(None));
         let noted = Arc::clone(&failure);

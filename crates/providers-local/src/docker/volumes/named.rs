@@ -67,7 +67,8 @@ pub(super) async fn create(docker: &Docker, volume: &Volume) -> io::Result<()> {
 
 /// Checks that the engine has a disk, and opens its files if this node can.
 pub(super) async fn locate(docker: &Docker, disk: &DiskId) -> io::Result<Option<Tree>> {
-    let (engine, name) = (&docker.shared.engine, name(disk));
+    let engine = &docker.shared.engine;
+    let name = name(disk);
     match engine
         .call("inspecting a volume", |client| client.inspect_volume(&name))
         .await
@@ -88,7 +89,8 @@ pub(super) async fn locate(docker: &Docker, disk: &DiskId) -> io::Result<Option<
 
 /// Removes a volume with the node's containers that still name it. Succeeds if it is missing.
 pub(super) async fn remove(docker: &Docker, disk: &DiskId) -> io::Result<()> {
-    let (engine, name) = (&docker.shared.engine, name(disk));
+    let engine = &docker.shared.engine;
+    let name = name(disk);
     let until = Instant::now() + engine.call_timeout();
     loop {
         let removed = engine.call("removing a volume", |client| {

@@ -32,7 +32,8 @@ pub(super) async fn take(
     states: &[DiskState],
     cancel: CancellationToken,
 ) -> io::Result<DiskSnapshot> {
-    let (store, mut trees) = (&docker.shared.disks, Vec::new());
+    let store = &docker.shared.disks;
+    let mut trees = Vec::new();
     for state in states {
         trees.extend(named::locate(docker, &state.volume.disk).await?);
     }
@@ -55,7 +56,8 @@ async fn download(
     states: &[DiskState],
     cancel: CancellationToken,
 ) -> io::Result<DiskSnapshot> {
-    let (store, mut archives) = (&docker.shared.disks, Vec::new());
+    let store = &docker.shared.disks;
+    let mut archives = Vec::new();
     for state in states {
         let helper = Helper::of_disk(docker, &state.volume.disk).await?;
         archives.push(helper.download(&format!("/{DISK_DIR}/.")).await?);
@@ -67,11 +69,10 @@ async fn download(
     let saving = async {
         let mut saved = Vec::new();
         for (archive, state) in archives.into_iter().zip(states) {
-            let (archive, own, size_mb) = (
-                until_cancelled(archive, cancel.clone()),
-                store.clone(),
-                u64::from(state.size_mb).max(docker.used_bytes(state).await.div_ceil(1 << 20)),
-            );
+            let archive = until_cancelled(archive, cancel.clone());
+            let own = store.clone();
+            let size_mb =
+                u64::from(state.size_mb).max(docker.used_bytes(state).await.div_ceil(1 << 20));
             saved.push(
                 store
                     .tasks
@@ -98,7 +99,8 @@ async fn while_paused(
     id: &InstanceId,
     saving: impl Future<Output = io::Result<Vec<DiskArchive>>>,
 ) -> io::Result<DiskSnapshot> {
-    let (engine, instances) = (&docker.shared.engine, &docker.shared.instances);
+    let engine = &docker.shared.engine;
+    let instances = &docker.shared.instances;
     let (freezer, end) = instances
         .freezer(id)
         .ok()
@@ -130,7 +132,8 @@ async fn while_paused(
 
 /// Writes an archive to a temporary file, and returns the stream of that file.
 fn save(store: &DiskStore, archive: DiskArchive, size_mb: u64) -> io::Result<DiskArchive> {
-    let (dir, mut input) = (store.scratch_dir()?, ArchiveReader::new(archive));
+    let dir = store.scratch_dir()?;
+    let mut input = ArchiveReader::new(archive);
     let path = dir.path.join("archive");
     let mut file = BufWriter::with_capacity(1 << 20, File::create(&path)?);
     // The engine sends holes as zeros. An archive with more content than the volume's size could not be imported.

@@ -73,7 +73,9 @@ pub(super) fn describe_full(state: &DiskState) -> String {
 
 /// Records the use of disks, and returns those that have grown. One that cannot be measured keeps its figure.
 pub(super) async fn measure(docker: &Docker, states: &[DiskState]) -> Vec<(DiskId, u64)> {
-    let (shared, mut grown, mut report) = (&docker.shared, Vec::new(), None);
+    let shared = &docker.shared;
+    let mut grown = Vec::new();
+    let mut report = None;
     for state in states {
         let disk = &state.volume.disk;
         let bytes = match named::locate(docker, disk).await {

@@ -42,7 +42,9 @@ impl Images {
         }
         let (sender, outcome) = watch::channel(None);
         fetches.insert(key.clone(), outcome.clone());
-        let (images, image, digest) = (self.clone(), image.to_owned(), digest.to_owned());
+        let images = self.clone();
+        let image = image.to_owned();
+        let digest = digest.to_owned();
         let space = space.clone();
         let task = async move {
             let limit = images.0.settings.pull_timeout;

@@ -105,7 +105,8 @@ impl Mounts {
     }
 
     fn resize(&self, lock: &DiskLock, old_mb: u32, new_mb: u32) -> io::Result<()> {
-        let (image, resized) = (lock.dir.join(IMAGE_FILE), lock.dir.join(RESIZED_FILE));
+        let image = lock.dir.join(IMAGE_FILE);
+        let resized = lock.dir.join(RESIZED_FILE);
         let is_in_place = (GROW_IN_PLACE_MB_MIN..new_mb).contains(&old_mb);
         let reused_bytes = if is_in_place {
             image.metadata()?.len()

@@ -31,7 +31,8 @@ pub(super) async fn take(
     if lacks_room(storage, states).await? {
         return Ok(in_place(store, states, archives_of(store, trees)));
     }
-    let (dir, first) = (store.scratch_dir()?, mounts[0].clone());
+    let dir = store.scratch_dir()?;
+    let first = mounts[0].clone();
     let trial = dir.path.join("trial");
     if store
         .tasks
@@ -39,7 +40,8 @@ pub(super) async fn take(
         .await?
         .is_ok()
     {
-        let (locked, own) = (lock_all(store, states).await?, store.clone());
+        let locked = lock_all(store, states).await?;
+        let own = store.clone();
         return store
             .tasks
             .spawn_blocking(move || clone_images(&own, &mounts, locked))

@@ -48,7 +48,8 @@ async fn conform(kind: Kind) {
 }
 
 async fn files_keep_their_attributes(node: &Fixture) {
-    let (data, new) = (node.create("/data").await, node.create("/srv/new").await);
+    let data = node.create("/data").await;
+    let new = node.create("/srv/new").await;
     let found = node
         .run(
             &[&data, &new],
@@ -102,7 +103,8 @@ async fn files_keep_their_attributes(node: &Fixture) {
 }
 
 async fn bad_archives_leave_no_disk(node: &Fixture) {
-    let (dir, volume) = (tempfile::tempdir().unwrap(), node.mount("/data").volume);
+    let dir = tempfile::tempdir().unwrap();
+    let volume = node.mount("/data").volume;
     on_machine(
         dir.path(),
         "mkdir outside; echo x >file; ln -s $PWD/outside link; truncate -s 17M large",
@@ -135,7 +137,8 @@ async fn bad_archives_leave_no_disk(node: &Fixture) {
 }
 
 async fn one_writer_is_copied_at_one_instant(node: &Fixture) {
-    let (first, second) = (node.create("/a").await, node.create("/b").await);
+    let first = node.create("/a").await;
+    let second = node.create("/b").await;
     let both = [&first, &second];
     // The files keep their sizes and inodes.
     let script = "i=10000000; while :; do i=$((i+1)); echo $i 1<>/a/n; echo $i 1<>/b/n; done";

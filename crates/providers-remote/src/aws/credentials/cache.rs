@@ -113,7 +113,8 @@ impl Cache {
         if !starts {
             return;
         }
-        let (source, state) = (Arc::clone(&self.source), self.state.clone());
+        let source = Arc::clone(&self.source);
+        let state = self.state.clone();
         self.tasks.spawn(async move {
             let load = AssertUnwindSafe(source.load()).catch_unwind();
             let outcome = match tokio::time::timeout(LOAD_TIMEOUT, load).await {

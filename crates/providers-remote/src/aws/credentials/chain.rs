@@ -128,7 +128,8 @@ fn profile_files(named: Option<String>) -> ProfileFiles {
 async fn may_have_configured_role(name: &str) -> bool {
     let files = profile_files(Some(String::new()));
     // The real file system and environment, whose types are in another internal crate.
-    let (fs, env) = (Default::default(), Default::default());
+    let fs = Default::default();
+    let env = Default::default();
     let Ok(profiles) = aws_config::profile::load(&fs, &env, &files, None).await else {
         return true;
     };

@@ -36,7 +36,9 @@ fn expand_home(path: &Path, home: Option<PathBuf>) -> PathBuf {
 
 /// The key of a profile, if it has both parts and no role. Unlike `aws-config`, this accepts any name of a profile.
 pub(super) fn find(text: &str, profile: &str) -> Option<Credentials> {
-    let (mut id, mut secret, mut token) = (None, None, None);
+    let mut id = None;
+    let mut secret = None;
+    let mut token = None;
     let mut is_in_profile = false;
     for line in text.lines().map(str::trim) {
         if line.starts_with(['#', ';']) {
@@ -91,7 +93,8 @@ role_arn = arn:aws:iam::123456789012:role/r
         let check = |profile: &str, expected: Option<(&str, &str, Option<&str>)>| {
             let found = find(FILE, profile);
             let found = found.as_ref().map(|found| {
-                let (id, secret) = (found.access_key_id(), found.secret_access_key());
+                let id = found.access_key_id();
+                let secret = found.secret_access_key();
                 (id, secret, found.session_token())
             });
             assert_eq!(found, expected, "{profile}");

@@ -39,7 +39,8 @@ pub(super) fn adapt(client: Arc<Client>) -> SharedHttpClient {
 
 impl HttpConnector for Connector {
     fn call(&self, request: HttpRequest) -> HttpConnectorFuture {
-        let (client, timeout) = (Arc::clone(&self.client), self.timeout);
+        let client = Arc::clone(&self.client);
+        let timeout = self.timeout;
         HttpConnectorFuture::new(async move {
             match tokio::time::timeout(timeout, exchange(&client, request)).await {
                 Ok(outcome) => outcome.map_err(ConnectorError::io),

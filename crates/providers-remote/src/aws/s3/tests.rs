@@ -78,7 +78,8 @@ async fn get_checks_space_and_size_and_retries_only_transient_errors() {
         answer("200 OK", "", "longer"),
     ])
     .await;
-    let (s3, space) = (s3(format!("http://{address}")), Space::default_space());
+    let s3 = s3(format!("http://{address}"));
+    let space = Space::default_space();
     let get = |named_by| s3.get(named_by, "bucket", "key", Some("7"), 4);
     assert!(matches!(
         get(Some(&space)).await,

@@ -28,9 +28,11 @@ impl S3 {
         bucket: &str,
         prefix: &str,
     ) -> Result<Vec<(String, Option<u64>)>, RequestError> {
-        let (bucket_path, encoded) = (bucket_path(bucket)?, percent_encode(prefix));
+        let bucket_path = bucket_path(bucket)?;
+        let encoded = percent_encode(prefix);
         let first = format!("{bucket_path}?list-type=2&delimiter=%2F&prefix={encoded}");
-        let (mut path, mut names) = (first.clone(), Vec::new());
+        let mut path = first.clone();
+        let mut names = Vec::new();
         for _ in 0..PAGES_MAX {
             let page = self.send("GET", &path, Bytes::new(), PAGE_BYTES_MAX);
             let page = String::from_utf8_lossy(&page.await?).into_owned();
@@ -102,7 +104,8 @@ impl S3 {
     /// Returns the path and query of the upload.
     async fn begin_upload(&self, path: &str) -> Result<String, RequestError> {
         // The library omits the length of an empty body.
-        let (start, headers) = (format!("{path}?uploads="), [("content-length", "0")]);
+        let start = format!("{path}?uploads=");
+        let headers = [("content-length", "0")];
         let response = self.exchange("POST", &start, &headers, Bytes::new(), RECEIPT_BYTES_MAX);
         let body = response.await?.body;
         let id = text(&String::from_utf8_lossy(&body), "UploadId");
@@ -111,7 +114,8 @@ impl S3 {
     }
 
     async fn upload_parts(&self, upload: &str, first: Bytes, mut parts: Parts) -> io::Result<()> {
-        let (mut part, mut receipts) = (first, Vec::<String>::new());
+        let mut part = first;
+        let mut receipts = Vec::<String>::new();
         while !part.is_empty() {
             let number = receipts.len() + 1;
             let path = format!("{upload}&partNumber={number}");
@@ -183,7 +187,8 @@ fn listed_names(page: &str, prefix: &str) -> Vec<(String, Option<u64>)> {
 
 /// The contents of all elements with a name.
 fn elements<'a>(xml: &'a str, tag: &str) -> Vec<&'a str> {
-    let (open, close) = (format!("<{tag}>"), format!("</{tag}>"));
+    let open = format!("<{tag}>");
+    let close = format!("</{tag}>");
     let rests = xml.split(open.as_str()).skip(1);
     let contents = rests.filter_map(|rest| Some(rest.split_once(close.as_str())?.0));
     contents.collect()
@@ -252,7 +257,8 @@ mod tests {
 
     #[tokio::test]
     async fn upload_in_parts_is_completed_or_aborted() {
-        let (complete, abort) = ("POST /bucket/k?uploadId=7", "DELETE /bucket/k?uploadId=7");
+        let complete = "POST /bucket/k?uploadId=7";
+        let abort = "DELETE /bucket/k?uploadId=7";
         let refusal = "<Error><Code>InternalError</Code></Error>";
         for (is_broken, result, last) in [
             (false, "<CompleteMultipartUploadResult/>", complete),

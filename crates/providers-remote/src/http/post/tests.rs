@@ -62,7 +62,8 @@ async fn only_2xx_is_a_success_and_failures_have_the_status() {
     let failure = post_to(&[&redirect]).await.unwrap_err();
     assert_eq!(failure.answered.unwrap().status, 307, "it is not followed");
     let (address, mut requests) = server(vec![String::new()]).await;
-    let (patient, url) = (poster(None), format!("http://{address}/hook"));
+    let patient = poster(None);
+    let url = format!("http://{address}/hook");
     let (silent, ()) = tokio::join!(post(&patient, &url), async {
         requests.recv().await.unwrap();
         // No answer comes, so the clock can jump to the timeout.

@@ -34,7 +34,8 @@ async fn call(
         stream.write_all(start.as_bytes()).await.unwrap();
         stream
     };
-    let (invocation, record) = (streaming(), function.clone());
+    let invocation = streaming();
+    let record = function.clone();
     let (outcome, stream) = tokio::join!(webhook.invoke(&record, &invocation), serving);
     (function, outcome, stream)
 }

@@ -57,8 +57,10 @@ async fn headers_of_the_record_replace_the_clients_and_stay_with_their_origin() 
         answer("307 Again", &format!("location: http://{other}/\r\n"), ""),
     ])
     .await;
-    let (function, invocation) = (with_record_headers(address), with_header("x-key", "forged"));
-    let (webhook, secrets) = (webhook(), token("hidden\n"));
+    let function = with_record_headers(address);
+    let invocation = with_header("x-key", "forged");
+    let webhook = webhook();
+    let secrets = token("hidden\n");
     let call = webhook.invoke_with_secrets(&secrets, None, &function, &invocation);
     call.await.unwrap();
     for _ in 0..2 {
@@ -77,8 +79,10 @@ async fn headers_of_the_record_replace_the_clients_and_stay_with_their_origin() 
 #[tokio::test]
 async fn secret_that_is_no_value_of_a_header_is_neither_sent_nor_shown() {
     let (address, mut requests) = server(vec![answer("200 OK", "", "")]).await;
-    let (function, invocation) = (with_record_headers(address), invocation());
-    let (webhook, secrets) = (webhook(), token("hidden\r\nx-more: 1"));
+    let function = with_record_headers(address);
+    let invocation = invocation();
+    let webhook = webhook();
+    let secrets = token("hidden\r\nx-more: 1");
     let call = webhook.invoke_with_secrets(&secrets, None, &function, &invocation);
     let why = call.await.unwrap_err().to_string();
     assert!(why.contains("x-key") && !why.contains("hidden"), "{why}");

@@ -90,7 +90,8 @@ impl Calls {
             self.calls.remove(index);
             return;
         }
-        let (call, now) = (&mut self.calls[index], Instant::now());
+        let call = &mut self.calls[index];
+        let now = Instant::now();
         call.abandoned_until = Some(if now < call.deadline {
             call.deadline + ABANDONED_FOR
         } else {
@@ -105,7 +106,8 @@ impl Calls {
         if self.abandoned_count == 0 {
             return;
         }
-        let (count, now) = (&mut self.abandoned_count, Instant::now());
+        let count = &mut self.abandoned_count;
+        let now = Instant::now();
         self.calls.retain(|call| {
             let is_due = |until| now >= until || *count > ABANDONED_MAX;
             let is_forgotten = call.abandoned_until.is_some_and(is_due);

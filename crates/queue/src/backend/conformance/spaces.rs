@@ -74,7 +74,9 @@ pub(super) async fn dead_letters_are_listed_by_space(queue: &dyn Queue) {
 
 /// Lists the dead letters of a space in pages of two.
 async fn letters_of(queue: &dyn Queue, space: &str) -> Vec<DeliveryId> {
-    let (space, mut ids, mut after) = (space.parse::<Space>().unwrap(), Vec::new(), 0);
+    let space = space.parse::<Space>().unwrap();
+    let mut ids = Vec::new();
+    let mut after = 0;
     loop {
         let page = queue.list_dlq_of(&space, after, 2).await.unwrap();
         ids.extend(page.iter().map(|letter| letter.delivery.id));

@@ -25,7 +25,8 @@ pub fn export(path: &Path, options: Options) -> Result<Export, Error> {
         ))
     };
     let mut export = Export::default();
-    let (mut waiting, mut letters) = (Vec::new(), Vec::new());
+    let mut waiting = Vec::new();
+    let mut letters = Vec::new();
     {
         let index = queue.shared.index.lock();
         for (id, entry) in &index.lease_table.entries {

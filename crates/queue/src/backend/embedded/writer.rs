@@ -381,7 +381,8 @@ impl Writer {
         self.has_synced = true;
         let now = self.shared.clock.now();
         let mut replies = Vec::new();
-        let (mut notes, mut accepted) = (0, 0);
+        let mut notes = 0;
+        let mut accepted = 0;
         let mut index = self.shared.index.lock();
         // Before `arriving_bytes` shrinks, so that the limit on disk space always counts these bytes.
         self.update_bytes_meter();

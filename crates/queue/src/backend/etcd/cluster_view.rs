@@ -113,7 +113,8 @@ impl Shared {
                 _ = tick.tick() => {}
                 () = self.refresh.notified() => {}
             }
-            let (asked_at, written_at) = (Instant::now(), self.state.lock().cluster.written_at);
+            let asked_at = Instant::now();
+            let written_at = self.state.lock().cluster.written_at;
             let view = match self.view().await {
                 Ok(view) => view,
                 Err(error) => {

@@ -86,7 +86,8 @@ impl Shared {
         let Some(stored) = self.find_in_dlq(id).await? else {
             return Ok(false);
         };
-        let (now, mut ops) = (self.clock.now(), self.ends_of(&stored));
+        let now = self.clock.now();
+        let mut ops = self.ends_of(&stored);
         let deliveries = vec![stored.letter.delivery];
         let put = Record::Put(Put::accepted(&deliveries, now)).write();
         let written = {

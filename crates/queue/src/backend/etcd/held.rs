@@ -440,7 +440,8 @@ impl HeldDeliveries {
             due: entry.due,
             is_ended: false,
         };
-        let (batch, place) = (entry.kept.batch, entry.kept.place);
+        let batch = entry.kept.batch;
+        let place = entry.kept.place;
         self.note(batch, place, Change::Progress { progress, awaited });
     }
 

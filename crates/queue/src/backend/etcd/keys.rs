@@ -199,7 +199,8 @@ mod tests {
 
     #[test]
     fn keys_are_parsed_back() {
-        let (keys, session) = (keys(), SessionId(0xab));
+        let keys = keys();
+        let session = SessionId(0xab);
         let of = |key: String| key.into_bytes();
         assert_eq!(
             keys.session(session),
@@ -227,7 +228,8 @@ mod tests {
 
     #[test]
     fn batch_range_has_only_its_own_keys() {
-        let (keys, session) = (keys(), SessionId(1));
+        let keys = keys();
+        let session = SessionId(1);
         let Range { from, end } = keys.batch_range(session, 7);
         let is_in = |key: String| from.as_str() <= key.as_str() && key.into_bytes() < end;
         assert!(is_in(keys.batch(session, 7)) && is_in(keys.progress(session, 7, u32::MAX)));

@@ -288,7 +288,8 @@ impl Shared {
 impl State {
     /// The session, if etcd certainly still has it.
     pub(super) fn current(&self) -> Option<SessionId> {
-        let (current, now) = (self.session?, Instant::now());
+        let current = self.session?;
+        let now = Instant::now();
         let is_sure = now < current.until && !current.is_doubtful && !current.was_suspended(now);
         is_sure.then_some(current.id)
     }
@@ -402,7 +403,8 @@ impl State {
 
     /// Whether a delivery repeats one that this node holds, or has accepted without a confirmation.
     pub(super) fn is_repeated(&self, delivery: &Delivery) -> bool {
-        let (id, size) = (delivery.id, delivery.event.len());
+        let id = delivery.id;
+        let size = delivery.event.len();
         self.held.lease_table.entries.contains_key(&id) || self.unconfirmed.contains(&(id, size))
     }
 

@@ -157,7 +157,8 @@ impl Session {
         changes: &Changes,
     ) -> Result<CommitOutcome, CommitError> {
         let request = self.request(keys, status, changes);
-        let (mut may_have_happened, was_in_doubt) = (false, self.is_in_doubt);
+        let mut may_have_happened = false;
+        let was_in_doubt = self.is_in_doubt;
         let mut attempts = members.attempts();
         while let Some(attempt) = attempts.next().await {
             let call = send(Arc::clone(&attempt.member), request.clone());

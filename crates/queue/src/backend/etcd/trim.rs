@@ -51,7 +51,8 @@ impl Shared {
         all: &[DeadKey],
         spaces: &mut DeadSpaces,
     ) -> Result<Vec<DeadKey>, Error> {
-        let (len_max, bytes_max) = (self.options.dead_len_max, self.options.dead_bytes_max);
+        let len_max = self.options.dead_len_max;
+        let bytes_max = self.options.dead_bytes_max;
         if all.len() <= len_max && all.iter().map(|dead| dead.bytes).sum::<u64>() <= bytes_max {
             return Ok(Vec::new());
         }
@@ -71,7 +72,8 @@ impl Shared {
 
     /// Reads the spaces of a page of letters.
     async fn read_spaces(&self, first: DeadKey, spaces: &mut DeadSpaces) -> Result<(), Error> {
-        let (from, end) = (self.keys.dead(first).into_bytes(), self.keys.all_dead().end);
+        let from = self.keys.dead(first).into_bytes();
+        let end = self.keys.all_dead().end;
         let time = self.members.operation_timeout();
         let listed = self.members.list(&from, &end, PAGE_LEN, time).await;
         for record in &listed.map_err(of_etcd)?.records {

@@ -82,10 +82,8 @@ impl Shared {
     ) -> Result<Option<Arc<Batch>>, Error> {
         self.api.connected(deadline).await.map_err(unavailable)?;
         // The header has the ids of the deliveries.
-        let (bytes, max) = (
-            body.len() + NAME_BYTES * deliveries.len(),
-            self.record_bytes_max(),
-        );
+        let bytes = body.len() + NAME_BYTES * deliveries.len();
+        let max = self.record_bytes_max();
         if bytes > max {
             return Err(Error::TooLarge { bytes, max });
         }

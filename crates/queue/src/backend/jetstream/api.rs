@@ -326,7 +326,9 @@ impl Api {
         let mut pending = 0;
         loop {
             if pending == 0 {
-                let (next, inbox, more) = (next.clone(), inbox.clone(), more.clone());
+                let next = next.clone();
+                let inbox = inbox.clone();
+                let more = more.clone();
                 let published = self.client.publish_with_reply(next, inbox, more.into());
                 published
                     .await

@@ -15,7 +15,8 @@ impl Shared {
         };
         let mut stored = HashSet::with_capacity(batches.len());
         let visit = |head: Head| stored.extend(self.names.batch_key(&head.subject));
-        let (stream, subjects) = (&self.names.held, self.names.batches());
+        let stream = &self.names.held;
+        let subjects = self.names.batches();
         let result = self.api.heads(stream, &subjects, visit).await;
         result.map_err(unavailable)?;
         let mut missing = 0;

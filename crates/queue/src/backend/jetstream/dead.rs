@@ -45,7 +45,8 @@ impl Shared {
         };
         let body = self.encode_dlq_entry(&delivery, attempts, death);
         let deadline = self.api.deadline();
-        let (shared, id) = (Arc::clone(self), lease.id);
+        let shared = Arc::clone(self);
+        let id = lease.id;
         let writing = self
             .tasks
             .spawn(async move { shared.finish_dlq_entry(id, &batch, body).await });
@@ -108,7 +109,8 @@ impl Shared {
         subject: &str,
         body: Bytes,
     ) -> Result<Option<WrittenDlqEntry>, Failed> {
-        let (headers, deadline) = (self.owner_headers(), self.api.deadline());
+        let headers = self.owner_headers();
+        let deadline = self.api.deadline();
         let put = self.api.put(subject, Some(0), headers, body, deadline);
         if let Fenced::Done(sequence) = put.await? {
             return Ok(Some(WrittenDlqEntry::Own(sequence)));
@@ -163,7 +165,8 @@ impl Shared {
     /// The dead letters after this position.
     pub(super) async fn list_dlq(&self, after: u64, max: usize) -> Result<Vec<DlqEntry>, Error> {
         let mut letters = Vec::new();
-        let (stream, subjects) = (&self.names.dead, self.names.dlq_subjects());
+        let stream = &self.names.dead;
+        let subjects = self.names.dlq_subjects();
         let mut from = after.saturating_add(1);
         while letters.len() < max {
             let next = self.api.next(stream, &subjects, from);

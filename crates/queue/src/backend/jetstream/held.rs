@@ -308,7 +308,8 @@ impl HeldDeliveries {
 
     /// Removes all deliveries of a record. Returns their number, and how many of them were leased or becoming dead letters.
     pub(super) fn forget(&mut self, batch: &Arc<Batch>) -> (usize, usize) {
-        let (mut removed, mut running) = (0, 0);
+        let mut removed = 0;
+        let mut running = 0;
         for id in &batch.ids {
             let is_in_batch = |entry: &Entry<BatchEntry>| Arc::ptr_eq(&entry.kept.batch, batch);
             let entry = self.lease_table.entries.get(id);
@@ -393,7 +394,8 @@ impl HeldDeliveries {
 
     /// Whether there is room for deliveries of other nodes.
     pub(super) fn has_room(&self) -> bool {
-        let (stats, limits) = (self.lease_table.stats(), &self.lease_table.limits);
+        let stats = self.lease_table.stats();
+        let limits = &self.lease_table.limits;
         stats.waiting < limits.len_max && stats.waiting_bytes < limits.bytes_max
     }
 
@@ -475,7 +477,8 @@ mod tests {
             id: DeliveryId::random(),
             is_one,
         };
-        let (one, many) = (key(true), key(false));
+        let one = key(true);
+        let many = key(false);
         ended.note(one, 7);
         let check = |ended: &Ended, key, sequence, covers| {
             assert_eq!(ended.covers(key, sequence), covers, "{sequence}");

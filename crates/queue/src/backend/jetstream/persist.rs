@@ -152,7 +152,8 @@ impl Shared {
         sequence: u64,
         may_be_ended: bool,
     ) -> Step {
-        let (stream, subject) = (&self.names.held, self.names.batch(batch.key));
+        let stream = &self.names.held;
+        let subject = self.names.batch(batch.key);
         match self.api.last_since(stream, &subject, sequence).await {
             Ok(Some(stored)) if stored.owner == self.session => {
                 // An unanswered attempt of this node has written it.

@@ -201,7 +201,8 @@ impl Shared {
         }
         let began = Instant::now();
         let stream = self.api.stream(&self.names.held).await?.unwrap_or_default();
-        let (used, limits) = (Size::used(&stream), self.stream_limits());
+        let used = Size::used(&stream);
+        let limits = self.stream_limits();
         let bytes_left = (limits.bytes - limits.bytes.div_ceil(8)).checked_sub(used.bytes);
         let has_room = used.len <= limits.len - limits.len.div_ceil(8) && bytes_left.is_some();
         let bytes_left = i64::try_from(bytes_left.unwrap_or_default()).unwrap_or(i64::MAX);
@@ -240,11 +241,9 @@ impl Shared {
 
     /// Raises the limits to a reserve above what is used. They stay within twice the settings, plus the reserve.
     async fn raise_limits(&self, stream: &Value, record_bytes: u64) -> Result<(), Failed> {
-        let (used, allowed, limits) = (
-            Size::used(stream),
-            Size::allowed(stream),
-            self.stream_limits(),
-        );
+        let used = Size::used(stream);
+        let allowed = Size::allowed(stream);
+        let limits = self.stream_limits();
         let raised = |allowed: u64, used: u64, limit: u64, reserve: u64| {
             allowed.max(used.min(limit.saturating_mul(2)) + reserve)
         };

@@ -71,7 +71,8 @@ async fn set_up(shared: &Shared) -> Result<(), OpenError> {
 
 async fn try_set_up(shared: &Shared) -> Result<(), OpenError> {
     shared.api.connected(shared.api.deadline()).await?;
-    let (version, replicas) = (shared.api.version(), shared.options.settings.replicas);
+    let version = shared.api.version();
+    let replicas = shared.options.settings.replicas;
     if replicas > 1 && !streams::keeps_replicas(&version) {
         return Err(OpenError::Version { version, replicas });
     }
@@ -98,7 +99,8 @@ async fn try_set_up(shared: &Shared) -> Result<(), OpenError> {
 /// Logs which failures can still lose accepted deliveries.
 fn log_durability(shared: &Shared) {
     let version = shared.api.version();
-    let (servers, replicas) = (shared.api.servers(), shared.options.settings.replicas);
+    let servers = shared.api.servers();
+    let replicas = shared.options.settings.replicas;
     match replicas {
         1 => tracing::warn!(
             version,
@@ -224,7 +226,8 @@ async fn run_sweeps(shared: Arc<Shared>, mut is_set_up: bool) {
     pace.reset();
     let mut soon = interval(shared.sessions.heartbeat_interval());
     soon.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let (mut is_due, mut is_age_due) = (true, true);
+    let mut is_due = true;
+    let mut is_age_due = true;
     let mut listened_from = None;
     let mut last_error = None;
     loop {

@@ -70,10 +70,12 @@ impl Shared {
         after: u64,
         max: usize,
     ) -> Result<Vec<DlqEntry>, Error> {
-        let (stream, subjects) = (&self.names.dead, self.names.dlq_subjects());
+        let stream = &self.names.dead;
+        let subjects = self.names.dlq_subjects();
         let info = self.api.stream(stream).await.map_err(unavailable)?;
         let len_max = self.options.dead_len_max.saturating_mul(2);
-        let (info, now) = (info.unwrap_or_default(), Instant::now());
+        let info = info.unwrap_or_default();
+        let now = Instant::now();
         self.known_spaces.lock().follow(&info, len_max, now);
         let mut letters = Vec::new();
         let mut from = after.saturating_add(1);
@@ -103,7 +105,8 @@ mod tests {
     fn known_letters_of_other_spaces_are_skipped_until_the_stream_changes() {
         let [one, two, empty] = ["one", "two", "empty"].map(|name| name.parse::<Space>().unwrap());
         let stream = |created: &str| json!({"created": created, "state": {"last_seq": 9}});
-        let (mut known, now) = (KnownSpaces::default(), Instant::now());
+        let mut known = KnownSpaces::default();
+        let now = Instant::now();
         known.follow(&stream("a"), 10, now);
         known.note(1, 3, Some(&one));
         known.note(4, 4, Some(&two));

@@ -82,7 +82,8 @@ impl Shared {
                 false => is_all = false,
             }
         };
-        let (stream, subjects) = (&self.names.held, self.names.batches());
+        let stream = &self.names.held;
+        let subjects = self.names.batches();
         self.api.heads(stream, &subjects, visit).await?;
         if let Some(mark) = mark {
             self.api.delete(stream, mark).await?;
@@ -101,7 +102,8 @@ impl Shared {
         if self.options.settings.replicas == 1 {
             return Ok(None);
         }
-        let (subject, deadline) = (self.names.mark(&self.options.node), self.api.deadline());
+        let subject = self.names.mark(&self.options.node);
+        let deadline = self.api.deadline();
         let put = self
             .api
             .put(&subject, None, self.owner_headers(), Bytes::new(), deadline);
@@ -135,7 +137,8 @@ impl Shared {
             if sequences.get(&key) == Some(&sequence) {
                 continue;
             }
-            let (stream, subject) = (&self.names.held, self.names.batch(key));
+            let stream = &self.names.held;
+            let subject = self.names.batch(key);
             match self.api.last_since(stream, &subject, sequence).await {
                 Ok(Some(stored)) if stored.owner == self.session => {
                     kept.place = Place::At(stored.sequence);
@@ -162,7 +165,8 @@ impl Shared {
         let mut is_all = !self.keep_own_share(&mut claims);
         let dead = self.dead_subjects(claims.len()).await?;
         let claimed = stream::iter(0..claims.len()).map(|index| {
-            let (claim, dead) = (&claims[index], dead.as_ref());
+            let claim = &claims[index];
+            let dead = dead.as_ref();
             async move {
                 let has_room = self.held.lock().has_room();
                 match has_room {
@@ -326,7 +330,8 @@ impl Shared {
     async fn reclaim_dlq_entry(&self, id: DeliveryId) -> Result<bool, Failed> {
         let subject = self.names.dlq_subject(id);
         while let Some(letter) = self.api.last(&self.names.dead, &subject).await? {
-            let (expected, deadline) = (Some(letter.sequence), self.api.deadline());
+            let expected = Some(letter.sequence);
+            let deadline = self.api.deadline();
             let put = self.api.put(
                 &subject,
                 expected,

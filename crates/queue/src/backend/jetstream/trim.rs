@@ -108,7 +108,8 @@ impl Shared {
 
     /// Reads the new letters, and forgets those that are gone.
     async fn update_index(&self, index: &mut DlqIndex, usage: DlqUsage) -> Result<(), Failed> {
-        let (stream, subjects) = (&self.names.dead, self.names.dlq_subjects());
+        let stream = &self.names.dead;
+        let subjects = self.names.dlq_subjects();
         if usage.last_sequence.saturating_sub(index.read_until) > AT_ONCE as u64 {
             self.read_concurrently(index, usage).await?;
         }
@@ -137,7 +138,8 @@ impl Shared {
 
     /// Reads many new letters, without a round trip for each. Stops at one that is gone, since the server may only be behind.
     async fn read_concurrently(&self, index: &mut DlqIndex, usage: DlqUsage) -> Result<(), Failed> {
-        let (stream, subjects) = (&self.names.dead, self.names.dlq_subjects());
+        let stream = &self.names.dead;
+        let subjects = self.names.dlq_subjects();
         let new = index.read_until + 1..=usage.last_sequence;
         let mut sequences = Vec::new();
         let visit = |head: Head| sequences.push(head.sequence);
@@ -155,7 +157,8 @@ impl Shared {
     async fn drop_excess(&self, index: &mut DlqIndex, dropped: &mut u32) -> Result<(), Failed> {
         let letters = index.letters.iter();
         let letters = letters.map(|(sequence, (space, bytes))| (space, *sequence, *bytes));
-        let (len_max, bytes_max) = (self.options.dead_len_max, self.options.dead_bytes_max);
+        let len_max = self.options.dead_len_max;
+        let bytes_max = self.options.dead_bytes_max;
         let excess = retention::excess(letters, len_max, bytes_max);
         for sequence in excess {
             *dropped += self.drop_letter(sequence).await?;
@@ -165,7 +168,8 @@ impl Shared {
     }
 
     async fn drop_old(&self, dropped: &mut u32) -> Result<(), Failed> {
-        let (stream, subjects) = (&self.names.dead, self.names.dlq_subjects());
+        let stream = &self.names.dead;
+        let subjects = self.names.dlq_subjects();
         let mut from = 1;
         while let Some(oldest) = self.api.next(stream, &subjects, from).await?
             && self.is_too_old(&oldest)

@@ -23,10 +23,8 @@ fn inherit(table: &mut LeaseTable<()>, delivery: &Delivery, due: u64, now: u64) 
 #[test]
 fn paused_delivery_that_leaves_and_returns_is_leased_once() {
     for returns_at in [5, 10] {
-        let (mut table, delivery) = (
-            LeaseTable::new(limits(), 0, 0),
-            deliveries("f", 1).remove(0),
-        );
+        let mut table = LeaseTable::new(limits(), 0, 0);
+        let delivery = deliveries("f", 1).remove(0);
         inherit(&mut table, &delivery, 10, 0);
         assert!(table.withdraw(delivery.id) && table.remove(delivery.id).is_some());
         inherit(&mut table, &delivery, 10, returns_at);

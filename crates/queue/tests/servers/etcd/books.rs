@@ -78,7 +78,8 @@ async fn moved_delivery_is_counted_on_both_nodes() {
     let settled = first.settle(&leased[0].lease, Outcome::Delivered).await;
     assert!(settled.is_err());
     until("all are held by one of them", async || {
-        let (one, other) = (first.audit().await, second.audit().await);
+        let one = first.audit().await;
+        let other = second.audit().await;
         [one, other]
             .into_iter()
             .flatten()
@@ -87,7 +88,8 @@ async fn moved_delivery_is_counted_on_both_nodes() {
             == 4
     })
     .await;
-    let (one, other) = (audit(&first).await, audit(&second).await);
+    let one = audit(&first).await;
+    let other = audit(&second).await;
     assert_eq!(
         (one.drift(), other.drift()),
         (0, 0),

@@ -9,7 +9,8 @@ use super::*;
 pub(super) async fn fill_dlq(queue: &EtcdQueue, count: u32) -> BTreeSet<DeliveryId> {
     let ids = enqueue(queue, count).await;
     for leased in lease_all(queue, &ids).await {
-        let (code, component) = (ErrorCode::FunctionFailed, Component::Function);
+        let code = ErrorCode::FunctionFailed;
+        let component = Component::Function;
         let reason = Failure::new(code, component, Effect::Finished, "status 404");
         let answer = Bytes::from_static(b"no such order");
         let outcome = Outcome::DeadLetter { reason, answer };
@@ -28,7 +29,8 @@ pub(super) async fn listed(queue: &EtcdQueue) -> BTreeSet<DeliveryId> {
 async fn all_nodes_list_the_same_dead_letters() {
     let etcd = Etcd::temporary().await;
     let cluster = Cluster::on(&etcd);
-    let (one, other) = (cluster.node("n1").await, cluster.node("n2").await);
+    let one = cluster.node("n1").await;
+    let other = cluster.node("n2").await;
     let mut ids = fill_dlq(&one, 40).await;
     ids.extend(fill_dlq(&other, 40).await);
     // Settling does not wait until the letter is written, but listing waits for the letters of the same node.
@@ -87,7 +89,8 @@ async fn dead_letters_at_one_position_are_all_listed() {
         (5, &[5, 1]),
         (6, &[6]),
     ] {
-        let (mut after, mut seen) = (0, Vec::new());
+        let mut after = 0;
+        let mut seen = Vec::new();
         for len in pages {
             let page = queue.list_dlq(after, max).await.unwrap();
             assert_eq!(page.len(), *len, "of {pages:?}");
@@ -135,7 +138,8 @@ async fn purge_whose_answer_is_lost_may_have_happened() {
 async fn dead_letter_is_redriven_once() {
     let etcd = Etcd::temporary().await;
     let cluster = Cluster::on(&etcd);
-    let (one, other) = (cluster.node("n1").await, cluster.node("n2").await);
+    let one = cluster.node("n1").await;
+    let other = cluster.node("n2").await;
     for id in fill_dlq(&one, 10).await {
         let (first, second) = tokio::join!(one.redrive(id), other.redrive(id));
         assert!(first.unwrap() ^ second.unwrap());

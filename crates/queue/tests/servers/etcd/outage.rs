@@ -129,7 +129,8 @@ async fn unconfirmed_event_that_is_repeated_after_its_end_is_not_delivered_again
     let etcd = Etcd::temporary().await;
     let mut cluster = Cluster::on(&etcd);
     cluster.settings.operation_timeout = Duration::from_secs(2);
-    let (queue, batch) = (cluster.node("n1").await, one());
+    let queue = cluster.node("n1").await;
+    let batch = one();
     enqueue(&queue, 1).await;
     queue.lease(MANY).await.unwrap();
     etcd.stop();

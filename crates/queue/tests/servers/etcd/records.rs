@@ -26,7 +26,8 @@ async fn delivery_and_record_are_written_both_or_neither() {
     // Concurrent calls share transactions.
     let keys = [Some("a"), None, Some("a"), None, Some("taken"), None];
     let calls = keys.iter().enumerate().map(async |(number, key)| {
-        let (deliveries, record) = (conformance::deliveries("f", 1), format!("records/{number}"));
+        let deliveries = conformance::deliveries("f", 1);
+        let record = format!("records/{number}");
         let id = deliveries[0].id;
         let written = queue.enqueue_with(deliveries, transaction(&record, *key));
         let revision = written.await.unwrap();

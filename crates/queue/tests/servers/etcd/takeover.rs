@@ -88,7 +88,8 @@ async fn due_deliveries_of_a_dead_earlier_version_use_an_attempt() {
 async fn duplicate_enqueue_is_taken_over_once() {
     let etcd = Etcd::temporary().await;
     let cluster = Cluster::on(&etcd);
-    let (dies, lives) = (cluster.node("n1").await, cluster.node("n2").await);
+    let dies = cluster.node("n1").await;
+    let lives = cluster.node("n2").await;
     let both = conformance::deliveries("f", 5);
     dies.enqueue(both.clone()).await.unwrap();
     enqueue(&dies, 1).await;
@@ -116,7 +117,8 @@ async fn work_of_a_dead_node_is_taken_over() {
     let etcd = Etcd::temporary().await;
     let cluster = Cluster::on(&etcd);
     let dies = cluster.node("n1").await;
-    let (second, third) = (cluster.node("n2").await, cluster.node("n3").await);
+    let second = cluster.node("n2").await;
+    let third = cluster.node("n3").await;
     let ids = enqueue(&dies, 300).await;
     drop(dies);
     cluster.deaths.dead("n1");
@@ -221,7 +223,8 @@ async fn a_node_that_ends_in_order_leaves_what_waits() {
     let stays = cluster.node("n2").await;
     let mut ids = enqueue(&leaves, 10).await;
     let mut leased = leaves.lease(MANY).await.unwrap();
-    let (cut, tried) = (leased.pop().unwrap(), leased.pop().unwrap());
+    let cut = leased.pop().unwrap();
+    let tried = leased.pop().unwrap();
     leaves.start(&cut.lease, false).await.unwrap();
     let again = Outcome::Retry {
         after: Duration::ZERO,
@@ -263,7 +266,8 @@ async fn a_node_that_ends_in_order_leaves_what_waits() {
 async fn a_node_without_permits_leaves_what_waits_to_others() {
     let etcd = Etcd::temporary().await;
     let cluster = Cluster::on(&etcd);
-    let (busy, idle) = (cluster.node("n1").await, cluster.node("n2").await);
+    let busy = cluster.node("n1").await;
+    let idle = cluster.node("n2").await;
     let ids = enqueue(&busy, 300).await;
     let mut running = Vec::new();
     let took_all = busy.lease(Permits { free: 1, total: 1 }).await.unwrap();
@@ -355,15 +359,14 @@ async fn ended_deliveries_of_a_batch_are_not_repeated() {
 async fn a_delivery_is_cancelled_through_any_node() {
     let etcd = Etcd::temporary().await;
     let cluster = Cluster::on(&etcd);
-    let (holder, other, third) = (
-        cluster.node("n1").await,
-        cluster.node("n2").await,
-        cluster.node("n3").await,
-    );
+    let holder = cluster.node("n1").await;
+    let other = cluster.node("n2").await;
+    let third = cluster.node("n3").await;
     let event = conformance::deliveries("f", 3);
     holder.enqueue(event.clone()).await.unwrap();
     let leased = holder.lease(Permits { free: 4, total: 4 }).await.unwrap();
-    let (running, waiting) = (leased[0].lease, event[1].id);
+    let running = leased[0].lease;
+    let waiting = event[1].id;
     assert_eq!(other.cancel(waiting).await, Ok(true));
     assert_eq!(third.cancel(waiting).await, Ok(false));
     assert_eq!(third.cancel(running.id).await, Ok(true));

@@ -69,7 +69,8 @@ async fn oldest_dead_letters_are_dropped_and_counted() {
         until(
             "the latest are kept, and each other one is counted",
             async || {
-                let (left, dropped) = (listed(&other).await, dropped.load(Ordering::Relaxed));
+                let left = listed(&other).await;
+                let dropped = dropped.load(Ordering::Relaxed);
                 kept.contains(&left.len())
                     && left == ids[ids.len() - left.len()..]
                     && u64::try_from(ids.len() - left.len()).unwrap() == dropped

@@ -15,7 +15,8 @@ use test_servers::Link;
 use super::*;
 
 pub(super) fn dlq_outcome() -> Outcome {
-    let (code, component) = (ErrorCode::FunctionFailed, Component::Function);
+    let code = ErrorCode::FunctionFailed;
+    let component = Component::Function;
     Outcome::DeadLetter {
         reason: Failure::new(code, component, Effect::Finished, "status 500"),
         answer: Bytes::from_static(b"no"),
@@ -150,7 +151,8 @@ async fn a_node_that_ends_leaves_what_waits() {
         options.settings.session_timeout = Duration::from_secs(120);
         options
     };
-    let (first, second) = (open(options_of("a")).await, open(options_of("b")).await);
+    let first = open(options_of("a")).await;
+    let second = open(options_of("b")).await;
     let sent = conformance::deliveries("f", 3);
     first.enqueue(sent.clone()).await.unwrap();
     first.close(Instant::now() + PATIENCE).await;
@@ -248,7 +250,8 @@ pub(crate) async fn workflows_pass_a_full_stream(options: impl Fn() -> Options) 
     };
     let before = open(options()).await;
     until("it accepts", async || before.enqueue(event()).await.is_ok()).await;
-    let (mut events, mut workflows) = (1, 0);
+    let mut events = 1;
+    let mut workflows = 0;
     while before.enqueue(event()).await.is_ok() {
         events += 1;
     }
@@ -277,7 +280,8 @@ pub(crate) async fn workflows_pass_a_full_stream(options: impl Fn() -> Options) 
 async fn nodes_see_what_others_have() {
     let nats = Nats::temporary().await;
     let [one, other] = ["a", "b"].map(|node| options_of(node, &nats.url(), "c"));
-    let (one, other) = (open(one).await, open(other).await);
+    let one = open(one).await;
+    let other = open(other).await;
     let sent = conformance::deliveries("f", 3);
     let alone = conformance::deliveries("alone", 1);
     one.enqueue(sent.clone()).await.unwrap();
@@ -386,7 +390,8 @@ async fn peers_take_over_each_record_of_a_large_backlog_once() {
         (options.limits.len_max, options.limits.bytes_max) = (100_000, 1 << 25);
         open(options).await
     };
-    let (first, peers) = (node("a").await, [node("b").await, node("c").await]);
+    let first = node("a").await;
+    let peers = [node("b").await, node("c").await];
     let mut left = BTreeSet::new();
     for _ in 0..RECORDS / 100 {
         let batches = (0..100).map(|_| conformance::deliveries("f", 1));

@@ -33,7 +33,9 @@ async fn nothing_accepted_is_lost_when_nats_is_killed() {
     let stop = tokio_util::sync::CancellationToken::new();
     let mut callers = tokio::task::JoinSet::new();
     for caller in 0..8_u32 {
-        let (queue, book, stop) = (Arc::clone(&queue), Arc::clone(&book), stop.clone());
+        let queue = Arc::clone(&queue);
+        let book = Arc::clone(&book);
+        let stop = stop.clone();
         callers.spawn(async move {
             while !stop.is_cancelled() {
                 let batch = conformance::deliveries(&format!("f{caller}"), 1 + caller % 3);
@@ -103,10 +105,8 @@ async fn nothing_accepted_is_lost_when_nats_is_killed() {
     let book = book.lock();
     let never_sent = book.delivered.keys().find(|id| !book.sent.contains(*id));
     assert_eq!(never_sent, None);
-    let (accepted, twice) = (
-        book.accepted.len(),
-        book.delivered.values().filter(|times| **times > 1).count(),
-    );
+    let accepted = book.accepted.len();
+    let twice = book.delivered.values().filter(|times| **times > 1).count();
     println!(
         "accepted {accepted}, delivered {}, of them more than once {twice}",
         book.delivered.len()

@@ -40,7 +40,8 @@ fn set_hook(node: &Node) -> Arc<Hook> {
 #[tokio::test]
 async fn hook_runs_once_for_a_timeout_and_not_for_an_end_that_does_not_need_it() {
     let node = Node::start(WorkflowsSettings::default()).await;
-    let (hook, space) = (set_hook(&node), &node.space);
+    let hook = set_hook(&node);
+    let space = &node.space;
     let succeeds = node.begin(None, &Value::Null).await.unwrap().id;
     let late = node.begin(None, &callback()).await.unwrap().id;
     node.work().await;
@@ -69,7 +70,8 @@ async fn hook_runs_once_for_a_timeout_and_not_for_an_end_that_does_not_need_it()
 async fn another_node_runs_the_hook_of_one_that_died_even_without_the_history() {
     for has_history in [true, false] {
         let first = Node::start(WorkflowsSettings::default()).await;
-        let (unused, space) = (set_hook(&first), &first.space);
+        let unused = set_hook(&first);
+        let space = &first.space;
         let id = first.begin(None, &callback()).await.unwrap().id;
         first.work().await;
         let stopped = first
@@ -121,7 +123,8 @@ impl EndHook for HeldHook {
 #[tokio::test]
 async fn timer_that_is_queued_again_does_not_repeat_a_running_hook() {
     let first = Node::start(WorkflowsSettings::default()).await;
-    let (held, space) = (Arc::new(HeldHook::default()), &first.space);
+    let held = Arc::new(HeldHook::default());
+    let space = &first.space;
     first.workflows.set_end_hook(Arc::downgrade(&held) as _);
     let id = first.begin(None, &callback()).await.unwrap().id;
     first.work().await;
@@ -167,7 +170,9 @@ async fn approved_workflow_is_leased_before_older_starts() {
 #[tokio::test]
 async fn resumed_workflow_runs_the_hook_for_each_end() {
     let node = Node::start(WorkflowsSettings::default()).await;
-    let (hook, workflows, space) = (set_hook(&node), &node.workflows, &node.space);
+    let hook = set_hook(&node);
+    let workflows = &node.workflows;
+    let space = &node.space;
     let id = node.begin(None, &callback()).await.unwrap().id;
     let overdue = workflows.change((space, id), Read::First, |state, now_ms| {
         state.head.deadline_ms = now_ms;

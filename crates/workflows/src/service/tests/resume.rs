@@ -136,7 +136,8 @@ async fn two_resumptions_at_once_continue_a_called_workflow_once() {
 #[tokio::test]
 async fn workflow_whose_code_is_gone_moves_only_to_code_that_fits() {
     let (shop, id) = Shop::with_failed(Value::Null).await;
-    let (catalog, one) = (&shop.node.catalog.catalog, Version::new(1).unwrap());
+    let catalog = &shop.node.catalog.catalog;
+    let one = Version::new(1).unwrap();
     shop.deploy("second").await;
     catalog.delete_version("default", "f", one).await.unwrap();
     let refused = shop.resume(id, Resume::default()).await.unwrap_err();

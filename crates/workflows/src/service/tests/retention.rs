@@ -97,7 +97,8 @@ impl Capabilities for Mixed {
 #[tokio::test]
 async fn pressure_keeps_names_small_results_and_failed_workflows_until_they_expire() {
     let node = Node::start(WorkflowsSettings::default()).await;
-    let (workflows, space) = (&node.workflows, &node.space);
+    let workflows = &node.workflows;
+    let space = &node.space;
     let failed = node.time_out("failed").await;
     let small = node.succeed("small", "7").await;
     let large = node.succeed("large", &"7".repeat(300)).await;
@@ -160,7 +161,8 @@ async fn pressure_keeps_names_small_results_and_failed_workflows_until_they_expi
 #[tokio::test]
 async fn reduced_workflow_is_still_found_by_its_group() {
     let node = Node::start(WorkflowsSettings::default()).await;
-    let (workflows, space) = (&node.workflows, &node.space);
+    let workflows = &node.workflows;
+    let space = &node.space;
     let id = node.succeed("grouped", "7").await;
     node.succeed("other", "7").await;
     let changed = workflows.change((space, id), Read::First, |state, _| {
@@ -182,7 +184,8 @@ async fn reduced_workflow_is_still_found_by_its_group() {
 #[tokio::test]
 async fn reduced_stopped_workflow_keeps_its_error_and_refuses_callbacks() {
     let node = Node::start(WorkflowsSettings::default()).await;
-    let (workflows, space) = (&node.workflows, &node.space);
+    let workflows = &node.workflows;
+    let space = &node.space;
     let id = node.begin(None, &callback()).await.unwrap().id;
     node.work().await;
     let callback = node.timeline(id).await[0].callback_id.clone().unwrap();

@@ -19,7 +19,8 @@ fn exchange(
     other: &mut Sessions,
     mut to_other: Vec<Vec<u8>>,
 ) -> (Vec<Vec<u8>>, Vec<Vec<u8>>) {
-    let (mut at_one, mut at_other) = (Vec::new(), Vec::new());
+    let mut at_one = Vec::new();
+    let mut at_other = Vec::new();
     let mut to_one: Vec<Vec<u8>> = Vec::new();
     while !to_one.is_empty() || !to_other.is_empty() {
         for datagram in std::mem::take(&mut to_other) {

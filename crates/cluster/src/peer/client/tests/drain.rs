@@ -61,7 +61,8 @@ async fn a_drain_ends_at_its_deadline() {
 #[tokio::test]
 async fn followed_output_does_not_hold_up_a_drain() {
     let pair = Pair::new();
-    let (space, id) = (Space::default_space(), "hello".parse().unwrap());
+    let space = Space::default_space();
+    let id = "hello".parse().unwrap();
     let followed = pair
         .client
         .logs(&pair.peer, &space, &id, true)

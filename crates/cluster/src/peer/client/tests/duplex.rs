@@ -12,7 +12,8 @@ pub(super) async fn answer(call: &Call) -> (ReplyHead, Body) {
     let request = call.stream.as_ref().unwrap();
     let body = match call.target.as_str() {
         "/count" => {
-            let (mut pieces, mut bytes) = (request.take().unwrap(), 0);
+            let mut pieces = request.take().unwrap();
+            let mut bytes = 0;
             while let Some(Ok(piece)) = pieces.next().await {
                 bytes += piece.len();
             }
@@ -97,7 +98,8 @@ async fn both_directions_stream_at_once() {
 #[tokio::test]
 async fn request_that_breaks_off_interrupts_the_call() {
     let pair = Pair::new();
-    let (code, component) = (ErrorCode::InvalidRequest, Component::Gateway);
+    let code = ErrorCode::InvalidRequest;
+    let component = Component::Gateway;
     let failure = Failure::new(code, component, Effect::Interrupted, "the client left");
     let pieces = zeros(1).chain(streams::iter([Err(failure)]));
     let request = RequestStream::new(StreamKind::Chunked, pieces.boxed());

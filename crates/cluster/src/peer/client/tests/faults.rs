@@ -144,16 +144,16 @@ struct TcpProxy {
 
 async fn start_proxy(to: SocketAddr) -> TcpProxy {
     let listener = TcpListener::bind(any_port()).await.unwrap();
-    let (address, is_cut, tasks) = (
-        listener.local_addr().unwrap(),
-        Arc::new(AtomicBool::new(false)),
-        TaskTracker::new(),
-    );
-    let (cut, spawner) = (Arc::clone(&is_cut), tasks.clone());
+    let address = listener.local_addr().unwrap();
+    let is_cut = Arc::new(AtomicBool::new(false));
+    let tasks = TaskTracker::new();
+    let cut = Arc::clone(&is_cut);
+    let spawner = tasks.clone();
     tasks.spawn(async move {
         while let Ok((near, _)) = listener.accept().await {
             let far = TcpStream::connect(to).await.unwrap();
-            let ((near_in, near_out), (far_in, far_out)) = (near.into_split(), far.into_split());
+            let (near_in, near_out) = near.into_split();
+            let (far_in, far_out) = far.into_split();
             spawner.spawn(carry(near_in, far_out, Arc::clone(&cut)));
             spawner.spawn(carry(far_in, near_out, Arc::clone(&cut)));
         }
@@ -358,8 +358,8 @@ async fn distant_peer_passes_a_probe_that_must_connect_first() {
     let relay = async {
         let (mut client, _) = listener.accept().await?;
         let mut server = tokio::net::TcpStream::connect(pair.peer.address).await?;
-        let ((mut requests, mut to_client), (answers, mut to_server)) =
-            (client.split(), server.split());
+        let (mut requests, mut to_client) = client.split();
+        let (answers, mut to_server) = server.split();
         let delay_answers = async {
             let mut buffer = vec![0; 1 << 16];
             loop {

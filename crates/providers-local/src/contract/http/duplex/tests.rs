@@ -34,7 +34,8 @@ async fn call(address: SocketAddr, timeout_ms: u32, sent: &RequestStream) -> Res
         call: Some(Arc::new(call)),
         ..invocation("")
     };
-    let (instance, function) = (instance(address), function(timeout_ms));
+    let instance = instance(address);
+    let function = function(timeout_ms);
     instance.invoke(&function, &invocation).await
 }
 

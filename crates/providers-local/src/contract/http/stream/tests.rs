@@ -127,7 +127,8 @@ async fn pieces_arrive_before_the_end_and_the_connection_is_kept() {
         request(&mut function).await;
         function.write_all(CHUNKED.as_bytes()).await.unwrap();
     };
-    let (record, invocation) = (super::super::tests::function(5_000), streaming());
+    let record = super::super::tests::function(5_000);
+    let invocation = streaming();
     let (outcome, ()) = tokio::join!(server.instance.invoke(&record, &invocation), serving);
     assert_eq!(
         outcome.unwrap().content_type.as_deref(),

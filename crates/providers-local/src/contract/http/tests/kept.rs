@@ -20,7 +20,8 @@ async fn server(pieces: &'static [&'static str]) -> (SocketAddr, mpsc::Receiver<
         let mut pieces = pieces;
         loop {
             let (mut stream, _) = listener.accept().await.unwrap();
-            let (mut first, written) = (std::mem::take(&mut pieces), written.clone());
+            let mut first = std::mem::take(&mut pieces);
+            let written = written.clone();
             spawner.spawn(async move {
                 while stream.read(&mut [0; 4096]).await.is_ok_and(|read| read > 0) {
                     let pieces = match std::mem::take(&mut first) {

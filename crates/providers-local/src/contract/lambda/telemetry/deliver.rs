@@ -72,7 +72,8 @@ fn encode_batch(subscription: &Subscription, buffer: &Buffer) -> (usize, String)
     let Some(request) = &subscription.request else {
         return (events.len(), events.join("\n") + "\n");
     };
-    let (port, body) = (subscription.port, format!("[{}]", events.join(",")));
+    let port = subscription.port;
+    let body = format!("[{}]", events.join(","));
     let message = format!(
         "{request} HTTP/1.1\r\nHost: sandbox.localdomain:{port}\r\nContent-Type: application/json\r\n\
          Connection: close\r\nContent-Length: {}\r\n\r\n{body}",

@@ -42,7 +42,8 @@ const IMAGE_SCRIPT: &str = r#"mkdir bin etc data; cp "$(which busybox)" .
 impl Fixture {
     pub(super) async fn start(kind: Kind) -> Self {
         let cluster = Cluster::new().await;
-        let (mut setup, (url, proxy)) = (cluster.setup(1), proxy().await);
+        let mut setup = cluster.setup(1);
+        let (url, proxy) = proxy().await;
         if kind == Kind::RemoteEngine {
             setup.settings.host = Some(url);
         }

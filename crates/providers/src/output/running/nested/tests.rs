@@ -25,14 +25,16 @@ fn request(running: &Arc<RunningInvocations>, traceparent: Option<&str>) -> Opti
 
 /// After how many seconds the request is cancelled.
 async fn cancelled_after(request: &Chain) -> Option<u64> {
-    let (begun, caller) = (Instant::now(), request.caller.as_ref().unwrap());
+    let begun = Instant::now();
+    let caller = request.caller.as_ref().unwrap();
     let timed_out = timeout(Duration::from_secs(1_000), caller.timed_out()).await;
     timed_out.ok().map(|()| begun.elapsed().as_secs())
 }
 
 #[tokio::test(start_paused = true)]
 async fn request_is_attributed_by_trace_or_else_most_leniently() {
-    let (running, id) = (Arc::default(), InvocationId::random());
+    let running = Arc::default();
+    let id = InvocationId::random();
     assert!(request(&running, None).is_none());
     let calls = [
         ("00-a-1-01", 7, 10),
@@ -79,7 +81,8 @@ async fn request_is_cancelled_only_if_no_candidate_was_answered() {
 
 #[tokio::test(start_paused = true)]
 async fn call_without_an_answer_is_forgotten_after_its_deadline() {
-    let (running, id) = (Arc::<RunningInvocations>::default(), InvocationId::random());
+    let running = Arc::<RunningInvocations>::default();
+    let id = InvocationId::random();
     for _ in 0..2 * ABANDONED_MAX {
         drop(running.enter_call(&id, &trace(None, 0), after(5)));
     }

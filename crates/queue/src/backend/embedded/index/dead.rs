@@ -111,7 +111,8 @@ impl Index {
         let Status::Dead(position) = entry.status else {
             return Ok(false);
         };
-        let (lane, room) = (entry.lane.clone(), entry.room as usize);
+        let lane = entry.lane.clone();
+        let room = entry.room as usize;
         if let Some(bound) = self.lease_table.admit_one(&lane, room) {
             return Err(bound);
         }

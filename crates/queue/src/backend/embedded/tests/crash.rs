@@ -109,7 +109,8 @@ impl Run {
         let Some((id, (lease, _))) = self.leases.iter().choose(&mut self.random) else {
             return;
         };
-        let (id, lease) = (*id, *lease);
+        let id = *id;
+        let lease = *lease;
         let (outcome, known) = match self.random.random_range(0..10) {
             0..=4 => (Outcome::Delivered, Known::Settled { delivered: true }),
             5..=6 => (dlq_outcome(), Known::Settled { delivered: false }),
@@ -208,7 +209,8 @@ impl Run {
             assert_ne!(*known, Known::Gone, "{id} is back");
         }
         for (id, known) in &mut self.known {
-            let (waits, died) = (waiting.contains_key(id), dead.contains(id));
+            let waits = waiting.contains_key(id);
+            let died = dead.contains(id);
             match *known {
                 Known::Open => assert!(waits, "{id} is lost"),
                 Known::Settled { delivered: false } => assert!(waits || died, "{id} is lost"),

@@ -203,7 +203,8 @@ async fn any_operation_may_fail() {
         let queue = open(&disk);
         let fails_at = disk.operations() + at;
         disk.set_fault(Some(Fault::FailAt(fails_at)));
-        let (mut taken, mut delivered) = (BTreeSet::new(), BTreeSet::new());
+        let mut taken = BTreeSet::new();
+        let mut delivered = BTreeSet::new();
         let mut refused = 0;
         for round in 0..12 {
             let sent = conformance::deliveries(&format!("f{round}"), 3);
@@ -254,10 +255,8 @@ async fn unreadable_delivery_does_not_block_others() {
         Meters::none(),
     )
     .unwrap();
-    let (bad, good) = (
-        conformance::deliveries("bad", 1),
-        conformance::deliveries("good", 1),
-    );
+    let bad = conformance::deliveries("bad", 1);
+    let good = conformance::deliveries("good", 1);
     queue.enqueue(bad.clone()).await.unwrap();
     let name = disk.segments().remove(0);
     let mut bytes = disk.content(&name);

@@ -75,7 +75,8 @@ impl Run {
         for taken in self.held.lease_table.take(permits, self.now) {
             let lease = taken.lease;
             let failure = || {
-                let (code, component) = (ErrorCode::FunctionFailed, Component::Function);
+                let code = ErrorCode::FunctionFailed;
+                let component = Component::Function;
                 Failure::new(code, component, Effect::Finished, "status 500")
             };
             match self.random.random_range(0..5) {
@@ -125,7 +126,8 @@ impl Run {
 
     /// Writes one transaction, and checks that etcd would accept it.
     fn write_changes(&mut self) {
-        let (mut changes, mut room) = (UnwrittenChanges::default(), TransactionRoom::new());
+        let mut changes = UnwrittenChanges::default();
+        let mut room = TransactionRoom::new();
         let before = room.leave(self.random.random_range(0..OPS_MAX));
         self.held
             .take_unwritten(&self.keys, SESSION, &mut changes, &mut room);

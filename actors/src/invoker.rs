@@ -295,9 +295,10 @@ impl Invoker {
                 quotas.call_limits(newest.map_or(function, |newest| &newest.function))
             }
         };
-        match limits.is_empty() {
-            true => Ok(QuotaPermit::default()),
-            false => quotas.admit(limits).await,
+        if limits.is_empty() {
+            Ok(QuotaPermit::default())
+        } else {
+            quotas.admit(limits).await
         }
     }
 
@@ -473,9 +474,10 @@ impl Invoker {
     fn unshared_slot(&self, registered: &RegisteredFunction) -> Option<Checkout> {
         let pools = self.parts.pools.load();
         let pool = pools.get(registered.key)?.pool()?;
-        match pool.shares_calls(self.parts.site_reader.condition.is_saturated()) {
-            true => None,
-            false => pool.try_checkout(),
+        if pool.shares_calls(self.parts.site_reader.condition.is_saturated()) {
+            None
+        } else {
+            pool.try_checkout()
         }
     }
 

@@ -36,9 +36,10 @@ impl Pressure {
         if utilization.is_finite() {
             self.mean += (utilization.clamp(0.0, 1.0) - self.mean) * SAMPLE_WEIGHT;
         }
-        let limit = match self.is_saturated {
-            true => SATURATED_UNTIL,
-            false => SATURATED_FROM,
+        let limit = if self.is_saturated {
+            SATURATED_UNTIL
+        } else {
+            SATURATED_FROM
         };
         self.is_saturated = self.mean >= limit;
     }

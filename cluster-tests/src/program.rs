@@ -53,13 +53,12 @@ pub fn nodes(sandbox: &Sandbox) -> String {
 /// # Panics
 /// When it fails, or takes too long.
 pub async fn run(name: &str, sandbox: &Sandbox) -> String {
-    let mut command = match name.ends_with(".js") {
-        true => node(&path(name)),
-        false => {
-            let mut command = Command::new(library("venv/bin/python"));
-            command.arg(path(name));
-            command
-        }
+    let mut command = if name.ends_with(".js") {
+        node(&path(name))
+    } else {
+        let mut command = Command::new(library("venv/bin/python"));
+        command.arg(path(name));
+        command
     };
     command.arg(nodes(sandbox));
     stdout_of(name, command).await

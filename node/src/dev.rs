@@ -116,9 +116,10 @@ fn warn_about_ignored_flags(arguments: &DevArguments) {
 
 /// The default data directory of this many nodes. A cluster has its own below that of the project; that of the first release has both.
 fn data_dir(nodes: u16, project: PathBuf) -> PathBuf {
-    match nodes == 1 || !project.ends_with(PROJECT_DATA_DIR) {
-        true => project,
-        false => project.join(CLUSTER_DIR),
+    if nodes == 1 || !project.ends_with(PROJECT_DATA_DIR) {
+        project
+    } else {
+        project.join(CLUSTER_DIR)
     }
 }
 

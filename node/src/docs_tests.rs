@@ -146,9 +146,10 @@ fn named_tests(line: &str) -> Vec<(&str, &str)> {
     let mut file = "";
     let mut tests = Vec::new();
     for span in named.split('`').skip(1).step_by(2) {
-        match span.ends_with(".rs") {
-            true => file = span,
-            false => tests.push((file, span)),
+        if span.ends_with(".rs") {
+            file = span;
+        } else {
+            tests.push((file, span))
         }
     }
     tests

@@ -121,15 +121,16 @@ async fn run_node(settings: Settings, file: Option<&Path>) -> ExitCode {
         Ok(signals) => signals,
         Err(error) => return fail(&format!("cannot handle signals: {error}"), EXIT_UNAVAILABLE),
     };
-    let agent = match settings.machine.managed {
-        true => match Box::pin(RunningAgent::start(&settings, file)).await {
+    let agent = if settings.machine.managed {
+        match Box::pin(RunningAgent::start(&settings, file)).await {
             Ok(agent) => Some(agent),
             Err(error) if error.code() == ErrorCode::InvalidRequest => {
                 return fail(&error.to_string(), EXIT_SETTINGS);
             }
             Err(error) => return fail(&error.to_string(), EXIT_UNAVAILABLE),
-        },
-        false => None,
+        }
+    } else {
+        None
     };
     let node = Node::new(settings).with_settings_file(file.map(Path::to_owned));
     let code = Box::pin(serve(node, agent.as_ref(), &telemetry, &mut signals)).await;

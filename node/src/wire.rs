@@ -109,14 +109,15 @@ impl gateway::Callers for Instances {
         traceparent: Option<&str>,
     ) -> Result<gateway::CallingInstance, UnknownCaller> {
         let instance = self.0.find(token).ok_or(UnknownCaller::UnknownToken)?;
-        match instance.has_address(from).await {
-            true => Ok(gateway::CallingInstance {
+        if instance.has_address(from).await {
+            Ok(gateway::CallingInstance {
                 space: instance.space.clone(),
                 function_id: instance.function_id.clone(),
                 version: instance.version,
                 chain: instance.chain_of_request(traceparent).await,
-            }),
-            false => Err(UnknownCaller::OtherAddress),
+            })
+        } else {
+            Err(UnknownCaller::OtherAddress)
         }
     }
 
@@ -210,11 +211,12 @@ pub(crate) struct Plugins;
 #[cfg(not(feature = "plugins"))]
 impl Plugins {
     pub(crate) async fn start(settings: &PluginsSettings) -> Result<Self, StartError> {
-        match settings.load.is_empty() {
-            true => Ok(Self),
-            false => Err(StartError::Plugin(
+        if settings.load.is_empty() {
+            Ok(Self)
+        } else {
+            Err(StartError::Plugin(
                 "setting plugins.load is set, expected none: this hearth was built without the feature plugins".to_owned(),
-            )),
+            ))
         }
     }
 

@@ -292,12 +292,13 @@ pub fn check_url(field: &str, url: &str) -> Result<(), String> {
     let is_web =
         |parsed: &url::Url| parsed.has_host() && matches!(parsed.scheme(), "http" | "https");
     let is_url = url::Url::parse(url).is_ok_and(|parsed| is_web(&parsed));
-    match is_url && url.len() <= URL_LEN_MAX {
-        true => Ok(()),
-        false => Err(format!(
+    if is_url && url.len() <= URL_LEN_MAX {
+        Ok(())
+    } else {
+        Err(format!(
             "{field} is \"{}\", expected an absolute URL of http or https of at most {URL_LEN_MAX} bytes",
             crate::redact_url(url)
-        )),
+        ))
     }
 }
 

@@ -33,9 +33,10 @@ pub fn redact_url(text: &str) -> String {
 /// A message in which each quoted URL is shortened by [`redact_url`].
 pub(crate) fn redact_quoted_urls(message: &str) -> String {
     let parts = message.split('"').enumerate().map(|(index, part)| {
-        match index % 2 == 1 && part.contains("://") {
-            true => redact_url(part),
-            false => part.to_owned(),
+        if index % 2 == 1 && part.contains("://") {
+            redact_url(part)
+        } else {
+            part.to_owned()
         }
     });
     parts.collect::<Vec<_>>().join("\"")

@@ -275,9 +275,10 @@ mod tests {
     fn ended() -> impl Strategy<Value = RunExit> {
         let parts = any::<(bool, Option<i64>, Option<String>, u64)>();
         parts.prop_map(|(is_over, exit_code, why, cut_bytes)| RunExit {
-            outcome: match is_over {
-                true => Outcome::Timeout,
-                false => Outcome::Failed,
+            outcome: if is_over {
+                Outcome::Timeout
+            } else {
+                Outcome::Failed
             },
             exit_code,
             why,

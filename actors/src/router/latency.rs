@@ -50,9 +50,10 @@ pub(super) fn compare<'a>(peers: impl Iterator<Item = &'a Latency> + Clone) {
     let measured = (peers.clone()).filter(|it| it.samples.load(Ordering::Relaxed) >= SAMPLES_MIN);
     let fastest = measured.map(Latency::mean).min().unwrap_or(SAMPLE_MAX);
     for peer in peers {
-        let limit = match peer.is_slow() {
-            true => DOUBTFUL_FROM.max(fastest * 2),
-            false => SLOW_FROM.max(fastest * SLOWER),
+        let limit = if peer.is_slow() {
+            DOUBTFUL_FROM.max(fastest * 2)
+        } else {
+            SLOW_FROM.max(fastest * SLOWER)
         };
         peer.is_slow.store(peer.mean() >= limit, Ordering::Relaxed);
     }

@@ -279,9 +279,10 @@ impl<'a> Nodes<'a> {
         let cost = |at: &usize| {
             let site = &self.sites[*at];
             let slots = f64::from(self.slots(*at));
-            let capacity = match site.is_saturated {
-                true => slots.min(site.processors),
-                false => slots,
+            let capacity = if site.is_saturated {
+                slots.min(site.processors)
+            } else {
+                slots
             };
             let margin = if *at == 0 { 1.0 } else { self.request.margin() };
             f64::from(site.busy.saturating_add(1)) / capacity * margin

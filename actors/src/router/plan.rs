@@ -89,9 +89,12 @@ fn min_shares(sites: &[Site], min: u32) -> Vec<u32> {
     }
     // A full node makes room for `min`, and a sick one is tried, if there is no other.
     let has_eligible = sites.iter().any(Site::is_eligible);
-    let counts = |site: &Site| match has_eligible {
-        true => site.is_eligible(),
-        false => site.can_run && !site.is_leaving,
+    let counts = |site: &Site| {
+        if has_eligible {
+            site.is_eligible()
+        } else {
+            site.can_run && !site.is_leaving
+        }
     };
     let mut order: Vec<_> = (0..sites.len()).filter(|at| counts(&sites[*at])).collect();
     order.sort_unstable_by_key(|at| Reverse(sites[*at].rank));
@@ -145,9 +148,10 @@ impl Cluster<'_> {
 
     /// What a node lacks of its share in `scaling.min`. If one node has all of it, nothing is gained by moving instances there.
     fn lacks(&self, at: usize) -> u32 {
-        let present = match self.min_shares[at] == self.needs.min {
-            true => self.total(),
-            false => self.sites[at].present(),
+        let present = if self.min_shares[at] == self.needs.min {
+            self.total()
+        } else {
+            self.sites[at].present()
         };
         self.min_shares[at].saturating_sub(present)
     }
@@ -223,9 +227,10 @@ impl Cluster<'_> {
         let is_helping =
             |site: &Site| !site.is_saturated && (site.free_slots > 0 || site.starting > 0);
         // As many nodes join as are saturated, so that their number doubles.
-        let mut joining = match self.staying().any(|(_, site)| is_helping(site)) {
-            true => 0,
-            false => sources().count(),
+        let mut joining = if self.staying().any(|(_, site)| is_helping(site)) {
+            0
+        } else {
+            sources().count()
         };
         for at in preferred(&self.helpers(), self.needs) {
             let site = &self.sites[at];

@@ -81,9 +81,10 @@ async fn wait_for_field(node: &Node, field: &str, expected: Value) {
     let what = format!("{field} of the instance is {expected}");
     eventually(&what, Duration::from_secs(20), || async {
         let scaling = node.config(Method::GET, &path, None).await.json();
-        match scaling["nodes"][0]["instances"][0][field] == expected {
-            true => Ok(()),
-            false => Err(scaling.to_string()),
+        if scaling["nodes"][0]["instances"][0][field] == expected {
+            Ok(())
+        } else {
+            Err(scaling.to_string())
         }
     })
     .await;

@@ -63,9 +63,10 @@ async fn main() -> anyhow::Result<ExitCode> {
     let report = benchmark::run(&selection).await?;
     let path = report.write()?;
     print(&format!("{report}written to {}\n", path.display()));
-    Ok(match report.is_complete() {
-        true => ExitCode::SUCCESS,
-        false => ExitCode::FAILURE,
+    Ok(if report.is_complete() {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
     })
 }
 

@@ -38,9 +38,10 @@ async fn call(
     body: Value,
 ) -> (u16, Value) {
     let request = sandbox.client().request(method, url).json(&body);
-    let request = match token.is_empty() {
-        true => request,
-        false => request.bearer_auth(token),
+    let request = if token.is_empty() {
+        request
+    } else {
+        request.bearer_auth(token)
     };
     let answer = request.send().await.expect("it answers");
     (

@@ -128,9 +128,10 @@ async fn kill_nodes_during_callbacks(sandbox: Sandbox) {
                 .iter()
                 .filter(|id| sent.get(*id).is_none_or(|sent| sent.len() < times))
                 .collect();
-            match missing.is_empty() {
-                true => Ok(()),
-                false => Err(format!("{} are missing: {missing:?}", missing.len())),
+            if missing.is_empty() {
+                Ok(())
+            } else {
+                Err(format!("{} are missing: {missing:?}", missing.len()))
             }
         })
         .await;
@@ -205,9 +206,10 @@ async fn every_dead_letter_reaches_destination_while_nodes_are_killed() {
                 .iter()
                 .filter(|id| !sent.contains_key(*id) || !is_dead(id))
                 .collect();
-            match missing.is_empty() {
-                true => Ok(()),
-                false => Err(format!("{} are missing: {missing:?}", missing.len())),
+            if missing.is_empty() {
+                Ok(())
+            } else {
+                Err(format!("{} are missing: {missing:?}", missing.len()))
             }
         },
     )

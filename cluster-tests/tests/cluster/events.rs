@@ -45,9 +45,10 @@ async fn http_events_reach_warm_instance_of_peer() {
         let result = answer.json();
         assert_eq!(result["hello"], "Ada", "a path parameter: {answer:?}");
         assert_eq!(result["instance"], json!(first.instance()), "{answer:?}");
-        let route = match node.name() == home.name() {
-            true => "local",
-            false => "forwarded",
+        let route = if node.name() == home.name() {
+            "local"
+        } else {
+            "forwarded"
         };
         let ran = [
             answer.node.as_deref(),

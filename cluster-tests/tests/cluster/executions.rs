@@ -54,9 +54,10 @@ pub(crate) async fn reaches(node: &Node, id: &str, status: &str) -> Value {
     eventually(&what, WAIT_MAX, || async {
         let answer = node.try_config(Method::GET, &path(id), None).await;
         let answer = answer.map_err(|lost| lost.what)?;
-        match answer.status == 200 && answer.json()["status"] == status {
-            true => Ok(answer.json()),
-            false => Err(answer.body),
+        if answer.status == 200 && answer.json()["status"] == status {
+            Ok(answer.json())
+        } else {
+            Err(answer.body)
         }
     })
     .await

@@ -238,9 +238,10 @@ async fn deeply_nested_json_is_harmless() {
         let request = node
             .request(Method::POST, url)
             .header("content-type", content_type);
-        let request = match *url == event && content_type == json {
-            true => request.header("event", "deep"),
-            false => request,
+        let request = if *url == event && content_type == json {
+            request.header("event", "deep")
+        } else {
+            request
         };
         let begins: String = body.chars().take(60).collect();
         let answer = request.body(body).send().await.expect("an answer");

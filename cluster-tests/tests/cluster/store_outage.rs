@@ -141,9 +141,10 @@ async fn events_are_delivered_while_store_is_down() {
             let answer = steady[1].config(Method::POST, all, Some(&later)).await;
             // An earlier attempt may have succeeded although its response was lost.
             let exists = answer.status == 400 && answer.body.contains("already exists");
-            match answer.status == 201 || exists {
-                true => Ok(()),
-                false => Err(format!("{answer:?}")),
+            if answer.status == 201 || exists {
+                Ok(())
+            } else {
+                Err(format!("{answer:?}"))
             }
         })
         .await;

@@ -178,9 +178,10 @@ async fn certificate_is_replaced_without_losing_requests() {
         let before = shown(&authority, &url).await;
         authority.renew();
         eventually("the new certificate is shown", SEEN, || async {
-            match shown(&authority, &url).await == before {
-                true => Err("the old one"),
-                false => Ok(()),
+            if shown(&authority, &url).await == before {
+                Err("the old one")
+            } else {
+                Ok(())
             }
         })
         .await;
@@ -192,18 +193,20 @@ async fn certificate_is_replaced_without_losing_requests() {
     std::fs::write(authority.file("node.key"), other_key).expect("write a file");
     eventually("the log names the key", SEEN, || async {
         let log = node.log();
-        match log.contains("tls.functions.key_file") && log.contains("previous one stays in use") {
-            true => Ok(()),
-            false => Err("not yet"),
+        if log.contains("tls.functions.key_file") && log.contains("previous one stays in use") {
+            Ok(())
+        } else {
+            Err("not yet")
         }
     })
     .await;
     assert_eq!(shown(&authority, &url).await, good);
     authority.renew();
     eventually("a valid pair is used again", SEEN, || async {
-        match shown(&authority, &url).await == good {
-            true => Err("the old one"),
-            false => Ok(()),
+        if shown(&authority, &url).await == good {
+            Err("the old one")
+        } else {
+            Ok(())
         }
     })
     .await;

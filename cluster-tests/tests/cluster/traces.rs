@@ -52,9 +52,10 @@ async fn trace_covers_forward_cold_start_and_run() {
             let all = spans.lock().clone();
             let traced: Vec<Span> = all.into_iter().filter(|span| span.trace == TRACE).collect();
             let seen: Vec<&str> = traced.iter().map(|span| span.name.as_str()).collect();
-            match names.iter().all(|name| seen.contains(name)) {
-                true => Ok(traced.clone()),
-                false => Err(format!("{seen:?}")),
+            if names.iter().all(|name| seen.contains(name)) {
+                Ok(traced.clone())
+            } else {
+                Err(format!("{seen:?}"))
             }
         },
     )

@@ -424,9 +424,10 @@ async fn long_events_reach_sqs_after_aws_outage() {
             .filter_map(|event| event["data"]["order"].as_u64());
         let mut orders = orders.lock();
         orders.extend(read);
-        match orders.len() == events {
-            true => Ok(()),
-            false => Err(format!("{} of {events}", orders.len())),
+        if orders.len() == events {
+            Ok(())
+        } else {
+            Err(format!("{} of {events}", orders.len()))
         }
     })
     .await;

@@ -179,9 +179,10 @@ fn check(page: &str, blocks_min: usize, setup: &str) {
         count += 1;
         writeln!(script, "echo '=== {section}'").expect("write to a String");
         // A node runs in a terminal of its own.
-        match text.starts_with("hearth dev") {
-            true => write!(script, "start {text}"),
-            false => script.write_str(text),
+        if text.starts_with("hearth dev") {
+            write!(script, "start {text}")
+        } else {
+            script.write_str(text)
         }
         .expect("write to a String");
     }

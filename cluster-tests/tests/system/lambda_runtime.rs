@@ -105,9 +105,10 @@ async fn check_all(sandbox: &Sandbox, record: Record, error_type: &str) {
     for node in ways {
         let before = node.invoke(&id, json!({"n": 1})).await;
         assert_eq!(before.start.as_deref(), Some("warm"), "{before:?}");
-        let expected = match node.name() == home.name() {
-            true => "local",
-            false => "forwarded",
+        let expected = if node.name() == home.name() {
+            "local"
+        } else {
+            "forwarded"
         };
         assert_eq!(before.route.as_deref(), Some(expected), "{before:?}");
         let arn = format!("arn:aws:lambda:us-east-1:000000000000:function:{id}");

@@ -64,9 +64,10 @@ fn files_below(dir: &Path) -> Vec<String> {
     let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
     for entry in entries {
         let path = entry.path();
-        match path.is_dir() {
-            true => files.extend(files_below(&path)),
-            false => files.push(path.display().to_string()),
+        if path.is_dir() {
+            files.extend(files_below(&path))
+        } else {
+            files.push(path.display().to_string())
         }
     }
     files

@@ -64,9 +64,10 @@ impl Fault {
             }
         }
         // Never sent: no connection, or none was ready.
-        let kind = match !connected || status.message().starts_with("Service was not ready") {
-            true => FaultKind::Unconnected,
-            false => kind(status),
+        let kind = if !connected || status.message().starts_with("Service was not ready") {
+            FaultKind::Unconnected
+        } else {
+            kind(status)
         };
         if let Some(advice) = advice(status.message()) {
             why = format!("{why} ({advice})");

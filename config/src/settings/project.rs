@@ -26,13 +26,15 @@ fn data_dir_for(current: &Path, home: Option<&Path>) -> PathBuf {
         return RELEASED_DATA_DIR.into();
     }
     let root = root(current, home);
-    let name = match root.join(RELEASED_DATA_DIR).is_dir() {
-        true => RELEASED_DATA_DIR,
-        false => DATA_DIR,
+    let name = if root.join(RELEASED_DATA_DIR).is_dir() {
+        RELEASED_DATA_DIR
+    } else {
+        DATA_DIR
     };
-    match root == current {
-        true => name.into(),
-        false => root.join(name),
+    if root == current {
+        name.into()
+    } else {
+        root.join(name)
     }
 }
 
@@ -75,9 +77,10 @@ mod tests {
         fs::create_dir_all(home.join("shop/greet/src")).unwrap();
         for entry in entries {
             let path = home.join(entry);
-            match entry.ends_with('/') {
-                true => fs::create_dir_all(path).unwrap(),
-                false => fs::write(path, "").unwrap(),
+            if entry.ends_with('/') {
+                fs::create_dir_all(path).unwrap()
+            } else {
+                fs::write(path, "").unwrap()
             }
         }
         let found = data_dir_for(&home.join(current), Some(&home));

@@ -125,9 +125,10 @@ impl Store for EtcdStore {
     async fn get_within(&self, key: &str, timeout: Duration) -> Result<Option<Entry>, Error> {
         let started_at = self.cluster.silence.check(&self.cluster.members)?;
         let answer = self.cluster.get(key, timeout).await;
-        match self.is_only_slow(started_at, timeout, &answer) {
-            true => self.get(key).await,
-            false => answer,
+        if self.is_only_slow(started_at, timeout, &answer) {
+            self.get(key).await
+        } else {
+            answer
         }
     }
 
@@ -139,9 +140,10 @@ impl Store for EtcdStore {
     async fn list_within(&self, prefix: &str, timeout: Duration) -> Result<Listing, Error> {
         let started_at = self.cluster.silence.check(&self.cluster.members)?;
         let answer = self.cluster.list(prefix, timeout).await;
-        match self.is_only_slow(started_at, timeout, &answer) {
-            true => self.list(prefix).await,
-            false => answer,
+        if self.is_only_slow(started_at, timeout, &answer) {
+            self.list(prefix).await
+        } else {
+            answer
         }
     }
 

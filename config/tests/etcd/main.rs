@@ -224,9 +224,10 @@ async fn a_stopped_server_is_noticed() {
     etcd.stop();
     for write in [false, true] {
         let begun = Instant::now();
-        let error = match write {
-            true => store.put("a", "2".into(), None).await.unwrap_err(),
-            false => store.get("a").await.unwrap_err(),
+        let error = if write {
+            store.put("a", "2".into(), None).await.unwrap_err()
+        } else {
+            store.get("a").await.unwrap_err()
         };
         assert!(
             begun.elapsed() < usual.operation_timeout,

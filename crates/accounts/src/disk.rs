@@ -72,14 +72,15 @@ fn write(data_dir: &Path, snapshot: &Snapshot) -> io::Result<()> {
 fn read_file(data_dir: &Path, cluster_id: &str) -> io::Result<Snapshot> {
     let file = std::fs::File::open(data_dir.join(FILE))?;
     let snapshot: Snapshot = serde_json::from_reader(io::BufReader::new(file))?;
-    match snapshot.format == FORMAT && snapshot.cluster == cluster_id {
-        true => Ok(snapshot),
-        false => Err(io::Error::new(
+    if snapshot.format == FORMAT && snapshot.cluster == cluster_id {
+        Ok(snapshot)
+    } else {
+        Err(io::Error::new(
             io::ErrorKind::InvalidData,
             format!(
                 "it is of cluster {} and format {}",
                 snapshot.cluster, snapshot.format
             ),
-        )),
+        ))
     }
 }

@@ -50,19 +50,16 @@ impl Accounts {
             });
         }
         let id = secrets::new_id();
-        let (secret, hash) = match new.aws {
-            true => {
-                // Load the data key from the store: a secret derived from an old copy would work on no other node.
-                self.inner.vault.key().await?;
-                (
-                    self.secret_access_key(user, &id, None).await?,
-                    String::new(),
-                )
-            }
-            false => {
-                let issued = secrets::new_api_key(user, &id);
-                (issued.secret, issued.hash)
-            }
+        let (secret, hash) = if new.aws {
+            // Load the data key from the store: a secret derived from an old copy would work on no other node.
+            self.inner.vault.key().await?;
+            (
+                self.secret_access_key(user, &id, None).await?,
+                String::new(),
+            )
+        } else {
+            let issued = secrets::new_api_key(user, &id);
+            (issued.secret, issued.hash)
         };
         let record = Record {
             name: new.name,
@@ -207,9 +204,10 @@ impl Accounts {
             preconditions: vec![(key.clone(), Precondition::Present)],
             writes: vec![Write::Delete(key)],
         };
-        match self.commit(transaction).await? {
-            true => Ok(()),
-            false => Err(no_key()),
+        if self.commit(transaction).await? {
+            Ok(())
+        } else {
+            Err(no_key())
         }
     }
 }

@@ -194,9 +194,10 @@ impl Accounts {
             preconditions: vec![(entry.key.clone(), Precondition::At(entry.revision))],
             writes,
         };
-        match self.commit(transaction).await? {
-            true => Ok(tokens),
-            false => Err(Error::Conflict),
+        if self.commit(transaction).await? {
+            Ok(tokens)
+        } else {
+            Err(Error::Conflict)
         }
     }
 
@@ -232,9 +233,10 @@ impl Accounts {
             preconditions: vec![(key.clone(), Precondition::At(entry.revision))],
             writes: vec![Write::Put(key, rewritten(Some(&entry), &record))],
         };
-        match self.commit(transaction).await? {
-            true => Ok(tokens),
-            false => Err(Error::SessionEnded),
+        if self.commit(transaction).await? {
+            Ok(tokens)
+        } else {
+            Err(Error::SessionEnded)
         }
     }
 
@@ -338,9 +340,10 @@ impl Accounts {
                 Some(entry) => parse::<login::Record>(entry)?,
                 None => login::Record::default(),
             };
-            let failures = match are_failures_expired(&self.inner.settings, &before, now) {
-                true => 1,
-                false => before.failures.saturating_add(1),
+            let failures = if are_failures_expired(&self.inner.settings, &before, now) {
+                1
+            } else {
+                before.failures.saturating_add(1)
             };
             let record = login::Record {
                 failures,

@@ -86,13 +86,14 @@ impl HashPermit {
 /// Checks the length of a new password.
 pub(crate) fn check_new_password(password: &Secret) -> Result<(), Error> {
     let text = password.expose();
-    match text.chars().count() >= CHARACTERS_MIN && text.len() <= BYTES_MAX {
-        true => Ok(()),
-        false => Err(Error::Field {
+    if text.chars().count() >= CHARACTERS_MIN && text.len() <= BYTES_MAX {
+        Ok(())
+    } else {
+        Err(Error::Field {
             field: "password",
             value: format!("{} characters long", text.chars().count()),
             expected: "8 characters or more, and at most 1024 bytes",
-        }),
+        })
     }
 }
 

@@ -285,9 +285,10 @@ fn expect_at(
     at: Option<Revision>,
 ) -> Result<Versioned<Alias>, Error> {
     let alias = alias.ok_or_else(|| not_found(id, name))?;
-    match at.is_some_and(|at| at != alias.revision) {
-        true => Err(changed(id, name)),
-        false => Ok(alias),
+    if at.is_some_and(|at| at != alias.revision) {
+        Err(changed(id, name))
+    } else {
+        Ok(alias)
     }
 }
 

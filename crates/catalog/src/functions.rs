@@ -259,11 +259,12 @@ fn secret_fields(function: &Function) -> Vec<(String, &SecretName)> {
 
 /// Why a function that a subscription names cannot be deleted.
 fn why_subscribed(id: &str, subscription: &Subscription) -> String {
-    match subscription.function_id.as_str() == id {
-        true => "Function cannot be deleted because it's subscribed to a least one event.".into(),
-        false => format!(
+    if subscription.function_id.as_str() == id {
+        "Function cannot be deleted because it's subscribed to a least one event.".into()
+    } else {
+        format!(
             "Function {id} cannot be deleted because it's used as an authorizer for subscription {}.",
             subscription.subscription_id
-        ),
+        )
     }
 }

@@ -85,9 +85,10 @@ impl ApplicableLimits {
     fn step(&self, step: usize) -> Option<(&Subject, LimitCheck)> {
         let count = self.0.len();
         let limits = self.0[step % count].as_ref()?;
-        let check = match step < count {
-            true => LimitCheck::Concurrent(limits.concurrent?),
-            false => LimitCheck::Rate(limits.rate?),
+        let check = if step < count {
+            LimitCheck::Concurrent(limits.concurrent?)
+        } else {
+            LimitCheck::Rate(limits.rate?)
         };
         Some((&limits.subject, check))
     }

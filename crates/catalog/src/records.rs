@@ -23,9 +23,10 @@ impl Catalog {
             record.fill_unstaged_defaults(None, self);
         }
         let key = record.key();
-        let permit = match record.is_exclusive() {
-            true => self.exclusive_changes.acquire().await.ok(),
-            false => None,
+        let permit = if record.is_exclusive() {
+            self.exclusive_changes.acquire().await.ok()
+        } else {
+            None
         };
         let mut is_unprepared = true;
         retry_on_conflict!(describe::<R>(record.id().borrow()), {

@@ -419,9 +419,10 @@ async fn concurrent_authorizer_use_and_function_delete_exclude_each_other() {
             created.unwrap();
         }
         let subscribed = async {
-            match is_update {
-                true => one.catalog.update(with_id(&id, secured("who")), None).await,
-                false => one.catalog.create(secured("who")).await,
+            if is_update {
+                one.catalog.update(with_id(&id, secured("who")), None).await
+            } else {
+                one.catalog.create(secured("who")).await
             }
         };
         let (subscribed, deleted) = tokio::join!(

@@ -376,9 +376,10 @@ fn show(
     done: &str,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    match options.json {
-        true => Ok(console.json(&answer.text())?),
-        false => Ok(console.text(done)?),
+    if options.json {
+        Ok(console.json(&answer.text())?)
+    } else {
+        Ok(console.text(done)?)
     }
 }
 

@@ -85,9 +85,10 @@ pub(crate) async fn run(
     }
     let id = answer.headers.get("x-hearth-invocation");
     let id = id.and_then(|id| id.to_str().ok()).unwrap_or_default();
-    match options.json {
-        true => console.json(&serde_json::json!({ "id": id }).to_string())?,
-        false => console.text(id)?,
+    if options.json {
+        console.json(&serde_json::json!({ "id": id }).to_string())?
+    } else {
+        console.text(id)?
     }
     Ok(())
 }

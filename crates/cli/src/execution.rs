@@ -327,9 +327,12 @@ fn print_list(
         let workflow = execution.workflow;
         // A workflow is invoked again after each wait, which is no further attempt.
         let attempts = workflow.is_none().then_some(execution.attempts_made);
-        let kind = workflow.map(|it| match it.name == id {
-            true => "workflow".to_owned(),
-            false => format!("workflow {}", it.name),
+        let kind = workflow.map(|it| {
+            if it.name == id {
+                "workflow".to_owned()
+            } else {
+                format!("workflow {}", it.name)
+            }
         });
         let error = execution.error.map(|error| error.code);
         [

@@ -174,11 +174,10 @@ async fn import(
     }
     let Imported { node, images } = answer.json()?;
     for Image { name, digest } in images {
-        console.text(&match name.starts_with("sha256:") {
-            true => format!(
-                "imported {name} on node {node}; it has no name, which --name would give it"
-            ),
-            false => format!("imported {name} ({digest}) on node {node}"),
+        console.text(&if name.starts_with("sha256:") {
+            format!("imported {name} on node {node}; it has no name, which --name would give it")
+        } else {
+            format!("imported {name} ({digest}) on node {node}")
         })?;
     }
     Ok(())

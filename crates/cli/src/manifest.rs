@@ -610,10 +610,11 @@ pub(crate) fn image_part(id: &str) -> String {
         .split(|it: char| !it.is_ascii_alphanumeric())
         .filter(|word| !word.is_empty())
         .collect();
-    match words.is_empty() {
+    if words.is_empty() {
         // The ID has only separators.
-        true => "function".to_owned(),
-        false => words.join("-"),
+        "function".to_owned()
+    } else {
+        words.join("-")
     }
 }
 

@@ -123,9 +123,10 @@ fn subscription_id(text: &str) -> Result<String, String> {
         && text
             .bytes()
             .all(|byte| byte.is_ascii_graphic() && !matches!(byte, b'/' | b'?' | b'#'));
-    match is_id {
-        true => Ok(text.to_owned()),
-        false => Err("expected an id as `hearth subscription list` prints it".to_owned()),
+    if is_id {
+        Ok(text.to_owned())
+    } else {
+        Err("expected an id as `hearth subscription list` prints it".to_owned())
     }
 }
 

@@ -155,9 +155,10 @@ impl File {
 /// Converts the function's ID to a package name that is valid for Cargo, npm and Go: lower case, with a letter first.
 fn package(id: &FunctionId) -> String {
     let name = id.as_str().to_ascii_lowercase().replace('.', "-");
-    match name.starts_with(|first: char| first.is_ascii_lowercase()) {
-        true => name,
-        false => format!("fn-{}", name.trim_start_matches(['-', '_'])),
+    if name.starts_with(|first: char| first.is_ascii_lowercase()) {
+        name
+    } else {
+        format!("fn-{}", name.trim_start_matches(['-', '_']))
     }
 }
 

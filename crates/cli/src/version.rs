@@ -128,9 +128,10 @@ async fn publish(
     let said: Value = answer.json()?;
     let version = &said["version"];
     let space = &options.space;
-    let told = match is_new {
-        true => format!("published {id}:{version} in space {space}"),
-        false => format!("{id} in space {space} has not changed since {id}:{version}"),
+    let told = if is_new {
+        format!("published {id}:{version} in space {space}")
+    } else {
+        format!("{id} in space {space} has not changed since {id}:{version}")
     };
     Ok(console.text(&told)?)
 }

@@ -34,11 +34,12 @@ impl Digest {
 
     /// Checks that `what` has this digest.
     pub(crate) fn verify(&self, what: &str, found: &Self) -> Result<(), Error> {
-        match self == found {
-            true => Ok(()),
-            false => Err(Error::Invalid(format!(
+        if self == found {
+            Ok(())
+        } else {
+            Err(Error::Invalid(format!(
                 "{what} has the digest {found}, expected {self}"
-            ))),
+            )))
         }
     }
 

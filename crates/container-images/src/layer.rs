@@ -129,10 +129,11 @@ impl Tree<'_> {
         Attributes::of_implied_directory().apply(path, EntryType::Directory)?;
         self.directory_times
             .insert(path.to_owned(), attributes::IMPLIED_TIME);
-        match existing.is_some_and(|kind| kind.is_char_device()) {
+        if existing.is_some_and(|kind| kind.is_char_device()) {
             // It replaces a whiteout, so the lower directory stays deleted.
-            true => make_opaque(path),
-            false => Ok(()),
+            make_opaque(path)
+        } else {
+            Ok(())
         }
     }
 

@@ -25,11 +25,12 @@ pub(crate) fn parse<T: DeserializeOwned>(what: &str, json: &[u8]) -> Result<T, E
 }
 
 pub(crate) fn check_size(what: &str, bytes: u64) -> Result<(), Error> {
-    match bytes <= DOCUMENT_BYTES_MAX {
-        true => Ok(()),
-        false => Err(Error::Invalid(format!(
+    if bytes <= DOCUMENT_BYTES_MAX {
+        Ok(())
+    } else {
+        Err(Error::Invalid(format!(
             "{what} has {bytes} bytes, expected at most {DOCUMENT_BYTES_MAX}"
-        ))),
+        )))
     }
 }
 
@@ -189,10 +190,11 @@ pub(crate) fn parse_reference(text: &str) -> Result<oci_spec::distribution::Refe
 /// The form of a tag that is the same for all ways to write it.
 pub(crate) fn full_tag(text: &str) -> Result<String, Error> {
     let reference = parse_reference(text)?;
-    match reference.digest().is_some() || text.starts_with("sha256:") {
-        true => Err(Error::Invalid(format!(
+    if reference.digest().is_some() || text.starts_with("sha256:") {
+        Err(Error::Invalid(format!(
             "name is {text:?}, expected [REGISTRY/]NAME[:TAG] without a digest"
-        ))),
-        false => Ok(reference.whole()),
+        )))
+    } else {
+        Ok(reference.whole())
     }
 }

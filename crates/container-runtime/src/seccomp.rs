@@ -51,9 +51,10 @@ impl Profile {
 
     /// The short filter of a container with these capabilities.
     pub(crate) fn refused(&self, capabilities: CapabilitySet) -> Result<Filter, Error> {
-        match capabilities.is_empty() {
-            true => Ok(self.unprivileged.clone()),
-            false => refused(architecture()?, capabilities),
+        if capabilities.is_empty() {
+            Ok(self.unprivileged.clone())
+        } else {
+            refused(architecture()?, capabilities)
         }
     }
 }

@@ -33,9 +33,10 @@ pub fn shown(
         to_raw_value(&())
     } else if content_type.is_some_and(is_json) {
         let json: &RawValue = serde_json::from_slice(bytes)?;
-        match is_whole {
-            true => Ok(json.to_owned()),
-            false => to_raw_value(truncate(json.get(), bytes_max)),
+        if is_whole {
+            Ok(json.to_owned())
+        } else {
+            to_raw_value(truncate(json.get(), bytes_max))
         }
     } else if let Ok(text) = std::str::from_utf8(bytes) {
         to_raw_value(truncate(text, bytes_max))

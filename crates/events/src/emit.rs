@@ -371,9 +371,10 @@ impl Emission<'_> {
             let callee = Callee::of(registry, delivery).ok();
             callee.is_none_or(|known| is_as_sent && known.function.takes_compressed_data())
         };
-        match deliveries.iter().all(can_read) {
-            true => Ok(()),
-            false => Err(Error::Unreadable),
+        if deliveries.iter().all(can_read) {
+            Ok(())
+        } else {
+            Err(Error::Unreadable)
         }
     }
 }

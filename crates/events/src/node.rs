@@ -270,14 +270,15 @@ pub(crate) fn failed_before_call(failure: Failure) -> FailedInvocation {
 /// When it has not loaded them yet.
 pub(crate) fn loaded(node: &dyn Node) -> Result<Arc<Registry>, Failure> {
     let registry = node.registry();
-    match registry.is_loaded {
-        true => Ok(registry),
-        false => Err(Failure::new(
+    if registry.is_loaded {
+        Ok(registry)
+    } else {
+        Err(Failure::new(
             ErrorCode::StoreUnavailable,
             Component::Store,
             Effect::Refused,
             "this node has not loaded the subscriptions yet: neither the store nor a snapshot was read",
-        )),
+        ))
     }
 }
 

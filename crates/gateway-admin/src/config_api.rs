@@ -119,9 +119,10 @@ pub fn routes(debug_kill: bool) -> OpenApiRouter<Arc<GatewayState>> {
         .merge(logs::routes())
         .merge(event_steps::routes())
         .merge(access::routes());
-    match debug_kill {
-        true => routes.routes(routes!(view::kill_actor)),
-        false => routes,
+    if debug_kill {
+        routes.routes(routes!(view::kill_actor))
+    } else {
+        routes
     }
 }
 

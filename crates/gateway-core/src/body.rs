@@ -119,9 +119,10 @@ where
         }
         whole.extend_from_slice(&piece);
     }
-    let body = match whole.is_empty() {
-        true => first,
-        false => whole.freeze(),
+    let body = if whole.is_empty() {
+        first
+    } else {
+        whole.freeze()
     };
     Ok(room.hold(body))
 }

@@ -69,9 +69,10 @@ pub const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
 /// The value of the route header.
 pub fn route(is_forwarded: bool) -> HeaderValue {
-    match is_forwarded {
-        true => const { HeaderValue::from_static("forwarded") },
-        false => const { HeaderValue::from_static("local") },
+    if is_forwarded {
+        const { HeaderValue::from_static("forwarded") }
+    } else {
+        const { HeaderValue::from_static("local") }
     }
 }
 

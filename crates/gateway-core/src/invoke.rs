@@ -84,15 +84,14 @@ pub async fn answer(
         };
     let version = parsed.request.version;
     let span = open_span(shared, &mut parsed.request, fields);
-    let outcome = match span.is_none() {
-        true => shared.node.invoke(parsed.request).await,
-        false => {
-            shared
-                .node
-                .invoke(parsed.request)
-                .instrument(span.clone())
-                .await
-        }
+    let outcome = if span.is_none() {
+        shared.node.invoke(parsed.request).await
+    } else {
+        shared
+            .node
+            .invoke(parsed.request)
+            .instrument(span.clone())
+            .await
     };
     let mut response = respond(shared, id, &outcome, &span);
     if parsed.qualifier.is_some() {

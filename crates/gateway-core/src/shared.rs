@@ -192,9 +192,10 @@ impl GatewayState {
         completed: &CompletedInvocation,
     ) -> FieldLines {
         let mut lines = FieldLines::default();
-        match completed.node != *self.node.name() {
-            true => lines.push(&headers::NODE, &headers::text(&completed.node)),
-            false => lines.push(&headers::NODE, &self.node_name),
+        if completed.node != *self.node.name() {
+            lines.push(&headers::NODE, &headers::text(&completed.node))
+        } else {
+            lines.push(&headers::NODE, &self.node_name)
         }
         lines.push(&headers::START, &headers::start(completed.start));
         lines.push(&headers::ROUTE, &headers::route(completed.is_forwarded));

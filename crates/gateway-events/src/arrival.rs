@@ -113,9 +113,10 @@ impl Arrival {
         function: &Function,
     ) -> Result<EncodedEvent, Error> {
         let fields = &self.parts.headers;
-        let payload = match function.takes_compressed_data() {
-            true => self.body.clone(),
-            false => body::plain(fields, self.body.clone(), &shared.limits)?,
+        let payload = if function.takes_compressed_data() {
+            self.body.clone()
+        } else {
+            body::plain(fields, self.body.clone(), &shared.limits)?
         };
         let target = self.parts.uri.path_and_query();
         let target = target.map_or("/", |target| target.as_str());
@@ -124,9 +125,10 @@ impl Arrival {
             content_type: self.content_type().unwrap_or_default().to_owned(),
             call: Call {
                 method: self.parts.method.as_str().to_owned(),
-                target: match target.starts_with('/') {
-                    true => target.to_owned(),
-                    false => format!("/{target}"),
+                target: if target.starts_with('/') {
+                    target.to_owned()
+                } else {
+                    format!("/{target}")
                 },
                 headers: passed_headers(fields, &self.target.host),
                 ..Call::default()

@@ -146,9 +146,10 @@ impl FunctionCall<'_> {
             Some(http) => self.shared.node.invoke_http(request, http),
             None => self.shared.node.invoke(request),
         };
-        let mut outcome = match span.is_none() {
-            true => invoking.await,
-            false => invoking.instrument(span.clone()).await,
+        let mut outcome = if span.is_none() {
+            invoking.await
+        } else {
+            invoking.instrument(span.clone()).await
         };
         match &mut outcome {
             Ok(completed) => streamed::report_stream_end(completed, self, begun, &span),

@@ -162,9 +162,10 @@ impl<S: AsRef<str>> Rules<'_, S> {
     }
 
     fn allow(&self, origin: &HeaderValue, answer: &mut HeaderMap) {
-        let value = match self.allows_any_origin() && !self.allow_credentials {
-            true => HeaderValue::from_static("*"),
-            false => origin.clone(),
+        let value = if self.allows_any_origin() && !self.allow_credentials {
+            HeaderValue::from_static("*")
+        } else {
+            origin.clone()
         };
         answer.insert(ACCESS_CONTROL_ALLOW_ORIGIN, value);
         if self.allow_credentials {
@@ -232,9 +233,10 @@ fn header_list(list: &str) -> Vec<String> {
         let mut canonical = String::with_capacity(name.len());
         for c in name.chars() {
             if is_allowed(&c) {
-                canonical.push(match is_start {
-                    true => c.to_ascii_uppercase(),
-                    false => c.to_ascii_lowercase(),
+                canonical.push(if is_start {
+                    c.to_ascii_uppercase()
+                } else {
+                    c.to_ascii_lowercase()
                 });
             }
             is_start = matches!(c, '-' | '_');

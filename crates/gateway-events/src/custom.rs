@@ -111,11 +111,12 @@ async fn answer_batch(
 
 /// Refuses methods other than POST.
 pub(crate) fn check_method(method: &Method) -> Result<(), Error> {
-    match method == Method::POST {
-        true => Ok(()),
-        false => Err(Error::invalid(
+    if method == Method::POST {
+        Ok(())
+    } else {
+        Err(Error::invalid(
             "custom event can be emitted only with POST method",
-        )),
+        ))
     }
 }
 
@@ -149,12 +150,13 @@ pub(crate) async fn take(
 
 /// Refuses system events by the names of Event Gateway's last versions, as these versions did.
 fn check_name(event: &Event) -> Result<(), Error> {
-    match event.is_typed_system() {
-        true => Err(Error::invalid(format!(
+    if event.is_typed_system() {
+        Err(Error::invalid(format!(
             "the event type is {}, expected another: {}… is for events of the gateway itself",
             event.event_type,
             event::TYPED_SYSTEM_PREFIX
-        ))),
-        false => Ok(()),
+        )))
+    } else {
+        Ok(())
     }
 }

@@ -37,9 +37,10 @@ pub(crate) fn decide(method: &Method, fields: &HeaderMap) -> Result<Kind, Invali
     let name = fields.get(EVENT).filter(|name| !name.is_empty());
     let is_preflight = cors::preflight_method(method, fields).is_some();
     if let Some(name) = name {
-        return Ok(match is_preflight {
-            true => Kind::CustomPreflight,
-            false => Kind::Custom(String::from_utf8_lossy(name.as_bytes()).into_owned()),
+        return Ok(if is_preflight {
+            Kind::CustomPreflight
+        } else {
+            Kind::Custom(String::from_utf8_lossy(name.as_bytes()).into_owned())
         });
     }
     if is_preflight && requests_event_header(fields) {
@@ -51,9 +52,10 @@ pub(crate) fn decide(method: &Method, fields: &HeaderMap) -> Result<Kind, Invali
     let names = fields.keys().map(HeaderName::as_str);
     if method != Method::POST {
         // Only requests with a media type can carry an event here, and few have one.
-        let mode = match content_type.is_some() && !is_preflight {
-            true => Mode::of(content_type, names).unwrap_or_default(),
-            false => None,
+        let mode = if content_type.is_some() && !is_preflight {
+            Mode::of(content_type, names).unwrap_or_default()
+        } else {
+            None
         };
         return Ok(mode.map_or(Kind::Http, Kind::HttpOrTyped));
     }

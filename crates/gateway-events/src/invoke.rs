@@ -28,9 +28,10 @@ pub(crate) async fn answer(
         name => parse_space(name).inspect_err(|_| shared.events.received("", "invoke"))?,
     };
     // Clients must not choose the labels of metrics.
-    let known = match registry.functions.has_space(&space) {
-        true => space.as_str(),
-        false => "",
+    let known = if registry.functions.has_space(&space) {
+        space.as_str()
+    } else {
+        ""
     };
     shared.events.received(known, "invoke");
     let answered = run(shared, id, arrival, event, &space).await;

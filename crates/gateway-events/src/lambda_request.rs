@@ -36,13 +36,14 @@ pub(crate) fn encode(
     (subscription, event): (&Subscription, &Event),
     authorization: Option<&Value>,
 ) -> EncodedEvent {
-    let request = match subscription.is_http() {
-        true => Request {
+    let request = if subscription.is_http() {
+        Request {
             route: Some(&subscription.path),
             path_parameters: path_parameters(format, &subscription.path, &arrival.target),
             ..arrival.as_lambda_request(shared, &event.id)
-        },
-        false => Request::of_event(event, shared.emitter.aws_account()),
+        }
+    } else {
+        Request::of_event(event, shared.emitter.aws_account())
     };
     let metadata = subscription.metadata.as_ref();
     let request = Request {

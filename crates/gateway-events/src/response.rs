@@ -115,12 +115,13 @@ struct Object<'a> {
 /// Makes the response from a response object. Headers of the object replace those in `fields`.
 fn from_object(body: &[u8], fields: HeaderMap) -> Result<Response<AnswerBody>, Malformed> {
     let object = Object::read(body)?;
-    let body = match object.is_base64 {
-        false => Bytes::from(object.body.into_owned()),
-        true => base64::engine::general_purpose::STANDARD
+    let body = if object.is_base64 {
+        base64::engine::general_purpose::STANDARD
             .decode(object.body.as_bytes())
             .map_err(|_| Malformed::Object)?
-            .into(),
+            .into()
+    } else {
+        Bytes::from(object.body.into_owned())
     };
     let status = object.status.unwrap_or(200);
     let mut response = with_status(status, AnswerBody::full(body), fields)?;
@@ -268,9 +269,10 @@ impl<'a> Object<'a> {
     fn read(body: &'a [u8]) -> Result<Self, Malformed> {
         let object: Option<Self> = serde_json::from_slice(body).map_err(|_| Malformed::Object)?;
         let is_list = body.trim_ascii_start().first() == Some(&b'[');
-        match is_list {
-            true => Err(Malformed::Object),
-            false => Ok(object.unwrap_or_default()),
+        if is_list {
+            Err(Malformed::Object)
+        } else {
+            Ok(object.unwrap_or_default())
         }
     }
 }

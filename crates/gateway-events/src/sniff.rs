@@ -22,9 +22,10 @@ pub(crate) fn content_type(body: &[u8]) -> &'static str {
     if let Some(content_type) = container_type(body) {
         return content_type;
     }
-    match body.iter().any(|byte| is_binary(*byte)) {
-        true => "application/octet-stream",
-        false => "text/plain; charset=utf-8",
+    if body.iter().any(|byte| is_binary(*byte)) {
+        "application/octet-stream"
+    } else {
+        "text/plain; charset=utf-8"
     }
 }
 

@@ -238,9 +238,10 @@ impl<'a> TypedRequest<'a> {
     /// The subscriptions that plain requests to this method and path are queued for.
     pub(crate) fn request_subscribers(&self) -> Vec<Arc<Subscription>> {
         // Runs for every request, so it allocates nothing while there are no subscribers.
-        match self.registry.subscriptions.knows(HTTP_REQUEST) {
-            true => self.subscribers(HTTP_REQUEST),
-            false => Vec::new(),
+        if self.registry.subscriptions.knows(HTTP_REQUEST) {
+            self.subscribers(HTTP_REQUEST)
+        } else {
+            Vec::new()
         }
     }
 
@@ -403,13 +404,12 @@ impl<'a> TypedRequest<'a> {
         authorizer_event: Option<&Event>,
     ) -> Result<(CompletedInvocation, AnswerFormat), Error> {
         self.check_token(subscription)?;
-        let admitted = match self.has_authorizer(subscription) {
+        let admitted = if self.has_authorizer(subscription) {
             // Boxed, to keep the future of requests without an authorizer small.
-            true => {
-                let event = authorizer_event.unwrap_or(event);
-                Box::pin(self.admitted(subscription, event)).await?
-            }
-            false => Admitted::by_token(self.token.as_ref()),
+            let event = authorizer_event.unwrap_or(event);
+            Box::pin(self.admitted(subscription, event)).await?
+        } else {
+            Admitted::by_token(self.token.as_ref())
         };
         let event = authorized(event, admitted.said.as_deref());
         let callee = self.select(subscription)?;

@@ -183,8 +183,9 @@ async fn decode(shared: &GatewayState, encoded: String, within: &str) -> Result<
     let decoded = decoded.await.map_err(|_| Error::lost())?;
     let bytes =
         decoded.map_err(|error| refuse(format!("{within}ZipFile is not base64: {error}")))?;
-    match bytes.len() as u64 <= shared.packages()?.settings().upload_max.as_u64() {
-        true => Ok(bytes.into()),
-        false => Err(too_large(shared)),
+    if bytes.len() as u64 <= shared.packages()?.settings().upload_max.as_u64() {
+        Ok(bytes.into())
+    } else {
+        Err(too_large(shared))
     }
 }

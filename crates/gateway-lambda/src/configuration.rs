@@ -230,9 +230,10 @@ fn unsupported_setting(function: &Function, member: &str) -> Error {
 fn set_metadata(function: &mut Function, name: &str, text: Option<&str>) {
     let Some(text) = text else { return };
     let metadata = function.metadata.get_or_insert_default();
-    match text.is_empty() {
-        true => drop(metadata.remove(name)),
-        false => drop(metadata.insert(name.to_owned(), text.to_owned())),
+    if text.is_empty() {
+        drop(metadata.remove(name))
+    } else {
+        drop(metadata.insert(name.to_owned(), text.to_owned()))
     }
 }
 

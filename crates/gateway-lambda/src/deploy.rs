@@ -31,9 +31,12 @@ async fn publish_stored(
     stored: &Versioned<Function>,
 ) -> Result<Map<String, Value>, Error> {
     let named = Named::new(stored.record.function_id.clone(), None);
-    let is_unchanged = |latest: &Versioned<Function>| match latest.revision == stored.revision {
-        true => Ok(()),
-        false => Err(changed_meanwhile()),
+    let is_unchanged = |latest: &Versioned<Function>| {
+        if latest.revision == stored.revision {
+            Ok(())
+        } else {
+            Err(changed_meanwhile())
+        }
     };
     versions::publish_if(context, &named, None, is_unchanged).await
 }
@@ -44,13 +47,14 @@ fn check_architectures(sent: &mut Sent) -> Result<(), Error> {
         return Ok(());
     };
     let supported = configuration::architecture();
-    match listed.iter().all(|name| name == supported) {
-        true => Ok(()),
-        false => Err(mismatch(
+    if listed.iter().all(|name| name == supported) {
+        Ok(())
+    } else {
+        Err(mismatch(
             "Architectures",
             &json!(listed),
             &format!("[{supported}]"),
-        )),
+        ))
     }
 }
 
@@ -94,9 +98,10 @@ pub(crate) async fn update_code(function: FunctionRequest, body: Bytes) -> Resul
         let edit = |function: &mut Function| reference.apply(function);
         stored = change(&context, &named, options, edit).await?;
     }
-    let response = match should_publish && !is_dry_run {
-        true => publish_stored(&context, &stored).await?,
-        false => configuration::to_json(&context, &stored),
+    let response = if should_publish && !is_dry_run {
+        publish_stored(&context, &stored).await?
+    } else {
+        configuration::to_json(&context, &stored)
     };
     Ok(Json(response).into_response())
 }

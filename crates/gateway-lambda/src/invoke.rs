@@ -223,23 +223,25 @@ pub(crate) fn too_large(bytes_max: u64) -> Error {
 }
 
 pub(crate) fn check_size(payload: &Bytes, bytes_max: u64) -> Result<(), Error> {
-    match payload.len() as u64 > bytes_max {
-        false => Ok(()),
-        true => Err(too_large(bytes_max)),
+    if payload.len() as u64 > bytes_max {
+        Err(too_large(bytes_max))
+    } else {
+        Ok(())
     }
 }
 
 /// Checks the payload of an asynchronous call.
 fn check_event_size(payload: &Bytes, bytes_max: u64) -> Result<(), Error> {
     let bytes = payload.len() as u64;
-    match bytes > bytes_max {
-        false => Ok(()),
-        true => Err(Error::aws(
+    if bytes > bytes_max {
+        Err(Error::aws(
             AwsKind::RequestEntityTooLarge,
             format!(
                 "{bytes} byte payload is too large for the Event invocation type (limit {bytes_max} bytes)"
             ),
-        )),
+        ))
+    } else {
+        Ok(())
     }
 }
 
@@ -250,9 +252,10 @@ pub(crate) fn request(
     (fields, payload): (&HeaderMap, Bytes),
 ) -> Result<invoker::Request, Error> {
     let client_context = client_context(fields)?;
-    let payload = match payload.is_empty() {
-        true => Bytes::from_static(b"{}"),
-        false => payload,
+    let payload = if payload.is_empty() {
+        Bytes::from_static(b"{}")
+    } else {
+        payload
     };
     serde_json::from_slice::<IgnoredAny>(&payload).map_err(|error| {
         Error::aws(
@@ -320,17 +323,18 @@ fn client_context(fields: &HeaderMap) -> Result<Option<(String, Bytes)>, Error> 
     };
     let decoded = STANDARD.decode(value.as_bytes()).ok();
     let is_json = |bytes: &Vec<u8>| serde_json::from_slice::<IgnoredAny>(bytes).is_ok();
-    match value.len() <= CLIENT_CONTEXT_LEN_MAX && decoded.as_ref().is_some_and(is_json) {
-        true => Ok(Some((
+    if value.len() <= CLIENT_CONTEXT_LEN_MAX && decoded.as_ref().is_some_and(is_json) {
+        Ok(Some((
             CLIENT_CONTEXT.as_str().to_owned(),
             Bytes::copy_from_slice(value.as_bytes()),
-        ))),
-        false => Err(Error::aws(
+        )))
+    } else {
+        Err(Error::aws(
             AwsKind::InvalidRequestContent,
             format!(
                 "Client context must be a valid Base64-encoded JSON object of at most {CLIENT_CONTEXT_LEN_MAX} bytes."
             ),
-        )),
+        ))
     }
 }
 

@@ -266,12 +266,13 @@ async fn check_function_and_queue(
     })?;
     let visibility = queue.visibility_timeout();
     let timeout = function.stored.record.limits().timeout;
-    match visibility >= timeout {
-        true => Ok(()),
-        false => Err(invalid_value(format!(
+    if visibility >= timeout {
+        Ok(())
+    } else {
+        Err(invalid_value(format!(
             "Queue visibility timeout: {} seconds is less than Function timeout: {} seconds",
             visibility.as_secs(),
             timeout.as_secs_f64()
-        ))),
+        )))
     }
 }

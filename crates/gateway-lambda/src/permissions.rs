@@ -253,11 +253,12 @@ pub(crate) fn document(statements: &[Value]) -> String {
 }
 
 fn check_size(what: &str, bytes: usize, bytes_max: usize) -> Result<(), Error> {
-    match bytes <= bytes_max {
-        true => Ok(()),
-        false => Err(Error::aws(
+    if bytes <= bytes_max {
+        Ok(())
+    } else {
+        Err(Error::aws(
             AwsKind::PolicyLengthExceeded,
             format!("The final {what} ({bytes}) is bigger than the limit ({bytes_max})."),
-        )),
+        ))
     }
 }

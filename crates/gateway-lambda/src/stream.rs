@@ -169,9 +169,10 @@ fn error_type_and_message(failure: &Failure, end: &End) -> (String, String) {
     {
         return parse_error_object(answered.said.clone());
     }
-    let kind = match invoke::is_of_function(failure) {
-        true => invoke::error_type(failure).to_owned(),
-        false => failure.code.to_string(),
+    let kind = if invoke::is_of_function(failure) {
+        invoke::error_type(failure).to_owned()
+    } else {
+        failure.code.to_string()
     };
     (kind, failure.message.clone())
 }

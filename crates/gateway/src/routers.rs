@@ -24,9 +24,12 @@ pub(crate) fn functions() -> Router<Arc<GatewayState>> {
             any(async || Error::method_not_allowed("POST")),
         )
         .method_not_allowed_fallback(async |method: Method| Error::method_not_taken(&method))
-        .fallback(async |uri: Uri| match gateway_lambda::is_path(uri.path()) {
-            true => Error::no_such_operation(uri.path()),
-            false => Error::no_such_path(uri.path()),
+        .fallback(async |uri: Uri| {
+            if gateway_lambda::is_path(uri.path()) {
+                Error::no_such_operation(uri.path())
+            } else {
+                Error::no_such_path(uri.path())
+            }
         })
 }
 

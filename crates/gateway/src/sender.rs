@@ -65,9 +65,10 @@ impl Sender {
     pub(crate) fn new(address: IpAddr, trusted: &Arc<[Network]>) -> Self {
         let address = address.to_canonical();
         let is_trusted = trusted.iter().any(|network| network.contains(address));
-        let trust = match is_trusted {
-            true => Trust::Proxies(Arc::clone(trusted)),
-            false => Trust::Nobody,
+        let trust = if is_trusted {
+            Trust::Proxies(Arc::clone(trusted))
+        } else {
+            Trust::Nobody
         };
         Self::with_trust(address, trust)
     }
@@ -239,9 +240,10 @@ fn forwarded(route: &Route, client_address: &str, scheme: &str) -> String {
 }
 
 fn push_node(text: &mut String, address: &str) {
-    match address.contains(':') {
-        true => text.extend(["for=\"[", address, "]\""]),
-        false => text.extend(["for=", address]),
+    if address.contains(':') {
+        text.extend(["for=\"[", address, "]\""])
+    } else {
+        text.extend(["for=", address])
     }
 }
 

@@ -66,12 +66,13 @@ impl OutboundPolicy {
         };
         let is_open =
             !is_internal(address) && !(self.own)().iter().any(|own| own.contains(&address));
-        match is_open || self.allowed.iter().any(is_allowed) {
-            true => Ok(()),
-            false => Err(ForbiddenAddress {
+        if is_open || self.allowed.iter().any(is_allowed) {
+            Ok(())
+        } else {
+            Err(ForbiddenAddress {
                 host: host.to_owned(),
                 address,
-            }),
+            })
         }
     }
 

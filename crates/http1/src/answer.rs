@@ -195,9 +195,10 @@ impl RetryHints {
             return;
         }
         let retry_hints = retry_hints.get_or_insert_default();
-        let hint = match is_location {
-            true => &mut retry_hints.location,
-            false => &mut retry_hints.retry_after,
+        let hint = if is_location {
+            &mut retry_hints.location
+        } else {
+            &mut retry_hints.retry_after
         };
         let text = std::str::from_utf8(field.value).ok();
         *hint = hint.take().or_else(|| text.map(str::to_owned));

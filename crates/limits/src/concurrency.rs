@@ -193,14 +193,16 @@ impl ConcurrencyLimit {
             (settling.timeline).observe(shares.epoch, shares.at_micros, time);
             shares.advance(settling.timeline.at(time), &self.own_id, micros(lost_after));
             // The peak since the last settlement is kept for the next calls, unless another node needs it.
-            let used = match shares.others_need_more(&self.own_id) {
-                true => self.usage().used,
-                false => peak,
+            let used = if shares.others_need_more(&self.own_id) {
+                self.usage().used
+            } else {
+                peak
             };
             let waiting = self.waiting.load(Ordering::Relaxed);
-            let demand = match self.has_backlog() {
-                true => max,
-                false => self.external_usage() + u64::from(used) + u64::from(waiting),
+            let demand = if self.has_backlog() {
+                max
+            } else {
+                self.external_usage() + u64::from(used) + u64::from(waiting)
             };
             // Without demand this node leaves the record, so no call may enter by its share while that is written.
             let allowed = if demand == 0 {
@@ -216,9 +218,10 @@ impl ConcurrencyLimit {
                 at_micros: shares.at_micros,
             };
             let is_at_rest = demand == 0 && held == 0;
-            match is_at_rest {
-                true => shares.nodes.remove(&self.own_id),
-                false => shares.nodes.insert(self.own_id.clone(), share),
+            if is_at_rest {
+                shares.nodes.remove(&self.own_id)
+            } else {
+                shares.nodes.insert(self.own_id.clone(), share)
             };
             if !needs_write(&before, &shares, &self.own_id, lost_after) {
                 shares = before;

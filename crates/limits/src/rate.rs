@@ -171,9 +171,10 @@ impl RateLimit {
     pub(crate) fn continue_without_store(&self, passed: Duration, nodes: u32) {
         let nodes = i64::from(nodes.max(1));
         let part = (self.rate.capacity() / nodes).max(TOKEN);
-        let more = match self.has_begun.swap(true, Ordering::Relaxed) {
-            true => self.rate.added_in(micros(passed)) / nodes,
-            false => part,
+        let more = if self.has_begun.swap(true, Ordering::Relaxed) {
+            self.rate.added_in(micros(passed)) / nodes
+        } else {
+            part
         };
         self.tokens.set_credit(0);
         self.left.store(0, Ordering::Relaxed);

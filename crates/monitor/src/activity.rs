@@ -101,9 +101,10 @@ impl Monitor {
             .answers
             .iter()
             .map(|(_, report)| report.dead_letters);
-        activity.dead_letters = match self.shares_dead_letters {
-            true => dead_letters.next(),
-            false => Some(dead_letters.sum()),
+        activity.dead_letters = if self.shares_dead_letters {
+            dead_letters.next()
+        } else {
+            Some(dead_letters.sum())
         };
         for member in self.control.view.cluster().nodes {
             let report = reports

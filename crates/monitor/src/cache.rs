@@ -32,9 +32,10 @@ impl<K: Hash + Eq, V: Clone> TickCache<K, V> {
             *latest = tick;
             cells.clear();
         }
-        match cells.len() < ENTRIES_MAX {
-            true => Arc::clone(cells.entry(key).or_default()),
-            false => cells.get(&key).cloned().unwrap_or_default(),
+        if cells.len() < ENTRIES_MAX {
+            Arc::clone(cells.entry(key).or_default())
+        } else {
+            cells.get(&key).cloned().unwrap_or_default()
         }
     }
 }

@@ -144,9 +144,10 @@ impl Call {
         store.set_epoch_deadline(1);
         store.epoch_deadline_callback(|context| {
             // All calls of the engine share its epoch, so another call may be meant.
-            Ok(match context.data().is_over.load(Ordering::Acquire) {
-                true => UpdateDeadline::Interrupt,
-                false => UpdateDeadline::Continue(1),
+            Ok(if context.data().is_over.load(Ordering::Acquire) {
+                UpdateDeadline::Interrupt
+            } else {
+                UpdateDeadline::Continue(1)
             })
         });
         // The call may have been dropped before the epoch of its store was set.

@@ -140,9 +140,10 @@ async fn read(path: &Path, bytes_max: u64) -> Result<Vec<u8>, Error> {
     let mut bytes = Vec::new();
     let mut limited = file.take(bytes_max.saturating_add(1));
     limited.read_to_end(&mut bytes).await.map_err(Error::Read)?;
-    match bytes.len() as u64 > bytes_max {
-        true => Err(Error::TooLarge(bytes_max)),
-        false => Ok(bytes),
+    if bytes.len() as u64 > bytes_max {
+        Err(Error::TooLarge(bytes_max))
+    } else {
+        Ok(bytes)
     }
 }
 

@@ -221,9 +221,10 @@ pub(crate) fn start_timeout_error(phases: &Phases) -> Error {
 
 /// Builds the error of a failed start. Names the setting that may be the cause.
 pub(crate) fn start_failed(function: &Function, why: &str, tail: &str) -> Error {
-    let output = match tail.is_empty() {
-        true => String::new(),
-        false => format!("; the end of its output: {tail}"),
+    let output = if tail.is_empty() {
+        String::new()
+    } else {
+        format!("; the end of its output: {tail}")
     };
     let mut hints = String::new();
     let sandbox = function.sandbox();

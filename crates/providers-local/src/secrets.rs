@@ -158,11 +158,12 @@ impl Root {
         let metadata = fs::symlink_metadata(&self.path)?;
         let user = nix::unistd::geteuid().as_raw();
         let is_own = metadata.is_dir() && metadata.uid() == user && metadata.mode() & 0o077 == 0;
-        match is_own {
-            true => Ok(()),
-            false => Err(io::Error::other(
+        if is_own {
+            Ok(())
+        } else {
+            Err(io::Error::other(
                 "it exists, and is not a directory of this user with mode 0700",
-            )),
+            ))
         }
     }
 }

@@ -86,11 +86,12 @@ impl CloudCaller {
 
 /// Refuses a payload that is longer than the platform accepts.
 pub(crate) fn check_size(title: &str, bytes: usize, bytes_max: usize) -> Result<(), Error> {
-    match bytes <= bytes_max {
-        true => Ok(()),
-        false => Err(Error::PayloadTooLarge {
+    if bytes <= bytes_max {
+        Ok(())
+    } else {
+        Err(Error::PayloadTooLarge {
             why: format!("it has {bytes} bytes, {title} takes {bytes_max}"),
-        }),
+        })
     }
 }
 

@@ -221,9 +221,10 @@ impl FakeProvider {
     async fn set_frozen(&self, id: &InstanceId, is_frozen: bool) -> Result<(), Error> {
         let freezer = self.script().freezer;
         tokio::time::sleep(freezer.delay).await;
-        let fails = match is_frozen {
-            true => freezer.fails_freeze,
-            false => freezer.fails_thaw,
+        let fails = if is_frozen {
+            freezer.fails_freeze
+        } else {
+            freezer.fails_thaw
         };
         let mut script = self.script();
         let up = script.up.get_mut(id).filter(|_| !fails);
@@ -242,11 +243,12 @@ impl FakeProvider {
     }
 
     fn check_available(&self) -> Result<(), Error> {
-        match self.script().is_available {
-            true => Ok(()),
-            false => Err(Error::EngineUnavailable {
+        if self.script().is_available {
+            Ok(())
+        } else {
+            Err(Error::EngineUnavailable {
                 why: "the fake provider is unavailable".into(),
-            }),
+            })
         }
     }
 

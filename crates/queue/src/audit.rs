@@ -107,9 +107,10 @@ pub async fn run(args: Args) {
 }
 
 const fn advice(drift: i64) -> &'static str {
-    match drift > 0 {
-        true => "accepted deliveries are missing in the queue",
-        false => "deliveries that ended are still in the queue, and may be repeated",
+    if drift > 0 {
+        "accepted deliveries are missing in the queue"
+    } else {
+        "deliveries that ended are still in the queue, and may be repeated"
     }
 }
 

@@ -80,9 +80,10 @@ pub fn decide(demand: &Demand, up: u32, cost: f64, now: Seconds) -> Decision {
             Some(due) => {
                 decision.until = decision.until.min(due.start);
                 let is_cheap = cost * (due.start - now) < RESTART_COST;
-                match due.is_sure {
-                    true => (is_up && is_cheap).then_some(due.end),
-                    false => worth_until(level, cost, now).filter(|_| is_up),
+                if due.is_sure {
+                    (is_up && is_cheap).then_some(due.end)
+                } else {
+                    worth_until(level, cost, now).filter(|_| is_up)
                 }
             }
             None => worth_until(level, cost, now).filter(|_| is_up),
@@ -162,9 +163,10 @@ fn worth_until(level: &Level, cost: f64, now: Seconds) -> Option<Seconds> {
     let mut no_call = 1.0;
     let mut value = 0.0;
     let mut best = 0.0;
-    let trial = match level.ended.iter().sum::<f32>() < TRIAL_CALLS {
-        true => TRIAL_IDLE,
-        false => 0.0,
+    let trial = if level.ended.iter().sum::<f32>() < TRIAL_CALLS {
+        TRIAL_IDLE
+    } else {
+        0.0
     };
     let mut until = (idle < trial).then_some(level.idle_since + trial);
     let mut from = idle;

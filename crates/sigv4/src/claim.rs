@@ -56,9 +56,10 @@ impl RequestSignature {
             };
         }
         let query = parts.uri.query().unwrap_or_default();
-        match query.contains("X-Amz-Signature=") {
-            true => Self::of_query(query).map(Some),
-            false => Ok(None),
+        if query.contains("X-Amz-Signature=") {
+            Self::of_query(query).map(Some)
+        } else {
+            Ok(None)
         }
     }
 

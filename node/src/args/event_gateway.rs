@@ -354,13 +354,17 @@ fn etcd_urls(flag: &Flag, hosts: &str) -> Result<String, FlagError> {
         .map(str::trim)
         .filter(|host| !host.is_empty());
     let urls: Vec<String> = hosts
-        .map(|host| match host.contains("://") {
-            true => host.to_owned(),
-            false => format!("http://{host}"),
+        .map(|host| {
+            if host.contains("://") {
+                host.to_owned()
+            } else {
+                format!("http://{host}")
+            }
         })
         .collect();
-    match urls.is_empty() {
-        true => Err(flag.error(Some(""), "expected HOST:PORT of etcd")),
-        false => Ok(urls.join(",")),
+    if urls.is_empty() {
+        Err(flag.error(Some(""), "expected HOST:PORT of etcd"))
+    } else {
+        Ok(urls.join(","))
     }
 }

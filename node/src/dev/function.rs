@@ -43,9 +43,10 @@ pub(super) struct Deployments {
 impl Deployments {
     /// Prepares deployments to a node with these settings.
     pub(super) fn new(arguments: &DevArguments, settings: &Settings) -> Self {
-        let dir = match arguments.no_watch {
-            true => None,
-            false => function_dir(arguments.node.settings.as_deref()),
+        let dir = if arguments.no_watch {
+            None
+        } else {
+            function_dir(arguments.node.settings.as_deref())
         };
         Self {
             dir,
@@ -106,9 +107,10 @@ impl Deployments {
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .kill_on_drop(true);
-        match command.status().await?.success() {
-            true => Ok(()),
-            false => bail!("the node is not ready"),
+        if command.status().await?.success() {
+            Ok(())
+        } else {
+            bail!("the node is not ready")
         }
     }
 
@@ -133,9 +135,10 @@ impl Deployments {
         }
         let mut up = GuardedProcess::start_with(command, variables)?;
         let status = up.wait().await?;
-        match status.success() {
-            true => Ok(()),
-            false => bail!("`hearth up` failed with {status}"),
+        if status.success() {
+            Ok(())
+        } else {
+            bail!("`hearth up` failed with {status}")
         }
     }
 

@@ -105,11 +105,12 @@ impl Quota {
         let accounted = own_group(membership, "cpuacct").filter(|_| is_v1);
         let of_group = |group: &Path| {
             let dir = dir_of(mounts, controller, group)?;
-            let (processors, period) = parse_quota(&match is_v1 {
-                true => ["cpu.cfs_quota_us", "cpu.cfs_period_us"]
+            let (processors, period) = parse_quota(&if is_v1 {
+                ["cpu.cfs_quota_us", "cpu.cfs_period_us"]
                     .map(|name| read(&dir.join(name)))
-                    .join(" "),
-                false => read(&dir.join("cpu.max")),
+                    .join(" ")
+            } else {
+                read(&dir.join("cpu.max"))
             })?;
             let usage_dir = accounted
                 .filter(|own| own.starts_with(group))
@@ -123,9 +124,10 @@ impl Quota {
         };
         let groups = own_group(membership, controller)?.ancestors();
         groups.filter_map(of_group).reduce(|inner, outer| {
-            match outer.processors <= inner.processors {
-                true => outer,
-                false => inner,
+            if outer.processors <= inner.processors {
+                outer
+            } else {
+                inner
             }
         })
     }

@@ -74,9 +74,10 @@ impl Times {
     pub(super) fn utilization_since(self, before: Self) -> f64 {
         let busy = self.busy.saturating_sub(before.busy);
         let total = busy.saturating_add(self.idle.saturating_sub(before.idle));
-        match self.cores == before.cores && total > 0 {
-            true => busy as f64 / total as f64,
-            false => 0.0,
+        if self.cores == before.cores && total > 0 {
+            busy as f64 / total as f64
+        } else {
+            0.0
         }
     }
 }

@@ -102,9 +102,10 @@ impl ObjectStore for S3Objects {
         let object = self.0.get(named_by, bucket, key, version, bytes_max).await;
         object.map_err(|error| {
             let message = format!("Error occurred while GetObject of s3://{bucket}/{key}: {error}");
-            match error.is_transient() {
-                true => Error::Unavailable(message),
-                false => Error::Invalid(message),
+            if error.is_transient() {
+                Error::Unavailable(message)
+            } else {
+                Error::Invalid(message)
             }
         })
     }

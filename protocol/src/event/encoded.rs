@@ -54,9 +54,10 @@ impl Event {
         is_typed: bool,
         account: &AwsAccount,
     ) -> Result<EncodedEvent, Unencodable> {
-        let event = match function.takes_compressed_data() {
-            true => Cow::Borrowed(self),
-            false => self.plain(),
+        let event = if function.takes_compressed_data() {
+            Cow::Borrowed(self)
+        } else {
+            self.plain()
         };
         if let Some(compression) = &event.attributes.compression
             && !function.takes_compressed_data()
@@ -66,9 +67,10 @@ impl Event {
             ));
         }
         let format = function.event_format();
-        match is_typed {
-            true => event.encode_typed(format, account),
-            false => event.encode(format, account),
+        if is_typed {
+            event.encode_typed(format, account)
+        } else {
+            event.encode(format, account)
         }
     }
 
@@ -245,12 +247,11 @@ mod tests {
             let headers = &encoded.call.headers;
             let has_encoding = headers.get("content-encoding") == Some(b"gzip");
             assert_eq!(has_encoding, is_as_sent, "{function:?}");
-            match is_as_sent {
-                true => assert_eq!(encoded.payload, sent, "{function:?}"),
-                false => {
-                    let text = String::from_utf8(encoded.payload.to_vec()).unwrap();
-                    assert!(text.contains("{\"n\":1.0}"), "{function:?}: {text}");
-                }
+            if is_as_sent {
+                assert_eq!(encoded.payload, sent, "{function:?}")
+            } else {
+                let text = String::from_utf8(encoded.payload.to_vec()).unwrap();
+                assert!(text.contains("{\"n\":1.0}"), "{function:?}: {text}");
             }
             // Data that cannot be decompressed still reaches functions that accept it compressed.
             let compression = event

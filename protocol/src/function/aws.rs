@@ -103,11 +103,12 @@ pub(super) fn check_name(
     len_max: usize,
 ) -> Result<(), Invalid> {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || punctuation.contains(c);
-    match value.len() <= len_max && value.chars().all(is_allowed) {
-        true => Ok(()),
-        false => Err(Invalid(format!(
+    if value.len() <= len_max && value.chars().all(is_allowed) {
+        Ok(())
+    } else {
+        Err(Invalid(format!(
             "provider.{field} is \"{value}\", expected at most {len_max} letters, digits and {punctuation}"
-        ))),
+        )))
     }
 }
 
@@ -174,12 +175,13 @@ pub(super) fn check_endpoint(endpoint: Option<&str>) -> Result<(), Invalid> {
         return Ok(());
     };
     check_url("provider.endpoint", endpoint)?;
-    match endpoint.contains(['?', '#']) {
-        true => Err(Invalid(format!(
+    if endpoint.contains(['?', '#']) {
+        Err(Invalid(format!(
             "provider.endpoint is \"{}\", expected a URL without query and fragment",
             crate::redact_url(endpoint)
-        ))),
-        false => Ok(()),
+        )))
+    } else {
+        Ok(())
     }
 }
 

@@ -130,9 +130,10 @@ impl OpenWhiskProvider {
 
     /// The URL of the API host.
     pub fn api_url(&self) -> String {
-        match self.api_host.contains("://") {
-            true => self.api_host.clone(),
-            false => format!("https://{}", self.api_host),
+        if self.api_host.contains("://") {
+            self.api_host.clone()
+        } else {
+            format!("https://{}", self.api_host)
         }
     }
 
@@ -194,11 +195,12 @@ fn check_not_empty(field: &str, value: Option<&str>) -> Result<(), Invalid> {
 
 /// Checks a secret that is sent as a header. The error does not repeat it.
 fn check_secret(field: &str, secret: &str) -> Result<(), Invalid> {
-    match !secret.is_empty() && secret.bytes().all(|byte| byte.is_ascii_graphic()) {
-        true => Ok(()),
-        false => Err(Invalid(format!(
+    if !secret.is_empty() && secret.bytes().all(|byte| byte.is_ascii_graphic()) {
+        Ok(())
+    } else {
+        Err(Invalid(format!(
             "{field} cannot be sent, expected letters, digits and signs of ASCII, without white space"
-        ))),
+        )))
     }
 }
 

@@ -584,9 +584,10 @@ fn read<T: DeserializeOwned>(
     let result = serde_ignored::deserialize(tracked, |path| {
         let path = path.to_string().replace("?.", "");
         // These are the fields of `T` itself, not those of nested structs.
-        let names = match path.contains('.') {
-            true => &[],
-            false => json::fields::<T>(),
+        let names = if path.contains('.') {
+            &[]
+        } else {
+            json::fields::<T>()
         };
         unknown.push(UnknownField {
             nearest: crate::nearest(&path, names.iter().copied()),

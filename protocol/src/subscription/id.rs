@@ -88,9 +88,10 @@ impl SubscriptionId {
     }
 
     fn typed_key(&self) -> Option<String> {
-        let text = match self.is_typed() {
-            true => URL_SAFE_NO_PAD.decode(self.as_str()).ok()?,
-            false => return None,
+        let text = if self.is_typed() {
+            URL_SAFE_NO_PAD.decode(self.as_str()).ok()?
+        } else {
+            return None;
         };
         let text = String::from_utf8(text).ok()?;
         let parts: Vec<&str> = text.split(',').collect();

@@ -40,9 +40,10 @@ impl State {
             }
             let action = |task| Action::Freezer { kind, task };
             let freezes = entry.registered.function.scaling().freeze;
-            let reason = match freezes {
-                true => "a call was cancelled during the thaw",
-                false => "scaling.freeze was turned off",
+            let reason = if freezes {
+                "a call was cancelled during the thaw"
+            } else {
+                "scaling.freeze was turned off"
             };
             while actions.len() < TASKS_MAX
                 && let Some(checkout) = pool.take_to_thaw(freezes)

@@ -166,9 +166,10 @@ impl Spread {
         let lasting = (self.shortage).filter(|(_, last)| now < *last + SHORTAGE_GAP_MAX);
         let since = lasting.map_or(now, |(since, _)| since);
         self.shortage = Some((since, now));
-        let delay = match plan.is_saturated {
-            true => SATURATED_BEYOND_QUOTA_AFTER,
-            false => BEYOND_QUOTA_AFTER,
+        let delay = if plan.is_saturated {
+            SATURATED_BEYOND_QUOTA_AFTER
+        } else {
+            BEYOND_QUOTA_AFTER
         };
         if now >= since + delay {
             wanted

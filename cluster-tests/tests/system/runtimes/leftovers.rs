@@ -66,9 +66,10 @@ async fn check_kills(kills: usize) {
     // The kernel frees network namespaces in the background.
     let left = eventually("nothing is left", WAIT_MAX, || async {
         let left = leftovers(&host, &seen);
-        match left.iter().all(|(_, found)| found.is_empty()) {
-            true => Ok(left),
-            false => Err(format!("{left:?}")),
+        if left.iter().all(|(_, found)| found.is_empty()) {
+            Ok(left)
+        } else {
+            Err(format!("{left:?}"))
         }
     })
     .await;

@@ -273,9 +273,10 @@ async fn backup_with_secrets_needs_secret_of_source_cluster() {
         WAIT_MAX,
         || async {
             let imported = command(&other, &["import", path], "");
-            match imported.status.success() {
-                true => Ok(()),
-                false => Err(printed(&imported)),
+            if imported.status.success() {
+                Ok(())
+            } else {
+                Err(printed(&imported))
             }
         },
     )

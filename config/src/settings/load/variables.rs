@@ -60,9 +60,10 @@ pub(super) fn classify(name: &str, value: &str) -> VariableKind {
             .iter()
             .any(|known| known.replace("__", "_") == single)
     };
-    match rest.is_empty() || rest.contains("__") || is_short() {
-        true => VariableKind::Setting,
-        false => VariableKind::Unused,
+    if rest.is_empty() || rest.contains("__") || is_short() {
+        VariableKind::Setting
+    } else {
+        VariableKind::Unused
     }
 }
 

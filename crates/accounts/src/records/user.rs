@@ -71,9 +71,10 @@ impl FromStr for UserId {
 
     fn from_str(text: &str) -> Result<Self, InvalidUserId> {
         let is_hex = |byte: u8| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte);
-        match text.len() == 32 && text.bytes().all(is_hex) {
-            true => Ok(Self(text.into())),
-            false => Err(InvalidUserId(text.to_owned())),
+        if text.len() == 32 && text.bytes().all(is_hex) {
+            Ok(Self(text.into()))
+        } else {
+            Err(InvalidUserId(text.to_owned()))
         }
     }
 }
@@ -259,13 +260,14 @@ impl Email {
             && text.rsplit_once('@').is_some_and(|(local, host)| {
                 local.len() <= 64 && is_plain(local) && !local.contains('@') && is_host(host)
             });
-        match is_right {
-            true => Ok(Self(text.to_owned())),
-            false => Err(Error::Field {
+        if is_right {
+            Ok(Self(text.to_owned()))
+        } else {
+            Err(Error::Field {
                 field: "email",
                 value: format!("{:?}", text.chars().take(100).collect::<String>()),
                 expected: "an email such as ada@example.com, of at most 254 bytes",
-            }),
+            })
         }
     }
 

@@ -114,9 +114,10 @@ impl Packages {
         let bucket_first = self.belongs_in_bucket(&archive);
         let mut errors = Vec::new();
         for from_bucket in [bucket_first, !bucket_first] {
-            let fetched = match from_bucket {
-                true => self.fetch_from_bucket(space, archive).await,
-                false => self.fetch_from_peers(space, archive).await,
+            let fetched = if from_bucket {
+                self.fetch_from_bucket(space, archive).await
+            } else {
+                self.fetch_from_peers(space, archive).await
             };
             match fetched {
                 Ok(bytes) => return Ok(bytes),

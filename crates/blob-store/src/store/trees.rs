@@ -39,9 +39,10 @@ impl Packages {
     pub async fn unpack(&self, space: &Space, package: &Package) -> Result<UnpackedPackage, Error> {
         let [code, layers] = trees_of(package);
         let layers = async {
-            match layers.is_empty() {
-                true => Ok(None),
-                false => self.tree(space, layers).await.map(Some),
+            if layers.is_empty() {
+                Ok(None)
+            } else {
+                self.tree(space, layers).await.map(Some)
             }
         };
         let (code, layers) = tokio::try_join!(self.tree(space, code), layers)?;

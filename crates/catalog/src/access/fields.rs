@@ -163,9 +163,10 @@ fn project_file(path: &str) -> PathBuf {
 /// The name and the text of each file below a directory.
 fn sources(dir: &Path) -> Vec<(String, String)> {
     let paths = fs::read_dir(dir).unwrap();
-    let read = |path: PathBuf| match path.is_dir() {
-        true => sources(&path),
-        false => {
+    let read = |path: PathBuf| {
+        if path.is_dir() {
+            sources(&path)
+        } else {
             let name = path.file_stem().unwrap().to_string_lossy().into_owned();
             vec![(name, fs::read_to_string(&path).unwrap())]
         }

@@ -209,9 +209,10 @@ impl Catalog {
 /// Adds the tag that a reference without a tag or digest stands for.
 fn with_tag(image: &str) -> String {
     let name = image.rsplit('/').next().unwrap_or(image);
-    match name.contains(':') {
-        true => image.to_owned(),
-        false => format!("{image}:latest"),
+    if name.contains(':') {
+        image.to_owned()
+    } else {
+        format!("{image}:latest")
     }
 }
 

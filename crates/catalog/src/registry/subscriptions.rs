@@ -310,9 +310,10 @@ impl Subscriptions {
     /// event.
     pub(crate) fn beside(&self, subscription: &Subscription) -> Option<&PathTree<Arc<Subscribed>>> {
         let method = subscription.method?;
-        let spaces = match subscription.is_http() {
-            true => self.http.get(&method)?,
-            false => self.events.get(subscription.event.as_str())?,
+        let spaces = if subscription.is_http() {
+            self.http.get(&method)?
+        } else {
+            self.events.get(subscription.event.as_str())?
         };
         spaces.get(&subscription.space)?.tree(method)
     }

@@ -198,9 +198,10 @@ fn next(
             return Ok(Step::Done);
         }
         let due = at + FRESH;
-        return match due <= now || again {
-            true => Ok(Step::Add),
-            false => Err(too_early(at, due)),
+        return if due <= now || again {
+            Ok(Step::Add)
+        } else {
+            Err(too_early(at, due))
         };
     }
     let newest = (0..secrets.len()).max_by_key(|index| made_at(&secrets[*index]));
@@ -288,11 +289,12 @@ fn read(file: &Path) -> Result<Vec<String>, Failure> {
         .map_err(|error| Failure::usage(format!("cannot read {shown}: {error}")))?;
     let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
     let secrets: Vec<String> = lines.map(str::to_owned).collect();
-    match secrets.is_empty() {
-        true => Err(Failure::usage(format!(
+    if secrets.is_empty() {
+        Err(Failure::usage(format!(
             "{shown} has no secret, expected the secrets of cluster.secret_file, one per line"
-        ))),
-        false => Ok(secrets),
+        )))
+    } else {
+        Ok(secrets)
     }
 }
 

@@ -125,9 +125,10 @@ pub(crate) async fn run(
     }
     if let Some(len_max) = args.tail {
         // Without a query, the nodes send the same stored lines as with `follow`.
-        let stored = match args.follow {
-            true => Some(LineReader::open(&api, options, args, "").await?),
-            false => None,
+        let stored = if args.follow {
+            Some(LineReader::open(&api, options, args, "").await?)
+        } else {
+            None
         };
         for line in tail::read(&mut lines, stored, len_max).await? {
             print(&line, options, args, console)?;

@@ -267,9 +267,10 @@ impl Migration<'_> {
         wanted: &Definition,
     ) -> Result<(Value, Value), Failure> {
         let source = self.source.require(source_path).await?;
-        let code = match wanted.is_image {
-            true => json!({"ImageUri": wanted.code}),
-            false => self.source.archive(Location::of(&source["Code"])?).await?,
+        let code = if wanted.is_image {
+            json!({"ImageUri": wanted.code})
+        } else {
+            self.source.archive(Location::of(&source["Code"])?).await?
         };
         Ok((code, source["Configuration"]["Architectures"].clone()))
     }

@@ -86,10 +86,11 @@ impl Plan {
             let [created, updated, kept, skipped] =
                 [Action::Create, Action::Update, Action::Keep, Action::Skip].map(count);
             let rest = format!("{kept} unchanged, {skipped} not taken over");
-            console.text(&match is_applied {
-                true => format!("\n{created} created, {updated} updated, {rest}"),
-                false => format!("\n{created} to create, {updated} to update, {rest}\nNothing was changed: --apply carries out this plan."),
-            })?;
+            console.text(&if is_applied {
+format!("\n{created} created, {updated} updated, {rest}")
+} else {
+format!("\n{created} to create, {updated} to update, {rest}\nNothing was changed: --apply carries out this plan.")
+})?;
         }
         match count(Action::Fail) {
             0 => Ok(()),

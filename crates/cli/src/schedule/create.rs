@@ -106,9 +106,10 @@ pub(super) async fn run(
     } else {
         None
     };
-    let call = match args.update {
-        true => Call::new(Method::PUT, &one, Some(body)),
-        false => Call::new(Method::POST, &all, Some(body)),
+    let call = if args.update {
+        Call::new(Method::PUT, &one, Some(body))
+    } else {
+        Call::new(Method::POST, &all, Some(body))
     };
     let answer = Api::config(options)?.call(call).await?;
     if !answer.status.is_success() {

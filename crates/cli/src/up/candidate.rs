@@ -110,11 +110,12 @@ impl Candidate<'_> {
             return Err(failure.hint(OLD_STAYS));
         }
         failure.message = format!("the new version failed; {OLD_STAYS}: {}", failure.message);
-        Err(match is_process {
-            true => failure.hint(
+        Err(if is_process {
+            failure.hint(
                 "running instances keep the old program, but those that start later use the files in the directory as they are then",
-            ),
-            false => failure,
+            )
+        } else {
+            failure
         })
     }
 

@@ -310,9 +310,10 @@ impl PeerClient for ScriptedPeer {
         if !self.is_known(&peer.id) {
             return Err(refused(peer, false));
         }
-        Ok(match follow {
-            true => stream::pending().boxed(),
-            false => stream::empty().boxed(),
+        Ok(if follow {
+            stream::pending().boxed()
+        } else {
+            stream::empty().boxed()
         })
     }
 }

@@ -144,9 +144,10 @@ pub(super) fn is_kept(name: &str) -> bool {
 
 /// Some writers leave a field empty for 0.
 fn number<T: Default>(field: &[u8], parsed: io::Result<T>) -> io::Result<T> {
-    match field.iter().all(|byte| matches!(byte, 0 | b' ')) {
-        true => Ok(T::default()),
-        false => parsed,
+    if field.iter().all(|byte| matches!(byte, 0 | b' ')) {
+        Ok(T::default())
+    } else {
+        parsed
     }
 }
 

@@ -24,9 +24,12 @@ impl Store {
         blocking(move || {
             let discarded = store.discard_unused();
             let garbage = std::mem::take(&mut store.0.writer.lock().garbage);
-            let removals = garbage.iter().map(|path| match path.is_dir() {
-                true => fs::remove_dir_all(path),
-                false => fs::remove_file(path),
+            let removals = garbage.iter().map(|path| {
+                if path.is_dir() {
+                    fs::remove_dir_all(path)
+                } else {
+                    fs::remove_file(path)
+                }
             });
             let removed = removals.fold(Ok(()), io::Result::and);
             // Last, since a full disk has no room for it before. After a crash, `open` drops the images without layers.

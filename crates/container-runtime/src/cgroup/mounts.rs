@@ -25,9 +25,10 @@ pub(super) fn root(mounts: &str) -> Option<Cgroup> {
             _ => {}
         }
     }
-    match REQUIRED.iter().all(|name| v1.contains_key(*name)) {
-        true => Some(Cgroup::V1(v1)),
-        false => v2.map(|dir| Cgroup::V2(dir.into())),
+    if REQUIRED.iter().all(|name| v1.contains_key(*name)) {
+        Some(Cgroup::V1(v1))
+    } else {
+        v2.map(|dir| Cgroup::V2(dir.into()))
     }
 }
 

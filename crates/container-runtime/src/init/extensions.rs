@@ -73,11 +73,12 @@ fn post(api: SocketAddr, resource: &str, body: &str) -> io::Result<TcpStream> {
     let mut lines = BufReader::new(&connection).lines().map_while(Result::ok);
     let status = lines.next().unwrap_or_default();
     let body = lines.skip_while(|line| !line.is_empty()).nth(1);
-    match status.starts_with("HTTP/1.1 202") {
-        true => Ok(connection),
-        false => Err(io::Error::other(format!(
+    if status.starts_with("HTTP/1.1 202") {
+        Ok(connection)
+    } else {
+        Err(io::Error::other(format!(
             "its extensions were refused: {}",
             body.unwrap_or_default()
-        ))),
+        )))
     }
 }

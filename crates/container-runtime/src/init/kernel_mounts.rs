@@ -158,9 +158,10 @@ fn restrict_paths() -> io::Result<()> {
     }
     fs::create_dir(EMPTY)?;
     for path in MASKED {
-        match Path::new(path).is_dir() {
-            true => mount::bind(EMPTY, path, READ_ONLY_DATA)?,
-            false => if_exists(mount_bind("dev/null", path))?,
+        if Path::new(path).is_dir() {
+            mount::bind(EMPTY, path, READ_ONLY_DATA)?
+        } else {
+            if_exists(mount_bind("dev/null", path))?
         }
     }
     Ok(())

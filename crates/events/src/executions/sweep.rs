@@ -361,19 +361,20 @@ impl Executions {
         let record = &mut lost.record;
         let space = record.execution.space.clone();
         let id = record.execution.id;
-        let (status, code, component, message) = match record.is_waited_for {
-            true => (
+        let (status, code, component, message) = if record.is_waited_for {
+            (
                 Status::Failed,
                 ErrorCode::Interrupted,
                 Component::Gateway,
                 "the node that ran it was lost",
-            ),
-            false => (
+            )
+        } else {
+            (
                 Status::Expired,
                 ErrorCode::Expired,
                 Component::Queue,
                 "it did not start or end in time: its queue was lost",
-            ),
+            )
         };
         end(&mut record.execution, status, now);
         // The next sweep sends its notifications, if any. A synchronous run has none.

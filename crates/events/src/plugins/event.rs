@@ -30,9 +30,10 @@ impl Subject for EventSubject<'_> {
         };
         let bytes = read_data(data, is_json)?;
         self.event.attributes.compression = None;
-        self.event.data = match is_json {
-            true => Payload::Json(bytes),
-            false => Payload::Bytes(bytes),
+        self.event.data = if is_json {
+            Payload::Json(bytes)
+        } else {
+            Payload::Bytes(bytes)
         };
         Ok(())
     }

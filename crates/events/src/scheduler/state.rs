@@ -376,14 +376,15 @@ impl State {
         }
         let plan = &entry.registered.plan;
         let first = plan.next_after(progress.until_ms.max(entry.passed_ms))?;
-        match self.is_missed(first, now_ms) && entry.registered.schedule.missed == Missed::Once {
-            true => Some((
+        if self.is_missed(first, now_ms) && entry.registered.schedule.missed == Missed::Once {
+            Some((
                 now_ms,
                 AttemptKind::Fire {
                     slot_ms: plan.last_until(now_ms)?,
                 },
-            )),
-            false => Some((first + behind, AttemptKind::Fire { slot_ms: first })),
+            ))
+        } else {
+            Some((first + behind, AttemptKind::Fire { slot_ms: first }))
         }
     }
 

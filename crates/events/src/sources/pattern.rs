@@ -265,10 +265,13 @@ impl Rule {
                     ignores_case,
                 },
                 Value::String(text),
-            ) => match ignores_case {
-                true => matches_glob(parts, &text.to_lowercase()),
-                false => matches_glob(parts, text),
-            },
+            ) => {
+                if ignores_case {
+                    matches_glob(parts, &text.to_lowercase())
+                } else {
+                    matches_glob(parts, text)
+                }
+            }
             (Self::Numeric(bounds), _) => bounds.iter().all(|(accepted, bound)| {
                 let order = value.as_f64().and_then(|number| number.partial_cmp(bound));
                 order.is_some_and(|order| accepted.contains(&order))

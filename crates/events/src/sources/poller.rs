@@ -140,9 +140,10 @@ impl Poller {
 
     fn on_batch(&mut self, batch: Batch) {
         self.backoff.reset();
-        self.receivers = match batch.has_backlog {
-            true => (self.receivers + 1).min(RECEIVERS_MAX),
-            false => (self.receivers - 1).max(1),
+        self.receivers = if batch.has_backlog {
+            (self.receivers + 1).min(RECEIVERS_MAX)
+        } else {
+            (self.receivers - 1).max(1)
         };
         if !batch.is_empty() {
             self.processing.spawn(batch.process());

@@ -171,9 +171,10 @@ impl Queue {
             failed.len(),
             first["Code"]
         );
-        match failed.iter().all(|failure| failure["SenderFault"] == true) {
-            true => Err(SqsError::Refused(why)),
-            false => Err(SqsError::Unavailable(why)),
+        if failed.iter().all(|failure| failure["SenderFault"] == true) {
+            Err(SqsError::Refused(why))
+        } else {
+            Err(SqsError::Unavailable(why))
         }
     }
 

@@ -87,9 +87,10 @@ pub(super) async fn set(
         None => AliasPrecondition::Any,
     };
     let written = shared.catalog().set_alias(alias, expected).await?;
-    let status = match written.is_new {
-        true => StatusCode::CREATED,
-        false => StatusCode::OK,
+    let status = if written.is_new {
+        StatusCode::CREATED
+    } else {
+        StatusCode::OK
     };
     Ok((status, tags::record(&written.stored)).into_response())
 }

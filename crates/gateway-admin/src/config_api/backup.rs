@@ -127,9 +127,10 @@ pub(super) async fn import(
     let caller_id = caller.user_id().map(UserId::as_str);
     // A document without the id of a cluster counts as one of this cluster.
     let own_cluster = shared.node.cluster().cluster;
-    let source_cluster = match document.cluster.is_empty() {
-        true => &own_cluster,
-        false => &document.cluster,
+    let source_cluster = if document.cluster.is_empty() {
+        &own_cluster
+    } else {
+        &document.cluster
     };
     let backup = shared.node.backup();
     let imported = backup.import(&document.records, source_cluster, caller_id);

@@ -126,9 +126,10 @@ fn no_content(
     id: &str,
     changed: Result<bool, queue::Error>,
 ) -> Result<StatusCode, Error> {
-    match changed.map_err(|error| Failure::from(&error))? {
-        true => Ok(StatusCode::NO_CONTENT),
-        false => Err(not_found(shared, id)),
+    if changed.map_err(|error| Failure::from(&error))? {
+        Ok(StatusCode::NO_CONTENT)
+    } else {
+        Err(not_found(shared, id))
     }
 }
 

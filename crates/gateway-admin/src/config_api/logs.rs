@@ -144,12 +144,13 @@ pub(super) async fn read_function_logs(
         let selected = is_narrowed.then(|| selected_lines(&chunk, &filter));
         Ok::<_, std::io::Error>(selected.unwrap_or(chunk))
     });
-    let lines = match follow {
+    let lines = if follow {
         // The stream never ends by itself, and would delay a drain.
-        true => lines
+        lines
             .take_until(shared.closing.clone().cancelled_owned())
-            .left_stream(),
-        false => lines.right_stream(),
+            .left_stream()
+    } else {
+        lines.right_stream()
     };
     Ok(respond(Body::from_stream(lines), &output.missing_nodes))
 }

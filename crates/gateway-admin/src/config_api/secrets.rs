@@ -82,9 +82,10 @@ pub(super) async fn set(
     let written = store(&shared, &caller, &space, vec![(name, value)], is_forced)
         .await?
         .remove(0);
-    let status = match written.is_new {
-        true => StatusCode::CREATED,
-        false => StatusCode::OK,
+    let status = if written.is_new {
+        StatusCode::CREATED
+    } else {
+        StatusCode::OK
     };
     Ok((status, JsonLine(shown(&shared, &written.stored))).into_response())
 }

@@ -35,11 +35,12 @@ impl SharedImage {
     fn checked_name(&self) -> Result<&str, Error> {
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || "._-/:@".contains(c);
         let name = &self.name;
-        match (1..=NAME_LEN_MAX).contains(&name.len()) && name.chars().all(is_allowed) {
-            true => Ok(name),
-            false => Err(Error::invalid(format!(
+        if (1..=NAME_LEN_MAX).contains(&name.len()) && name.chars().all(is_allowed) {
+            Ok(name)
+        } else {
+            Err(Error::invalid(format!(
                 "name is {name:?}, expected one image reference, such as registry.example.com/app:1"
-            ))),
+            )))
         }
     }
 }

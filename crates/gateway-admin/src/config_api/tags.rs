@@ -60,9 +60,10 @@ pub(super) async fn expected(
         return Ok(Some(revision));
     }
     let current = current.await?;
-    match revisions.contains(&current) {
-        true => Ok(Some(current)),
-        false => Err(changed.into()),
+    if revisions.contains(&current) {
+        Ok(Some(current))
+    } else {
+        Err(changed.into())
     }
 }
 

@@ -92,9 +92,10 @@ pub(super) async fn list(
     }
     let accounts = shared.accounts()?;
     let users = accounts.users(page.after.as_ref(), limit).await?;
-    let next = match users.len() == limit {
-        true => users.last().map(|user| user.id.clone()),
-        false => None,
+    let next = if users.len() == limit {
+        users.last().map(|user| user.id.clone())
+    } else {
+        None
     };
     Ok(JsonLine(Users { users, next }))
 }

@@ -38,9 +38,10 @@ pub(super) async fn publish(
     let expected = tags::expected_revision::<Function>(&shared, &space, &id, &fields).await?;
     let catalog = shared.catalog();
     let written = catalog.publish(&space, &id, description, expected).await?;
-    let status = match written.is_new {
-        true => StatusCode::CREATED,
-        false => StatusCode::OK,
+    let status = if written.is_new {
+        StatusCode::CREATED
+    } else {
+        StatusCode::OK
     };
     Ok((status, tags::record(&written.stored)).into_response())
 }

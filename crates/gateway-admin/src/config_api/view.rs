@@ -131,8 +131,9 @@ pub(super) async fn kill_actor(
     State(shared): State<Arc<GatewayState>>,
     PathParams(name): PathParams<String>,
 ) -> Result<StatusCode, Error> {
-    match shared.node.kill_actor(&name) {
-        true => Ok(StatusCode::NO_CONTENT),
-        false => Err(Error::not_found(format!("actor \"{name}\" not found"))),
+    if shared.node.kill_actor(&name) {
+        Ok(StatusCode::NO_CONTENT)
+    } else {
+        Err(Error::not_found(format!("actor \"{name}\" not found")))
     }
 }

@@ -231,9 +231,10 @@ async fn invoke(
             ..Call::default()
         })
     });
-    let content_type = match payload.is_empty() {
-        true => "",
-        false => "application/json",
+    let content_type = if payload.is_empty() {
+        ""
+    } else {
+        "application/json"
     };
     let mut request = invoker::Request {
         id: id.clone(),

@@ -97,9 +97,10 @@ fn encode(
     }
     let payload = Format::ApigatewayV2.encode(&request);
     let bytes_max = shared.lambda.payload_max.as_u64();
-    match payload.len() as u64 <= bytes_max {
-        true => Ok(payload),
-        false => Err(Error::url_event_too_large(payload.len(), bytes_max)),
+    if payload.len() as u64 <= bytes_max {
+        Ok(payload)
+    } else {
+        Err(Error::url_event_too_large(payload.len(), bytes_max))
     }
 }
 

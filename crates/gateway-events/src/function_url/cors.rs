@@ -79,11 +79,12 @@ fn grant(allowed: &[String], request: &HeaderMap, name: HeaderName) -> Option<St
         .filter(|item| !item.is_empty())
         .collect();
     let is_allowed = |item: &str| allowed.iter().any(|known| known.eq_ignore_ascii_case(item));
-    match is_allowed("*") {
-        true => Some(requested.join(",")),
-        false => requested
+    if is_allowed("*") {
+        Some(requested.join(","))
+    } else {
+        requested
             .into_iter()
             .all(is_allowed)
-            .then(|| allowed.join(",")),
+            .then(|| allowed.join(","))
     }
 }

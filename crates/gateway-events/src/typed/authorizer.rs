@@ -208,11 +208,12 @@ impl Question<'_> {
                 let authorization =
                     serde_json::to_value(authorization).map_err(|error| error.to_string())?;
                 let bytes = authorization.to_string().len();
-                match bytes <= AUTHORIZATION_BYTES_MAX {
-                    true => Ok(authorization),
-                    false => Err(format!(
+                if bytes <= AUTHORIZATION_BYTES_MAX {
+                    Ok(authorization)
+                } else {
+                    Err(format!(
                         "authorization has {bytes} bytes, expected at most {AUTHORIZATION_BYTES_MAX}"
-                    )),
+                    ))
                 }
             }
             (None, None) => {

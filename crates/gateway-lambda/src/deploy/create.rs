@@ -59,9 +59,10 @@ pub(crate) async fn create(context: Context, body: Bytes) -> Result<Response, Er
         Err(catalog::Error::Exists { .. }) => return Err(exists()),
         stored => stored?,
     };
-    let mut response = match should_publish {
-        true => publish_stored(&context, &stored).await?,
-        false => configuration::to_json(&context, &stored),
+    let mut response = if should_publish {
+        publish_stored(&context, &stored).await?
+    } else {
+        configuration::to_json(&context, &stored)
     };
     // Unlike other operations that publish, this one returns the ARN without the version.
     response.insert("FunctionArn".to_owned(), context.arn(&id, None).into());

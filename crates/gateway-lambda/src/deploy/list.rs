@@ -53,9 +53,12 @@ pub(crate) async fn list(
     }
     all.sort_by_cached_key(marker);
     let (functions, next) = page.select(all, marker, context.page_len_max())?;
-    let describe = |function: &QualifiedFunction| match with_versions {
-        true => function.listed_version(&context),
-        false => function.configuration(&context),
+    let describe = |function: &QualifiedFunction| {
+        if with_versions {
+            function.listed_version(&context)
+        } else {
+            function.configuration(&context)
+        }
     };
     let functions: Vec<_> = functions.iter().map(describe).collect();
     Ok(Json(json!({"Functions": functions, "NextMarker": next})))

@@ -100,9 +100,10 @@ impl InnerApi {
             && method == Method::POST
             && !gateway_events::is_named(method, fields);
         let is_execution = space_of_executions(path).is_some();
-        match is_invoke || is_execution || path.starts_with("/api/v1/") {
-            true => Self::Functions,
-            false => Self::Events,
+        if is_invoke || is_execution || path.starts_with("/api/v1/") {
+            Self::Functions
+        } else {
+            Self::Events
         }
     }
 

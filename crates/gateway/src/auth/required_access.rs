@@ -74,9 +74,10 @@ fn aws_access(method: &Method, path: &str) -> RequiredAccess {
     let is_call = path.ends_with("/invocations")
         || path.ends_with("/response-streaming-invocations")
         || is_progress(method, path);
-    match is_call && *method == Method::POST {
-        true => RequiredAccess::Any(Scope::Invoke),
-        false => RequiredAccess::Any(scope(method)),
+    if is_call && *method == Method::POST {
+        RequiredAccess::Any(Scope::Invoke)
+    } else {
+        RequiredAccess::Any(scope(method))
     }
 }
 
@@ -159,16 +160,18 @@ fn space_access(method: &Method, path: &str) -> Option<RequiredAccess> {
     }
     let members_may_write =
         below.is_some() && !is_below("members") && !is_below("viewers") && !is_below("trust-rules");
-    Some(match is_read(method) || members_may_write {
-        true => RequiredAccess::Space(space, scope(method)),
-        false => RequiredAccess::Admin,
+    Some(if is_read(method) || members_may_write {
+        RequiredAccess::Space(space, scope(method))
+    } else {
+        RequiredAccess::Admin
     })
 }
 
 fn scope(method: &Method) -> Scope {
-    match is_read(method) {
-        true => Scope::Read,
-        false => Scope::Write,
+    if is_read(method) {
+        Scope::Read
+    } else {
+        Scope::Write
     }
 }
 

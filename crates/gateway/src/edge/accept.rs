@@ -204,9 +204,10 @@ impl Accepting {
 
     fn note_few_files(&mut self, is_served: bool) {
         let meters = &self.surface.meters;
-        let (counter, outcome) = match is_served {
-            true => (&meters.files_short_served, "idle connections are closed"),
-            false => (&meters.files_short_refused, "further clients are refused"),
+        let (counter, outcome) = if is_served {
+            (&meters.files_short_served, "idle connections are closed")
+        } else {
+            (&meters.files_short_refused, "further clients are refused")
         };
         counter.increment(1);
         if let Some(FailureSummary { times, .. }) = self.few_files_log.record(Instant::now()) {

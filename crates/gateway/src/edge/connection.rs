@@ -82,9 +82,10 @@ pub(super) async fn serve_secure(
     match handshake {
         Ok(HandshakeOutcome::Secure(stream)) => {
             client.sender = client.sender.over_tls();
-            match stream.get_ref().1.alpn_protocol() == Some(HTTP_2) {
-                true => Box::pin(http2::serve(stream, client, surface, cut, tasks)).await,
-                false => Box::pin(serve(stream, streaming, client, surface, cut)).await,
+            if stream.get_ref().1.alpn_protocol() == Some(HTTP_2) {
+                Box::pin(http2::serve(stream, client, surface, cut, tasks)).await
+            } else {
+                Box::pin(serve(stream, streaming, client, surface, cut)).await
             }
         }
         Ok(HandshakeOutcome::Plain(stream)) => {

@@ -102,14 +102,13 @@ impl Progress {
         ready!(timer.as_mut().poll(context));
         // Otherwise the kernel would keep offering the bytes that it holds. This fails only on a closed socket.
         let _ = self.stream.set_zero_linger();
-        let why = match deadline == write_deadline {
-            true => format!(
+        let why = if deadline == write_deadline {
+            format!(
                 "the client read nothing of its answer for {:?} (limits.write_timeout)",
                 self.timeout
-            ),
-            false => {
-                "the function's time limit ended before the client had read its answer".to_owned()
-            }
+            )
+        } else {
+            "the function's time limit ended before the client had read its answer".to_owned()
         };
         Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, why)))
     }

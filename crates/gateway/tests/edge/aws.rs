@@ -154,9 +154,10 @@ async fn function_errors_differ_from_service_errors() {
         let is_of_function = status == 200;
         let expected = is_of_function.then_some("Unhandled");
         assert_eq!(answer.header("x-amz-function-error"), expected, "{code}");
-        let error_type = match is_of_function {
-            true => answer.json()["errorType"].as_str().unwrap().to_owned(),
-            false => answer.header("x-amzn-errortype").unwrap().to_owned(),
+        let error_type = if is_of_function {
+            answer.json()["errorType"].as_str().unwrap().to_owned()
+        } else {
+            answer.header("x-amzn-errortype").unwrap().to_owned()
         };
         assert_eq!(error_type, expected_type, "{code}");
     }

@@ -169,9 +169,10 @@ impl RemainingBody {
     /// Ends the body when the connection is closed; an error if it is incomplete.
     pub fn end(&mut self) -> Result<(), Error> {
         self.is_ended |= self.framing == Framing::UntilClose;
-        match self.is_ended {
-            true => Ok(()),
-            false => Err(Error::Cut),
+        if self.is_ended {
+            Ok(())
+        } else {
+            Err(Error::Cut)
         }
     }
 }

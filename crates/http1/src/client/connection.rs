@@ -195,9 +195,10 @@ impl Connection {
             self.read.reserve(left.map_or(STREAM_READ_BYTES, |left| {
                 left.min(SIZED_READ_BYTES_MAX - 1) + 1
             }));
-            let count = match self.unsent.is_empty() {
-                true => Some(self.stream.read_buf(&mut self.read).await.map_err(broken)?),
-                false => self.read_or_send().await?,
+            let count = if self.unsent.is_empty() {
+                Some(self.stream.read_buf(&mut self.read).await.map_err(broken)?)
+            } else {
+                self.read_or_send().await?
             };
             if count == Some(0) {
                 rest.end()?;

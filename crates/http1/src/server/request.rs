@@ -84,9 +84,10 @@ pub(super) fn take_head(
         buffer.advance(buffer.len() - rest.len());
         *seen = 0;
     }
-    let incomplete = match buffer.len() >= bytes_max {
-        true => Err(HeadError::TooLarge),
-        false => Ok(()),
+    let incomplete = if buffer.len() >= bytes_max {
+        Err(HeadError::TooLarge)
+    } else {
+        Ok(())
     };
     // A head that arrives byte by byte is not parsed for each byte.
     let is_parsable = *seen == 0 || ends_head(&buffer[seen.saturating_sub(3)..]);
@@ -104,9 +105,10 @@ pub(super) fn take_head(
     };
     // Target and values share one copy of the head.
     let head = Bytes::copy_from_slice(&buffer[..length]);
-    let share = |part: &[u8]| match part.is_empty() {
-        true => Bytes::new(),
-        false => {
+    let share = |part: &[u8]| {
+        if part.is_empty() {
+            Bytes::new()
+        } else {
             let start = part.as_ptr().addr() - buffer.as_ptr().addr();
             head.slice(start..start + part.len())
         }

@@ -58,10 +58,11 @@ where
             head.extend_from_slice(lines.as_bytes());
         }
         let known = response.body().size_hint().exact();
-        let length = match exchange.is_head {
+        let length = if exchange.is_head {
             // An empty body says nothing about the one that GET would have.
-            true => declared.or_else(|| known.filter(|length| *length > 0)),
-            false => known.or(declared),
+            declared.or_else(|| known.filter(|length| *length > 0))
+        } else {
+            known.or(declared)
         };
         let framing = if is_tunnel {
             head.extend_from_slice(b"connection: upgrade\r\n\r\n");

@@ -170,9 +170,10 @@ async fn run_helper(
     }
     let answer: HelperAnswer = serde_json::from_slice(&output.stdout)
         .map_err(|error| format!("the answer of {program}: {error}"))?;
-    Ok(Some(match answer.username == TOKEN_USER {
-        true => with_token(registry, &answer.secret),
-        false => with_password(registry, &answer.username, &answer.secret),
+    Ok(Some(if answer.username == TOKEN_USER {
+        with_token(registry, &answer.secret)
+    } else {
+        with_password(registry, &answer.username, &answer.secret)
     }))
 }
 

@@ -43,9 +43,10 @@ impl<'a> Reference<'a> {
             .host()
             .and_then(|host| self.repository.strip_prefix(host))
             .map_or(self.repository, |path| path.trim_start_matches('/'));
-        match registry == DEFAULT_REGISTRY && !path.contains('/') {
-            true => format!("{registry}/library/{path}"),
-            false => format!("{registry}/{path}"),
+        if registry == DEFAULT_REGISTRY && !path.contains('/') {
+            format!("{registry}/library/{path}")
+        } else {
+            format!("{registry}/{path}")
         }
     }
 

@@ -119,9 +119,10 @@ async fn wait_accepted(
 
 /// Tokio's timers take up to 2 ms for any shorter pause, which is more than a small program needs to start.
 async fn sleep(pause: Duration) {
-    match pause < Duration::from_millis(1) {
-        true => drop(tokio::task::spawn_blocking(move || std::thread::sleep(pause)).await),
-        false => tokio::time::sleep(pause).await,
+    if pause < Duration::from_millis(1) {
+        drop(tokio::task::spawn_blocking(move || std::thread::sleep(pause)).await)
+    } else {
+        tokio::time::sleep(pause).await
     }
 }
 

@@ -100,9 +100,10 @@ impl Run {
             self.add_notice(&format!("the instance ended with {exit}"));
         }
         if self.is_output {
-            let (outcome, why) = match is_ok {
-                true => (Outcome::Ok, None),
-                false => (Outcome::Failed, Some(describe_exit(exit_code, note, ""))),
+            let (outcome, why) = if is_ok {
+                (Outcome::Ok, None)
+            } else {
+                (Outcome::Failed, Some(describe_exit(exit_code, note, "")))
             };
             return Ok(self.output_reply(outcome, Some(exit_code), why));
         }
@@ -127,9 +128,10 @@ impl Run {
         self.output.flush();
         let error = timeout_error(limit);
         self.add_notice(&error.to_string());
-        match self.is_output {
-            true => Ok(self.output_reply(Outcome::Timeout, None, Some(error.to_string()))),
-            false => Err(error),
+        if self.is_output {
+            Ok(self.output_reply(Outcome::Timeout, None, Some(error.to_string())))
+        } else {
+            Err(error)
         }
     }
 

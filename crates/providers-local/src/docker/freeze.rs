@@ -99,9 +99,10 @@ pub(super) async fn thaw_cgroup(inspected: &ContainerInspectResponse) -> Option<
     let thawed = blocking(move || {
         let cgroup = Cgroup::of_process(pid)?;
         // The engine may be on another machine or in another PID namespace, where the number means another process.
-        match cgroup.is_named(&id) {
-            true => cgroup.thaw().map(|()| Some(cgroup)),
-            false => Ok(None),
+        if cgroup.is_named(&id) {
+            cgroup.thaw().map(|()| Some(cgroup))
+        } else {
+            Ok(None)
         }
     });
     thawed.await.ok()?

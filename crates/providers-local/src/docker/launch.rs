@@ -161,11 +161,11 @@ pub(super) async fn create(
             Some(Route::Bridge(_)) | None => None,
         };
         // Without a local bridge it needs a published port, which a running sandbox cannot get. Nor can it get private names.
-        let sandbox =
-            match network.bridge.is_some() && hosts.is_empty() && attempt == 1 && !is_retry {
-                true => shared.spares.take(&network.id, &name).await,
-                false => None,
-            };
+        let sandbox = if network.bridge.is_some() && hosts.is_empty() && attempt == 1 && !is_retry {
+            shared.spares.take(&network.id, &name).await
+        } else {
+            None
+        };
         let parameters = ContainerParameters {
             image: image.clone(),
             network: network.id.clone(),

@@ -138,9 +138,10 @@ impl Reader {
         let AttachContainerResults { mut output, input } = attach(docker, id).await?;
         let log = read_log(docker, id, &self.last).await?;
         // Output from during the attach may arrive by the connection too.
-        let next = match log.iter().any(|line| line.at_us >= began_us) {
-            true => timeout(SAME_LINE_TIMEOUT, output.next()).await,
-            false => Ok(None),
+        let next = if log.iter().any(|line| line.at_us >= began_us) {
+            timeout(SAME_LINE_TIMEOUT, output.next()).await
+        } else {
+            Ok(None)
         };
         let next = next.ok().flatten().and_then(Result::ok);
         let piece = next.clone().and_then(|next| Output::new(next, now_us()));

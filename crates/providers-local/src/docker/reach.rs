@@ -141,9 +141,10 @@ pub(super) async fn route(
     if !check.function.sandbox().network {
         return Err(remote_engine_error(docker, "with sandbox.network = false"));
     }
-    match publishes_here(docker, check).await? {
-        true => Ok(Route::Loopback),
-        false => Err(remote_engine_error(docker, "of the http contract")),
+    if publishes_here(docker, check).await? {
+        Ok(Route::Loopback)
+    } else {
+        Err(remote_engine_error(docker, "of the http contract"))
     }
 }
 
@@ -177,16 +178,17 @@ pub(super) fn address(
         }
     };
     let address = super::launch::address(inspected, port)?;
-    match is_routed_over(gateway, address) {
-        true => Ok(address),
-        false => Err(Error::EngineUnavailable {
+    if is_routed_over(gateway, address) {
+        Ok(address)
+    } else {
+        Err(Error::EngineUnavailable {
             why: format!(
                 "this machine does not send packets for the container at {} over its bridge, which has the address {gateway}; \
                  another route covers that address, or the bridge is down (docker.host = {})",
                 address.ip(),
                 docker.shared.engine.host()
             ),
-        }),
+        })
     }
 }
 

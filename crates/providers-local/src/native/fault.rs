@@ -69,9 +69,12 @@ mod tests {
                 "no user",
             ),
         ] {
-            let check = || match is_broken {
-                true => Err(Unsupported("no cgroup".into())),
-                false => Ok(()),
+            let check = || {
+                if is_broken {
+                    Err(Unsupported("no cgroup".into()))
+                } else {
+                    Ok(())
+                }
             };
             let classified = classify_with(&error, || is_full, check);
             assert_eq!(classified.code(), code, "{classified}");

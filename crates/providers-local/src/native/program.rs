@@ -207,8 +207,9 @@ fn arguments(record: &ContainerProvider, image: &Config) -> Vec<String> {
         ([], command) => (image_entrypoint, command),
         both => both,
     };
-    match entrypoint == [""] {
-        true => command.to_vec(),
-        false => [entrypoint, command].concat(),
+    if entrypoint == [""] {
+        command.to_vec()
+    } else {
+        [entrypoint, command].concat()
     }
 }

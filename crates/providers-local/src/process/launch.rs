@@ -231,9 +231,10 @@ impl StartingInstance {
     pub(super) async fn kill_with_error(self, cause: String) -> Error {
         self.handle.kill().await;
         let tail = tail(self.output).await;
-        let why = match tail.is_empty() {
-            true => cause.clone(),
-            false => format!("{cause}; the end of its output: {tail}"),
+        let why = if tail.is_empty() {
+            cause.clone()
+        } else {
+            format!("{cause}; the end of its output: {tail}")
         };
         Error::NotReady { why, cause }
     }

@@ -317,13 +317,14 @@ impl AwsClient {
                 message,
             });
         }
-        match response.body.len() > bytes_max {
-            true => Err(RequestError::TooLarge { bytes_max }),
-            false => Ok(Response {
+        if response.body.len() > bytes_max {
+            Err(RequestError::TooLarge { bytes_max })
+        } else {
+            Ok(Response {
                 status,
                 headers: response.headers,
                 body: response.body,
-            }),
+            })
         }
     }
 }

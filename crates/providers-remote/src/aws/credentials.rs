@@ -60,11 +60,12 @@ impl NodeCredentials {
     /// Checks that a space may use them.
     pub(super) fn check_space(&self, space: &Space) -> Result<(), RequestError> {
         let is_listed = |spaces: &Vec<String>| spaces.iter().any(|name| name == space.as_str());
-        match self.spaces.as_ref().is_none_or(is_listed) {
-            true => Ok(()),
-            false => Err(RequestError::SpaceNotAllowed {
+        if self.spaces.as_ref().is_none_or(is_listed) {
+            Ok(())
+        } else {
+            Err(RequestError::SpaceNotAllowed {
                 space: space.clone(),
-            }),
+            })
         }
     }
 

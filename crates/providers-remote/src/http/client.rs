@@ -107,9 +107,10 @@ impl Client {
         let mut headers = events.for_invocation(invocation);
         target.strip_headers(&mut headers);
         for Credential { name, value } in credentials {
-            match target.is_own_origin() {
-                true => headers.insert(name, value.clone()),
-                false => headers.remove(name),
+            if target.is_own_origin() {
+                headers.insert(name, value.clone())
+            } else {
+                headers.remove(name)
             };
         }
         if options.is_of_head {
@@ -119,9 +120,10 @@ impl Client {
         let client = self.client.client(&target.url, &mut headers)?;
         let request = client.request(target.method()?, target.url.clone());
         let request = request.headers(headers);
-        let request = match target.has_payload {
-            true => request.body(invocation.payload.clone()),
-            false => request,
+        let request = if target.has_payload {
+            request.body(invocation.payload.clone())
+        } else {
+            request
         };
         let response = request.send().await.map_err(classify)?;
         self.client.check_response(&target.url, &response);
@@ -129,9 +131,10 @@ impl Client {
         Ok(Answer {
             status: response.status().as_u16(),
             content_type: answer_content_type(fields),
-            headers: match options.has_headers {
-                true => answer_headers(fields, options.is_of_head),
-                false => Headers::default(),
+            headers: if options.has_headers {
+                answer_headers(fields, options.is_of_head)
+            } else {
+                Headers::default()
             },
             retry_hints: retry_hints(fields),
             challenge: text(fields, WWW_AUTHENTICATE),
@@ -263,9 +266,10 @@ fn classify(error: reqwest::Error) -> Error {
     if error.is_builder() || error.is_connect() {
         return super::unreachable(why);
     }
-    match is_parse_error(&error) {
-        true => Error::Malformed { why },
-        false => Error::Interrupted { why },
+    if is_parse_error(&error) {
+        Error::Malformed { why }
+    } else {
+        Error::Interrupted { why }
     }
 }
 

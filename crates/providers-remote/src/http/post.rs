@@ -118,9 +118,10 @@ impl NotificationClient {
             let why = format!("{origin} did not answer within {:?}", self.timeout);
             return failure(ErrorCode::DeadlineExceeded, Effect::Interrupted, why);
         }
-        let (code, effect) = match error.is_builder() || error.is_connect() {
-            true => (ErrorCode::Unreachable, Effect::Refused),
-            false => (ErrorCode::Interrupted, Effect::Interrupted),
+        let (code, effect) = if error.is_builder() || error.is_connect() {
+            (ErrorCode::Unreachable, Effect::Refused)
+        } else {
+            (ErrorCode::Interrupted, Effect::Interrupted)
         };
         failure(
             code,

@@ -81,9 +81,10 @@ impl Target {
             return Err(invalid("expected a URL of http or https".to_owned()));
         }
         Ok(Some(Self {
-            method: match keeps_method {
-                true => self.method.clone(),
-                false => "GET".to_owned(),
+            method: if keeps_method {
+                self.method.clone()
+            } else {
+                "GET".to_owned()
             },
             has_payload: self.has_payload && keeps_method,
             is_own_origin: self.is_own_origin && url.origin() == self.url.origin(),

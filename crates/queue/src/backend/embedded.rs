@@ -311,9 +311,10 @@ impl Queue for EmbeddedQueue {
 
     async fn extend(&self, lease: &Lease) -> Result<(), Error> {
         let now = self.shared.clock.now();
-        match self.shared.index.lock().lease_table.extend(lease, now) {
-            true => Ok(()),
-            false => Err(Error::LeaseLost(*lease)),
+        if self.shared.index.lock().lease_table.extend(lease, now) {
+            Ok(())
+        } else {
+            Err(Error::LeaseLost(*lease))
         }
     }
 

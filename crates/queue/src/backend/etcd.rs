@@ -277,9 +277,10 @@ impl Queue for EtcdQueue {
     async fn extend(&self, lease: &Lease) -> Result<(), Error> {
         let now = self.shared.clock.now();
         let mut state = self.shared.state.lock();
-        match state.current().is_some() && state.held.lease_table.extend(lease, now) {
-            true => Ok(()),
-            false => Err(Error::LeaseLost(*lease)),
+        if state.current().is_some() && state.held.lease_table.extend(lease, now) {
+            Ok(())
+        } else {
+            Err(Error::LeaseLost(*lease))
         }
     }
 
@@ -324,9 +325,10 @@ impl Queue for EtcdQueue {
     }
 
     async fn cancel(&self, id: DeliveryId) -> Result<bool, Error> {
-        match self.shared.cancel_locally(id).await? {
-            true => Ok(true),
-            false => self.shared.cancel_remotely(id).await,
+        if self.shared.cancel_locally(id).await? {
+            Ok(true)
+        } else {
+            self.shared.cancel_remotely(id).await
         }
     }
 

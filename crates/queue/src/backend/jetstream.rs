@@ -342,9 +342,10 @@ impl Queue for JetStreamQueue {
 
     async fn extend(&self, lease: &Lease) -> Result<(), Error> {
         let now = self.shared.clock.now();
-        match self.shared.held.lock().lease_table.extend(lease, now) {
-            true => Ok(()),
-            false => Err(Error::LeaseLost(*lease)),
+        if self.shared.held.lock().lease_table.extend(lease, now) {
+            Ok(())
+        } else {
+            Err(Error::LeaseLost(*lease))
         }
     }
 

@@ -27,10 +27,11 @@ impl Vault {
         let mut must_rewrap = true;
         loop {
             must_rewrap |= keyring.borrow_and_update().has_changed();
-            let result = match must_rewrap {
-                true => self.rewrap().await,
+            let result = if must_rewrap {
+                self.rewrap().await
+            } else {
                 // Nodes whose secrets differ would answer each other's wraps without end.
-                false => self.reload().await,
+                self.reload().await
             };
             if !matches!(result, Err(Error::Store(_))) {
                 let lacks_secret = matches!(result, Err(Error::UnknownSecret));

@@ -169,9 +169,10 @@ impl ParsedAttributes {
         };
         let mut required = |name: &'static str, field: &str, is_valid: fn(&str) -> bool, tag| {
             let value = text(name).unwrap_or_default();
-            let failed = match value.is_empty() {
-                true => Some("required"),
-                false => (!is_valid(&value)).then_some(tag),
+            let failed = if value.is_empty() {
+                Some("required")
+            } else {
+                (!is_valid(&value)).then_some(tag)
             };
             lines.extend(failed.map(|tag| {
                 format!("Key: 'Event.{field}' Error:Field validation for '{field}' failed on the '{tag}' tag")
@@ -228,9 +229,10 @@ fn is_uri(text: &str) -> bool {
 fn extension_name(header: &str) -> String {
     let mut is_start = false;
     let letters = header.chars().map(|letter| {
-        let shown = match is_start {
-            true => letter.to_ascii_uppercase(),
-            false => letter,
+        let shown = if is_start {
+            letter.to_ascii_uppercase()
+        } else {
+            letter
         };
         is_start = letter == '-';
         shown

@@ -41,9 +41,10 @@ pub(super) fn decode(answer: &[u8], is_multi_value: bool) -> Result<Answer, Malf
         let why = "statusCode is missing, expected a number from 200 to 999";
         return Err(MalformedResponse(why.to_owned()));
     }
-    let headers = match is_multi_value {
-        true => "multiValueHeaders",
-        false => "headers",
+    let headers = if is_multi_value {
+        "multiValueHeaders"
+    } else {
+        "headers"
     };
     let known = ["statusCode", headers, "body", "isBase64Encoded"];
     members.retain(|name, _| known.contains(&name.as_str()));

@@ -132,12 +132,13 @@ fn body(
             .ok_or_else(|| malformed("body", value, "a string"))?
             .unwrap_or_default(),
     };
-    match is_base64 {
-        false => Ok(content.into()),
-        true => match STANDARD.decode(&content) {
+    if is_base64 {
+        match STANDARD.decode(&content) {
             Ok(body) => Ok(body.into()),
             Err(_) => Err(malformed("body", value, "base64, as isBase64Encoded says")),
-        },
+        }
+    } else {
+        Ok(content.into())
     }
 }
 

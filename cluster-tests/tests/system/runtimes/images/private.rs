@@ -27,9 +27,10 @@ async fn check(fixture: &Fixture, personal: &str, image: &str, is_for_all: bool)
         let of_team = register(&node, "team", image).await;
         assert_eq!(of_team.status, 201, "{image}: {of_team:?}");
         let answer = register(&node, personal, image).await;
-        let is_expected = match is_for_all {
-            true => answer.status == 201,
-            false => answer.status == 404 && answer.body.contains("docker.spaces"),
+        let is_expected = if is_for_all {
+            answer.status == 201
+        } else {
+            answer.status == 404 && answer.body.contains("docker.spaces")
         };
         assert!(is_expected, "{image} on {}: {answer:?}", node.name());
     }

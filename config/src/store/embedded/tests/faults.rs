@@ -20,9 +20,10 @@ impl Faults {
     pub(in crate::store::embedded) fn begin(&self) -> io::Result<()> {
         let mut plan = self.0.lock();
         plan.operations += 1;
-        match plan.failing.contains(&plan.operations) {
-            true => Err(io::ErrorKind::StorageFull.into()),
-            false => Ok(()),
+        if plan.failing.contains(&plan.operations) {
+            Err(io::ErrorKind::StorageFull.into())
+        } else {
+            Ok(())
         }
     }
 

@@ -83,9 +83,12 @@ impl Streams {
                 None => Instant::now() + self.first_timeout,
             };
             sleep_until(due).await;
-            let timeout = |had_request| match had_request {
-                true => self.idle_timeout,
-                false => self.first_timeout,
+            let timeout = |had_request| {
+                if had_request {
+                    self.idle_timeout
+                } else {
+                    self.first_timeout
+                }
             };
             let idle = self.idle_since();
             if idle.is_some_and(|(since, had_request)| since.elapsed() >= timeout(had_request)) {
@@ -168,9 +171,10 @@ impl Drop for OpenStream {
         let mut state = self.streams.state.lock();
         state.open -= 1;
         state.changed_at = Instant::now();
-        match self.pace.is_answered() {
-            true => state.answered += 1,
-            false => state.reset += 1,
+        if self.pace.is_answered() {
+            state.answered += 1;
+        } else {
+            state.reset += 1;
         }
         if state.reset > RESETS_BEFORE_GOAWAY + state.answered {
             self.streams.resets_often.cancel();

@@ -171,18 +171,17 @@ async fn compressed_custom_event_is_queued_unchanged() {
             assert_eq!(answer.status, 202, "{function}: {answer:?}");
             eventually("it is delivered", || sandbox.node.calls() == count).await;
             let (payload, coding) = called(&sandbox);
-            match is_as_sent {
-                true => assert_eq!(
+            if is_as_sent {
+                assert_eq!(
                     (payload, coding.as_deref()),
                     (gzip(JSON.as_bytes()).into(), Some("gzip"))
-                ),
-                false => {
-                    let text = String::from_utf8(payload.to_vec()).unwrap();
-                    assert!(
-                        text.contains(JSON) && coding.is_none(),
-                        "{function}: {text}"
-                    );
-                }
+                )
+            } else {
+                let text = String::from_utf8(payload.to_vec()).unwrap();
+                assert!(
+                    text.contains(JSON) && coding.is_none(),
+                    "{function}: {text}"
+                );
             }
         }
     }

@@ -310,13 +310,14 @@ async fn system_event_reports_end_of_stream() {
         drop(pieces);
         eventually("the event is received", || events(&sandbox).len() == count).await;
         let event = events(&sandbox).pop().unwrap();
-        let (name, field, text) = match ends_well {
-            true => ("gateway.function.invoked", "result", ""),
-            false => (
+        let (name, field, text) = if ends_well {
+            ("gateway.function.invoked", "result", "")
+        } else {
+            (
                 "gateway.function.invocationFailed",
                 "error",
                 "the function died",
-            ),
+            )
         };
         assert_eq!(
             (&event["event"], &event["data"][field]),

@@ -241,9 +241,10 @@ impl Node for ScriptedNode {
     }
 
     fn readiness(&self) -> Readiness {
-        match self.is_draining.load(Ordering::SeqCst) {
-            true => Readiness::Draining,
-            false => Readiness::Ready,
+        if self.is_draining.load(Ordering::SeqCst) {
+            Readiness::Draining
+        } else {
+            Readiness::Ready
         }
     }
 

@@ -26,9 +26,10 @@ pub(crate) async fn check() -> Result<(), String> {
 
 /// Adds the rules of a bridge that are missing.
 pub(crate) async fn set_up(bridge: &Bridge, reaches_outside: bool) -> Result<(), String> {
-    let outcome = match reaches_outside {
-        true => connect(Tables::Ipv4, bridge).await,
-        false => isolate(bridge.name()).await,
+    let outcome = if reaches_outside {
+        connect(Tables::Ipv4, bridge).await
+    } else {
+        isolate(bridge.name()).await
     };
     outcome.map_err(|error| format!("setting the rules of the bridge {}: {error}", bridge.name()))
 }

@@ -104,9 +104,10 @@ impl FunctionError {
     /// The call's error, with the error object up to `MESSAGE_BYTES_MAX`.
     pub(super) fn into_error(self) -> Error {
         let text = error_text(&self.body);
-        let why = match text.is_empty() {
-            true => describe(&self),
-            false => text.clone(),
+        let why = if text.is_empty() {
+            describe(&self)
+        } else {
+            text.clone()
         };
         Error::Failed {
             why,

@@ -113,9 +113,10 @@ impl Drop for Report {
             is_announced: false,
         });
         drop(pending);
-        match self.shared.closed.is_cancelled() {
-            true => self.shared.flush_reports(),
-            false => self.shared.reports.added.notify_one(),
+        if self.shared.closed.is_cancelled() {
+            self.shared.flush_reports()
+        } else {
+            self.shared.reports.added.notify_one()
         }
     }
 }

@@ -117,12 +117,13 @@ impl Path {
                 }
             }
         };
-        match method == expected {
-            true => resource,
-            false => Self::OtherMethod(format!(
+        if method == expected {
+            resource
+        } else {
+            Self::OtherMethod(format!(
                 "{} takes only {expected}",
                 path.chars().take(PATH_CHARS_MAX).collect::<String>()
-            )),
+            ))
         }
     }
 }

@@ -298,12 +298,13 @@ impl Shared {
     /// Logs a request from another address than the instance's.
     pub(super) fn log_foreign_caller(&self, from: IpAddr) {
         let function = self.function.as_str();
-        match self.has_warned.swap(true, Ordering::Relaxed) {
-            false => tracing::warn!(
+        if self.has_warned.swap(true, Ordering::Relaxed) {
+            tracing::debug!(function, %from, "refused another Runtime API request")
+        } else {
+            tracing::warn!(
                 function, %from,
                 "refused a Runtime API request from another address than the instance's"
-            ),
-            true => tracing::debug!(function, %from, "refused another Runtime API request"),
+            )
         }
     }
 

@@ -336,9 +336,10 @@ mod tests {
             let mut state = up(2);
             state.request_next(1, 1);
             state.begin(7, 70).unwrap();
-            match is_broken {
-                true => state.mark_broken("it sent nonsense"),
-                false => state.end(),
+            if is_broken {
+                state.mark_broken("it sent nonsense")
+            } else {
+                state.end()
             }
             assert_eq!(state.broken(), is_broken.then_some("it sent nonsense"));
             state.mark_broken("again");

@@ -159,9 +159,10 @@ fn parse_time(text: &str) -> Option<SystemTime> {
     let (hours, minutes) = offset[1..].split_once(':')?;
     let number = |text: &str| text.parse::<u8>().ok().map(u64::from);
     let shift = Duration::from_mins(number(hours)? * 60 + number(minutes)?);
-    match offset.starts_with('+') {
-        true => local.checked_sub(shift),
-        false => local.checked_add(shift),
+    if offset.starts_with('+') {
+        local.checked_sub(shift)
+    } else {
+        local.checked_add(shift)
     }
 }
 

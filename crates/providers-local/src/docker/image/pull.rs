@@ -104,14 +104,15 @@ fn classify(image: &str, status: u16, message: String) -> Error {
         let why = format!("image {image}: {message}");
         return of_node.unwrap_or(Error::StartFailed { why });
     }
-    match is_permanent(status, &message) {
-        true => Error::ImageNotFound {
+    if is_permanent(status, &message) {
+        Error::ImageNotFound {
             image: image.to_owned(),
             why: message,
-        },
-        false => Error::EngineUnavailable {
+        }
+    } else {
+        Error::EngineUnavailable {
             why: format!("pulling image {image} failed, and may work later: {message}"),
-        },
+        }
     }
 }
 

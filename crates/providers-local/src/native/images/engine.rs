@@ -48,9 +48,10 @@ impl LocalEngine {
     pub(super) async fn refresh(&self) {
         for _ in 0..LISTINGS_MAX {
             let before = self.present();
-            let listed = match self.answers().await {
-                true => lookup::list(&self.engine).await.unwrap_or_default(),
-                false => Vec::new(),
+            let listed = if self.answers().await {
+                lookup::list(&self.engine).await.unwrap_or_default()
+            } else {
+                Vec::new()
             };
             let mut index = self.index.lock();
             // Otherwise the listing may lack an image that was resolved meanwhile.

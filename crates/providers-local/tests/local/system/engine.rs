@@ -180,13 +180,14 @@ pub(crate) async fn empty_registry() -> (SocketAddr, JoinSet<()>) {
         while let Ok((mut stream, _)) = listener.accept().await {
             let mut head = [0; 4096];
             let read = stream.read(&mut head).await.unwrap_or(0);
-            let (status, body) = match head[..read].starts_with(b"GET /v2/ ") {
-                true => ("200 OK", "{}"),
-                false => (
+            let (status, body) = if head[..read].starts_with(b"GET /v2/ ") {
+("200 OK", "{}")
+} else {
+(
                     "404 Not Found",
                     r#"{"errors":[{"code":"MANIFEST_UNKNOWN","message":"manifest unknown"}]}"#,
-                ),
-            };
+                )
+};
             let length = body.len();
             let answer = format!(
                 "HTTP/1.1 {status}\r\ncontent-type: application/json\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n{body}"

@@ -190,9 +190,10 @@ mod tests {
         async fn load(&self) -> Result<Credentials, String> {
             let id = (self.loads.fetch_add(1, SeqCst) + 1).to_string();
             let expiry = SystemTime::now() + 60 * MINUTE;
-            match self.is_down.load(SeqCst) {
-                true => Err("down".to_owned()),
-                false => Ok(Credentials::new(id, "s", None, Some(expiry), "test")),
+            if self.is_down.load(SeqCst) {
+                Err("down".to_owned())
+            } else {
+                Ok(Credentials::new(id, "s", None, Some(expiry), "test"))
             }
         }
     }

@@ -14,9 +14,10 @@ async fn serve(mut stream: TcpStream, pieces: &[&str]) {
     let mut request = vec![0; 4096];
     while let Ok(read @ 1..) = stream.read(&mut request).await {
         let is_forging = request[..read].windows(8).any(|bytes| bytes == b" /forges");
-        let pieces = match is_forging {
-            true => pieces,
-            false => &["HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\nmine"],
+        let pieces = if is_forging {
+            pieces
+        } else {
+            &["HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\nmine"]
         };
         for piece in pieces {
             // It fails once the other side has closed.

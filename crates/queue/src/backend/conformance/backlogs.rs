@@ -110,12 +110,13 @@ pub(super) async fn failing_subscriber_overflows_for_a_healthy_one(queue: &dyn Q
     for leased in leased {
         let function_id = &leased.delivery.function_id;
         assert_eq!(leased.handling.is_overflow, function_id.as_str() == "down");
-        let outcome = match leased.handling.is_overflow {
-            true => Outcome::DeadLetter {
+        let outcome = if leased.handling.is_overflow {
+            Outcome::DeadLetter {
                 reason: overflow_reason(function_id),
                 answer: bytes::Bytes::new(),
-            },
-            false => Outcome::Delivered,
+            }
+        } else {
+            Outcome::Delivered
         };
         queue.settle(&leased.lease, outcome).await.unwrap();
     }

@@ -33,13 +33,12 @@ impl EmbeddedQueue {
             Error::Unavailable(format!("{}: {error}", self.disk.path().display()))
         })?;
         // A file that was released meanwhile is no longer needed.
-        let lost: u64 = match missing.is_empty() {
-            true => 0,
-            false => {
-                let needed = needed(&self.shared.index.lock());
-                let lost = missing.iter().filter_map(|number| needed.get(number));
-                lost.map(|needed| needed.deliveries).sum()
-            }
+        let lost: u64 = if missing.is_empty() {
+            0
+        } else {
+            let needed = needed(&self.shared.index.lock());
+            let lost = missing.iter().filter_map(|number| needed.get(number));
+            lost.map(|needed| needed.deliveries).sum()
         };
         Ok(Audit {
             books,

@@ -114,9 +114,10 @@ impl IndexedDlqEntry {
                 return Ok(None);
             };
             drop(index);
-            match moved.place == self.place {
-                true => Err(error),
-                false => moved.read(shared),
+            if moved.place == self.place {
+                Err(error)
+            } else {
+                moved.read(shared)
             }
         });
         read.unwrap_or_else(|error| {

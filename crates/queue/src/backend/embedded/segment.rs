@@ -157,9 +157,10 @@ pub(super) fn scan(file: &[u8], number: u32, sealed: bool) -> Scan {
             Err(found) => {
                 let offset = scan.end;
                 let was_synced = sealed || is_marked_synced(file, number, offset);
-                scan.rest = Some(match was_synced {
-                    true => Rest::Damaged(Damage { offset, found }),
-                    false => Rest::Torn,
+                scan.rest = Some(if was_synced {
+                    Rest::Damaged(Damage { offset, found })
+                } else {
+                    Rest::Torn
                 });
                 break;
             }

@@ -167,9 +167,10 @@ impl Shared {
                 }
             }
         };
-        match may_have_happened {
-            true => Err(Error::MayBeAccepted(why(error))),
-            false => Err(of_etcd(error)),
+        if may_have_happened {
+            Err(Error::MayBeAccepted(why(error)))
+        } else {
+            Err(of_etcd(error))
         }
     }
 

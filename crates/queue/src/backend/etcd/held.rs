@@ -178,9 +178,10 @@ impl HeldDeliveries {
                 continue;
             }
             new += 1;
-            match has_room {
-                true => self.lease_table.insert(id, entry, now),
-                false => self.lease_table.insert_over_limit(id, entry, now),
+            if has_room {
+                self.lease_table.insert(id, entry, now)
+            } else {
+                self.lease_table.insert_over_limit(id, entry, now)
             }
             if batch.is_suspect {
                 self.lease_table.mark_suspect(id);

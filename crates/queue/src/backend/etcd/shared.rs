@@ -318,9 +318,10 @@ impl State {
             return Err(Error::Full(Bound::Storage(why.clone())));
         }
         let waiting = self.held.lease_table.stats().waiting_bytes as u64;
-        match waiting + self.cluster.bytes_elsewhere + bytes > bytes_max {
-            true => Err(Error::Full(Bound::Cluster(bytes_max))),
-            false => Ok(()),
+        if waiting + self.cluster.bytes_elsewhere + bytes > bytes_max {
+            Err(Error::Full(Bound::Cluster(bytes_max)))
+        } else {
+            Ok(())
         }
     }
 

@@ -112,13 +112,10 @@ impl Takeover {
         }
         if taken > 0 {
             shared.meters.taken_over.increment(taken as u64);
-            match record.is_handed {
-                true => {
-                    tracing::debug!(deliveries = taken, node = %record.node, "took over deliveries of a node without permits");
-                }
-                false => {
-                    tracing::info!(deliveries = taken, node = %record.node, "took over deliveries of a node that died or left");
-                }
+            if record.is_handed {
+                tracing::debug!(deliveries = taken, node = %record.node, "took over deliveries of a node without permits");
+            } else {
+                tracing::info!(deliveries = taken, node = %record.node, "took over deliveries of a node that died or left");
             }
             shared.refresh.notify_one();
         }
@@ -154,9 +151,10 @@ impl Takeover {
             if place.is_none() && !self.unreadable.contains(&(owner, number)) {
                 numbers.push(number);
             }
-            match numbers.len() < LISTED_MAX {
-                true => ControlFlow::Continue(()),
-                false => ControlFlow::Break(()),
+            if numbers.len() < LISTED_MAX {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
             }
         };
         shared.each_key(shared.keys.held(owner), visit).await?;
@@ -223,10 +221,7 @@ impl Takeover {
             let written = shared.push(&mut shared.state.lock(), job);
             fault_point!("etcd.takeover.before_commit");
             // If another node took some of them, the next round finds out what is left.
-            taken += match answered(written).await? {
-                true => len,
-                false => 0,
-            };
+            taken += if answered(written).await? { len } else { 0 };
             fault_point!("etcd.takeover.committed");
         }
         Ok(taken)

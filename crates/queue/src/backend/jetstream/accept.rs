@@ -141,9 +141,10 @@ impl Shared {
         let in_progress = || unavailable(format!("delivery {id} is being enqueued already"));
         let kept = timeout_at(deadline, other.kept.lock()).await;
         let is_written = kept.is_ok_and(|kept| matches!(kept.place, Place::At(_) | Place::Ended));
-        match is_written && deliveries.iter().all(|delivery| other.has(delivery.id)) {
-            true => Ok(None),
-            false => Err(in_progress()),
+        if is_written && deliveries.iter().all(|delivery| other.has(delivery.id)) {
+            Ok(None)
+        } else {
+            Err(in_progress())
         }
     }
 

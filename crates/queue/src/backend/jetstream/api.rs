@@ -443,12 +443,13 @@ impl Api {
 
 impl Refusal {
     fn failed(self, servers: &str) -> Failed {
-        match NO_LEADER.contains(&self.err_code) {
-            true => Failed::Unknown(format!("{servers}: {}", self.description)),
-            false => Failed::Refused {
+        if NO_LEADER.contains(&self.err_code) {
+            Failed::Unknown(format!("{servers}: {}", self.description))
+        } else {
+            Failed::Refused {
                 code: self.err_code,
                 why: self.description,
-            },
+            }
         }
     }
 }

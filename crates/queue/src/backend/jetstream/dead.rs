@@ -73,9 +73,10 @@ impl Shared {
             .held
             .lock()
             .complete_dlq_entry(id, matches!(letter, WrittenDlqEntry::Own(_)));
-        let result = match is_ours {
-            true => self.persist_until_done(batch).await,
-            false => Err(Lost),
+        let result = if is_ours {
+            self.persist_until_done(batch).await
+        } else {
+            Err(Lost)
         };
         fault_point!("jetstream.death.told");
         if let (Err(Lost), WrittenDlqEntry::Own(sequence)) = (result, letter) {
@@ -116,10 +117,13 @@ impl Shared {
             return Ok(Some(WrittenDlqEntry::Own(sequence)));
         }
         let last = self.api.last(&self.names.dead, subject).await?;
-        Ok(last.map(|stored| match stored.owner == self.session {
-            // An unanswered attempt of this node has written it.
-            true => WrittenDlqEntry::Own(stored.sequence),
-            false => WrittenDlqEntry::Others,
+        Ok(last.map(|stored| {
+            if stored.owner == self.session {
+                // An unanswered attempt of this node has written it.
+                WrittenDlqEntry::Own(stored.sequence)
+            } else {
+                WrittenDlqEntry::Others
+            }
         }))
     }
 

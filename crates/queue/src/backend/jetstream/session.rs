@@ -197,9 +197,10 @@ impl Sessions {
         if is_silent && parse_name(session).is_some_and(is_dead) {
             return SessionState::Dead;
         }
-        match self.is_missed(heard.max(state.listening_since), state) {
-            true => SessionState::Dead,
-            false => SessionState::Alive,
+        if self.is_missed(heard.max(state.listening_since), state) {
+            SessionState::Dead
+        } else {
+            SessionState::Alive
         }
     }
 

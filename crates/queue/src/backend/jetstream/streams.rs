@@ -125,9 +125,10 @@ pub(super) async fn ensure(api: &Api, names: &Names, options: &Options) -> Resul
             if stream == names.held {
                 keep_records(&existing, &mut wanted);
             }
-            match compare(&stream, current, &wanted)? {
-                false => continue,
-                true => tracing::info!(stream, "updating a stream to the settings of this node"),
+            if compare(&stream, current, &wanted)? {
+                tracing::info!(stream, "updating a stream to the settings of this node")
+            } else {
+                continue;
             }
             let mut merged = merge(current, &wanted);
             let mut configured = api.configure(&stream, exists, &merged).await;
@@ -191,11 +192,10 @@ fn check_configured(
             format!("NATS cannot keep stream {stream} yet: {why} ({code})"),
         )),
         Err(Failed::Refused { code, why }) if is_too_much => {
-            let advice = match stream == names.nodes {
-                true => ": raise the limits of the account",
-                false => {
-                    " (queue.jetstream.bytes_max, or twice queue.dead_bytes_max): lower them, or raise the limits of the account"
-                }
+            let advice = if stream == names.nodes {
+                ": raise the limits of the account"
+            } else {
+                " (queue.jetstream.bytes_max, or twice queue.dead_bytes_max): lower them, or raise the limits of the account"
             };
             let bytes = wanted.get("max_bytes").unwrap_or(&Value::Null);
             Err(OpenError::Refused {

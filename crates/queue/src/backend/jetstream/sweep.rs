@@ -77,9 +77,10 @@ impl Shared {
                 SessionState::Own | SessionState::Ended => ClaimAction::Waits { has_died: false },
                 SessionState::Dead => ClaimAction::Waits { has_died: true },
             };
-            match claims.len() < CLAIMS_MAX {
-                true => claims.push(Claim { key, head, action }),
-                false => is_all = false,
+            if claims.len() < CLAIMS_MAX {
+                claims.push(Claim { key, head, action })
+            } else {
+                is_all = false;
             }
         };
         let stream = &self.names.held;
@@ -169,9 +170,10 @@ impl Shared {
             let dead = dead.as_ref();
             async move {
                 let has_room = self.held.lock().has_room();
-                match has_room {
-                    true => self.claim(claim, dead).await,
-                    false => Ok(None),
+                if has_room {
+                    self.claim(claim, dead).await
+                } else {
+                    Ok(None)
                 }
             }
         });

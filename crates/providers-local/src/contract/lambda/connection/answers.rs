@@ -76,13 +76,14 @@ impl Connection {
         let why = format!("its runtime failed to initialise: {}", describe(&error));
         // Set first, since the start ends with the next line.
         let _ = self.shared.init_error.set(error.to_object());
-        let response = match self.shared.fail_init(why) {
-            true => Response::Accepted,
-            false => Response::refused(
+        let response = if self.shared.fail_init(why) {
+            Response::Accepted
+        } else {
+            Response::refused(
                 StatusCode::FORBIDDEN,
                 "InvalidStateTransition",
                 "it was initialised, or has reported an error before",
-            ),
+            )
         };
         self.respond(&response).await
     }

@@ -108,8 +108,9 @@ async fn send(
         stream.take(RESPONSE_BYTES_MAX).read_to_end(&mut Vec::new()),
     )
     .await;
-    match status.ends_with(b" 2") {
-        true => Ok(None),
-        false => Err(io::Error::other("the status of the response is not 2xx")),
+    if status.ends_with(b" 2") {
+        Ok(None)
+    } else {
+        Err(io::Error::other("the status of the response is not 2xx"))
     }
 }

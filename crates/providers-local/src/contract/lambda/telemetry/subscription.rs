@@ -161,10 +161,11 @@ impl Destination {
 }
 
 fn in_range(field: &str, value: usize, min: usize, max: usize) -> Result<usize, String> {
-    match (min..=max).contains(&value) {
-        true => Ok(value),
-        false => Err(format!(
+    if (min..=max).contains(&value) {
+        Ok(value)
+    } else {
+        Err(format!(
             "buffering.{field} is {value}, expected {min} to {max}"
-        )),
+        ))
     }
 }

@@ -175,9 +175,10 @@ impl Run {
     }
 
     fn ended(&mut self, id: DeliveryId, for_sure: bool) {
-        let known = match for_sure {
-            true => Known::Gone,
-            false => Known::Unknown,
+        let known = if for_sure {
+            Known::Gone
+        } else {
+            Known::Unknown
         };
         self.known.insert(id, known);
     }

@@ -313,13 +313,14 @@ impl DiskFile for SimFile {
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         let was_dead = self.disk.state().is_dead;
         let failed = match self.disk.change(Operation::Write) {
-            Ok(state) => match state.room(self.number, offset, bytes.len()) {
-                true => {
+            Ok(state) => {
+                if state.room(self.number, offset, bytes.len()) {
                     write(state, self.number, bytes, offset);
                     return Ok(());
+                } else {
+                    io::ErrorKind::StorageFull.into()
                 }
-                false => io::ErrorKind::StorageFull.into(),
-            },
+            }
             Err(error) => error,
         };
         // Half of the data is written all the same.

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
+use background::{DeliveryInvoker, Destinations, Emitter, Executions};
 use cluster::Membership;
 use cluster::identity::Identity;
 use config::Settings;
 use config::settings::QueueSettings;
-use events::{DeliveryInvoker, Destinations, Emitter, Executions};
 use queue::audit;
 use queue::backend::{Counters, Limits, memory};
 use queue::delivery::{self, Retry};

@@ -5,11 +5,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use background::{EventSources, Scheduler};
 use cluster::Membership;
 use cluster::identity::Identity;
 use cluster::peer::server::PeerServer;
 use config::{Settings, Store};
-use events::{EventSources, Scheduler};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;

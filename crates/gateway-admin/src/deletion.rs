@@ -25,7 +25,7 @@ enum Unfinished {
     #[error(transparent)]
     Workflows(#[from] workflows::Error),
     #[error(transparent)]
-    Executions(#[from] events::executions::Error),
+    Executions(#[from] background::executions::Error),
 }
 
 /// Removes records of deleted users until dropped. Sends no request to the store while there are none.

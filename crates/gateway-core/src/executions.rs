@@ -3,7 +3,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use actors::invoker;
-use events::executions::{self, Options, StartTime};
+use background::executions::{self, Options, StartTime};
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
 use protocol::execution::{Status, check_group};
 use protocol::{ExecutionId, Qualifier, Space, api, destination};

@@ -10,7 +10,7 @@ use protocol::{Component, Effect, ErrorCode, FunctionId, Space, api};
 
 /// The node behind the edge, with what it needs beyond events: [`actors::Control`] in a running node, a scripted one in tests.
 #[boxed_async]
-pub trait Node: events::Node {
+pub trait Node: background::Node {
     /// The `--name` of the node.
     fn name(&self) -> &Arc<str>;
 

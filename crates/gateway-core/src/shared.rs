@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use accounts::Accounts;
 use actors::invoker::CompletedInvocation;
+use background::Emitter;
 use backups::Backups;
 use catalog::Catalog;
 use config::settings::LambdaSettings;
-use events::Emitter;
 use http::uri::Authority;
 use http::{HeaderMap, HeaderValue, header};
 use http1::server::FieldLines;
@@ -78,7 +78,7 @@ pub struct GatewayState {
     /// The machines, in a cluster that `hearth cluster init` made.
     pub machines: OnceLock<Arc<dyn Machines>>,
     /// Checks the queues of event source mappings.
-    pub sqs: OnceLock<Arc<dyn events::sources::SqsApi>>,
+    pub sqs: OnceLock<Arc<dyn background::sources::SqsApi>>,
     /// Schedules backups.
     pub backups: OnceLock<Backups>,
     /// Backs up, restores, moves and deletes volumes.

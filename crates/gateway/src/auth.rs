@@ -24,7 +24,7 @@ use config::settings::Secret;
 use gateway_core::invoke::{self, CallerIdentity, batch};
 use gateway_core::shares::{ShareOwner, SharePermit};
 use gateway_core::{AnswerBody, Error, GatewayState, InFlight, body, headers};
-use gateway_events::{DomainLookup, JwtRoute, Target, UrlCall, UrlLookup};
+use gateway_ingress::{DomainLookup, JwtRoute, Target, UrlCall, UrlLookup};
 use gateway_lambda::{self, DurableOperation, LambdaCaller};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Response, header};

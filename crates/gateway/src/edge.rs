@@ -7,9 +7,9 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::Router;
+use background::Emitter;
 use config::Settings;
 use config::settings::{AuthMode, CertificateFiles};
-use events::Emitter;
 use gateway_admin::{deletion, join_tokens, releases};
 use gateway_core::body::EdgeLimits;
 use gateway_core::meters::{EventMeters, InvocationMeters};
@@ -353,7 +353,7 @@ impl Edge {
 
     /// Adds access to SQS, which the routes of event source mappings need.
     #[must_use]
-    pub fn with_sqs(self, sqs: Arc<dyn events::sources::SqsApi>) -> Self {
+    pub fn with_sqs(self, sqs: Arc<dyn background::sources::SqsApi>) -> Self {
         self.shared.sqs.get_or_init(|| sqs);
         self
     }

@@ -12,7 +12,7 @@ use config::settings::Network;
 use gateway_core::{
     AnswerBody, Error, ErrorFormat, GatewayState, OtherService, body, headers, invoke,
 };
-use gateway_events::DomainLookup;
+use gateway_ingress::DomainLookup;
 use gateway_lambda::LambdaCaller;
 use http::request::Parts;
 use http::{HeaderValue, Request, Response, StatusCode, header};
@@ -150,7 +150,7 @@ impl Surface {
             }
             Ok(Destination::Events { is_trusted }) => {
                 sender.forward_client(&mut parts);
-                boxed(|| gateway_events::answer(shared, &id, parts, body, is_trusted)).await
+                boxed(|| gateway_ingress::answer(shared, &id, parts, body, is_trusted)).await
             }
             Ok(Destination::Router(caller)) => {
                 if let Some(caller) = caller {
@@ -183,7 +183,7 @@ impl Surface {
             }
             Ok(Destination::Domain(domain)) => {
                 let answered =
-                    gateway_events::answer_domain(shared, &id, &domain, parts, body).await;
+                    gateway_ingress::answer_domain(shared, &id, &domain, parts, body).await;
                 answered.unwrap_or_else(|error| {
                     let mut response = error.answer_visitor(&id);
                     if domain.has_debug_headers() {
@@ -282,7 +282,7 @@ impl Surface {
         };
         // The label of a hosted domain is the first segment of the path, or a space.
         has_route(parts.uri.path())
-            || gateway_events::route_path(parts).is_some_and(|path| has_route(&path))
+            || gateway_ingress::route_path(parts).is_some_and(|path| has_route(&path))
     }
 
     /// Answers a request with an error, and closes its connection.

@@ -1,6 +1,6 @@
 //! What became of events, from the event logs of all nodes.
 
-use events::event_log::{Step, StepKind};
+use background::event_log::{Step, StepKind};
 use protocol::Space;
 
 use crate::Monitor;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use actors::Control;
 use actors::calls::{FunctionKey, Sample};
-use events::Emitter;
+use background::Emitter;
 use parking_lot::Mutex;
 use protocol::{FunctionId, Space};
 use queue::backend::Backlog;

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actors::supervisor::RunningControlPlane;
+use background::{Emitter, EventSources};
 use catalog::drains::{PREFIX, mark_key};
 use cluster::Members;
 use config::settings::QueueBackend;
 use config::store::{Change, Follower, Listing, WatchEvent};
 use config::{Revision, Settings, Store};
-use events::{Emitter, EventSources};
 use protocol::NodeId;
 use protocol::api::DrainProgress;
 use support::Backoff;

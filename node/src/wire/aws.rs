@@ -4,14 +4,14 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use background::MessageSender;
+use background::sources::{SqsApi, SqsError};
 use backups::{ChunkStream, Storage};
 use blob_store::{Error, ObjectStore};
 use boxed_async::boxed_async;
 use bytes::Bytes;
 use config::Settings;
 use config::settings::AuthMode;
-use events::MessageSender;
-use events::sources::{SqsApi, SqsError};
 use protocol::destination::{Message, MessageArn};
 use protocol::{Component, Effect, ErrorCode, Failure, Space};
 pub(crate) use providers_remote::aws::AwsClient;

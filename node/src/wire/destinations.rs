@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use background::{Destinations, MessageSender, WebhookRequest};
 use boxed_async::boxed_async;
 use config::Settings;
-use events::{Destinations, MessageSender, WebhookRequest};
 use protocol::Failure;
 use providers_remote::http::{Notification, NotificationClient, OutboundPolicy};
 
@@ -16,7 +16,7 @@ use crate::node::StartError;
 struct UrlPoster(NotificationClient);
 
 #[boxed_async]
-impl events::WebhookSender for UrlPoster {
+impl background::WebhookSender for UrlPoster {
     async fn post(&self, url: &str, request: WebhookRequest) -> Result<(), Failure> {
         let notification = Notification {
             headers: request.headers,

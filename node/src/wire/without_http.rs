@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use background::{Destinations, MessageSender, WebhookRequest};
 use boxed_async::boxed_async;
 use config::Settings;
-use events::{Destinations, MessageSender, WebhookRequest};
 use protocol::{Component, Effect, ErrorCode, Failure};
 
 use super::OutboundPolicy;
@@ -26,7 +26,7 @@ pub(crate) fn destinations(
 struct NoPoster;
 
 #[boxed_async]
-impl events::WebhookSender for NoPoster {
+impl background::WebhookSender for NoPoster {
     async fn post(&self, _: &str, _: WebhookRequest) -> Result<(), Failure> {
         let message = "no URL can be notified: this hearth was built without the feature http";
         Err(Failure::new(

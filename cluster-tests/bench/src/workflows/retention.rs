@@ -168,7 +168,7 @@ pub(crate) async fn measure(
     Ok(())
 }
 
-/// Runs the example `fill` of the crate `events`.
+/// Runs the example `fill` of the crate `background`.
 async fn fill(file: &Path, sizes: Sizes) -> anyhow::Result<Samples> {
     let program = match std::env::var_os("HEARTH_BENCH_FILL") {
         Some(path) => PathBuf::from(path),

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use axum::extract::State;
 use axum::http::StatusCode;
-use events::destinations;
-use events::executions::{self, Filter};
+use background::destinations;
+use background::executions::{self, Filter};
 use gateway_core::{Error, GatewayState, PathParams, Query};
 use protocol::api::{self, Accepted, Errors, ExecutionDetail, Executions, InvokeError};
 use protocol::execution::{Status, check_group};

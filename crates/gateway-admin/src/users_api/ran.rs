@@ -1,9 +1,9 @@
 //! The result of a run, for the response and for the stored execution.
 
 use actors::invoker::{CompletedInvocation, FailedInvocation};
+use background::content;
+use background::executions::SynchronousRunEnd;
 use bytes::Bytes;
-use events::content;
-use events::executions::SynchronousRunEnd;
 use http::HeaderValue;
 use limits::RateLimitStatus;
 use protocol::execution::{Status, Trouble};

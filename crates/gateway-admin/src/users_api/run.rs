@@ -8,7 +8,7 @@ use actors::invoker::{self, CompletedInvocation, FailedInvocation, OpenGate};
 use axum::body::{Body, Bytes};
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
-use events::executions::Run;
+use background::executions::Run;
 use gateway_core::spans::{note_failure, open_span};
 use gateway_core::{Error, GatewayState, PathParams, body, headers};
 use http::{HeaderMap, HeaderValue, StatusCode, header};

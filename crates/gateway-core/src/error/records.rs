@@ -1,7 +1,7 @@
 //! The statuses of failed operations on records, and of bodies that cannot be decompressed.
 
+use background::executions;
 use catalog::VersionError;
-use events::executions;
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 use protocol::event::DecompressError;
 use protocol::{

@@ -1,6 +1,6 @@
 //! The members of event source mappings in AWS's requests and responses, with AWS's limits.
 
-use events::sources::Pattern;
+use background::sources::Pattern;
 use gateway_core::{AwsKind, Error};
 use protocol::{EventSourceMapping, Space};
 use serde_json::{Value, json};

@@ -98,7 +98,7 @@ impl InnerApi {
     pub(super) fn of(method: &Method, path: &str, fields: &HeaderMap) -> Self {
         let is_invoke = matches!(path, invoke::PATH | invoke::batch::PATH)
             && method == Method::POST
-            && !gateway_events::is_named(method, fields);
+            && !gateway_ingress::is_named(method, fields);
         let is_execution = space_of_executions(path).is_some();
         if is_invoke || is_execution || path.starts_with("/api/v1/") {
             Self::Functions

@@ -3,8 +3,8 @@
 use std::future::pending;
 use std::sync::Arc;
 
-use events::WebhookRequest;
-use events::executions::{BeginOutcome, CompletionNotifier};
+use background::WebhookRequest;
+use background::executions::{BeginOutcome, CompletionNotifier};
 use protocol::invocation::StartKind;
 use protocol::{
     Component, Effect, ErrorCode, ExecutionId, Failure, Function, Phases, Space, Subscription, api,

@@ -9,7 +9,7 @@ const CRATES: [&str; 6] = [
     "crates/gateway",
     "crates/gateway-core",
     "crates/gateway-admin",
-    "crates/gateway-events",
+    "crates/gateway-ingress",
     "crates/gateway-lambda",
 ];
 

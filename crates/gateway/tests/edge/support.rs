@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use background::testing::Queues;
 use config::Settings;
 use config::settings::Secret;
-use events::testing::Queues;
 use gateway::{Access, Addresses, Edge, InnerListener, Listeners, RunningEdge};
 use protocol::NodeId;
 use tokio::time::Instant;

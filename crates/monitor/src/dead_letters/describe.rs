@@ -1,6 +1,6 @@
 //! A dead letter as the API shows it.
 
-use events::destinations::CompletionNotice;
+use background::destinations::CompletionNotice;
 use protocol::time::unix_ms;
 use protocol::{Event, api};
 use queue::{DlqEntry, Origin};

@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use background::PausedFunction;
 use config::Settings;
 use config::etcd::MemberHealth;
-use events::PausedFunction;
 use protocol::certificate::CertificateStatus;
 use protocol::{ExecutionId, FunctionId, Space};
 use serde::Deserialize;
@@ -49,7 +49,7 @@ pub(super) struct Facts<'a> {
     pub(super) lacks_secret: bool,
     pub(super) backup: Backup,
     /// `None` if the store was not asked, or did not answer.
-    pub(super) executions: Option<events::executions::Capacity>,
+    pub(super) executions: Option<background::executions::Capacity>,
     pub(super) workflow_quota: WorkflowQuota,
     /// The workflows whose history this node could not read.
     pub(super) lacking_archives: Vec<(Space, ExecutionId)>,

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use actors::queries::PeerQueries;
 use actors::view::Readiness;
+use background::Emitter;
+use background::executions::Capacity;
 use catalog::Registry;
 use cluster::{Member, Members};
 use config::etcd::MemberHealth;
-use events::Emitter;
-use events::executions::Capacity;
 use futures_util::future::join_all;
 use protocol::{FunctionId, NodeId, Space};
 use serde::{Deserialize, Serialize};

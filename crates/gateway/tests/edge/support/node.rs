@@ -186,7 +186,7 @@ impl Drop for CountDrop<'_> {
 }
 
 #[boxed_async]
-impl events::Node for ScriptedNode {
+impl background::Node for ScriptedNode {
     fn registry(&self) -> Arc<Registry> {
         Arc::clone(&self.0.registry.lock())
     }

@@ -112,7 +112,7 @@ fn healthy(settings: &Settings) -> Facts<'_> {
         lacks_secret: false,
         backup: backup_status(&NOW_MS.to_string(), "null"),
         workflow_quota: WorkflowQuota::default(),
-        executions: Some(events::executions::Capacity::default()),
+        executions: Some(background::executions::Capacity::default()),
         lacking_archives: Vec::new(),
         queue_overflow: None,
         paused_functions: Vec::new(),
@@ -173,10 +173,10 @@ fn spaces_without_room_for_workflows_are_reported_once() {
 #[test]
 fn tight_room_for_waiting_work_and_evicted_keys_are_warnings() {
     let fill = |facts: &mut Facts<'_>| {
-        facts.executions = Some(events::executions::Capacity {
+        facts.executions = Some(background::executions::Capacity {
             delayed_percent: 70,
             grouped_percent: 70,
-            evictions: vec![events::KeyEviction {
+            evictions: vec![background::KeyEviction {
                 kind: "events",
                 at_ms: NOW_MS,
                 spaces: vec!["shop".to_owned()],
@@ -296,7 +296,7 @@ fn full_stream_and_lost_archive_are_errors_with_a_remedy() {
 #[test]
 fn paused_function_is_a_warning_with_its_backlog() {
     let pause = |facts: &mut Facts<'_>| {
-        facts.paused_functions.push(events::PausedFunction {
+        facts.paused_functions.push(background::PausedFunction {
             space: "shop".parse().unwrap(),
             function_id: "mail".parse().unwrap(),
             paused_at_ms: NOW_MS,

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
+use background::emit::SystemEventDetails;
+use background::plugins::{EventSubject, read_data};
 use bytes::Bytes;
-use events::emit::SystemEventDetails;
-use events::plugins::{EventSubject, read_data};
 use gateway_core::{Error, GatewayState};
 use http::header::{self, HeaderName};
 use http::{HeaderMap, HeaderValue};

@@ -1,6 +1,6 @@
 //! Fills the space `default` of a store with ended workflows of the function `workflow`, and delayed jobs of the function `reminder`.
 //!
-//! `cargo run -p events --features test-util --example fill -- FILE WORKFLOWS FAILED DELAYED`. The file is the `store.redb` of a
+//! `cargo run -p background --features test-util --example fill -- FILE WORKFLOWS FAILED DELAYED`. The file is the `store.redb` of a
 //! stopped node, or the settings of a node with etcd. The space must have no workflows. Samples are printed as JSON.
 
 #![expect(
@@ -14,14 +14,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actors::invoker::{CompletedInvocation, FailedInvocation, Request};
+use background::executions::{Options, StartTime, submit};
+use background::testing::Posts;
+use background::{Destinations, Emitter, Executions, Node};
 use boxed_async::boxed_async;
 use catalog::{Quotas, Registry};
 use config::settings::Origin;
 use config::store::{EmbeddedStore, Entry, EtcdStore, MemoryStore, Transaction, Write};
 use config::{Settings, Store};
-use events::executions::{Options, StartTime, submit};
-use events::testing::Posts;
-use events::{Destinations, Emitter, Executions, Node};
 use futures_util::{StreamExt, stream};
 use protocol::invocation::TraceContext;
 use protocol::{ExecutionId, Feature, Function, InvocationId, Space};

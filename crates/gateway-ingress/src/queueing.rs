@@ -1,7 +1,7 @@
 //! Queues the events that a client emits, once for each `Idempotency-Key`.
 
-use events::emit::Emission;
-use events::event_keys::{self, EventKey};
+use background::emit::Emission;
+use background::event_keys::{self, EventKey};
 use gateway_core::executions::{IDEMPOTENCY_KEY, idempotency_key};
 use gateway_core::{Error, GatewayState};
 use protocol::Space;

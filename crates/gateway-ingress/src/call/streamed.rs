@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use actors::invoker::CompletedInvocation;
-use events::Emitter;
+use background::Emitter;
 use gateway_core::{AnswerBody, GatewayState, InFlight, spans};
 use metrics::Histogram;
 use protocol::invocation::{Body, BodyStream};

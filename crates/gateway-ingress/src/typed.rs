@@ -6,8 +6,8 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use actors::invoker::CompletedInvocation;
+use background::emit::Emission;
 use catalog::Registry;
-use events::emit::Emission;
 use gateway_core::{AnswerBody, Error, GatewayState, qualified, warnings};
 use http::{HeaderMap, Method, Response, StatusCode};
 use protocol::event::Payload;

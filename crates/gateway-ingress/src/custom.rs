@@ -1,6 +1,6 @@
 //! Custom events: emitted by name, or as CloudEvents, and queued for each subscriber.
 
-use events::emit::Emission;
+use background::emit::Emission;
 use gateway_core::access::named_space;
 use gateway_core::{AnswerBody, Error, GatewayState, warnings};
 use http::{Method, Response, StatusCode};

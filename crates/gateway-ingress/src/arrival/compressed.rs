@@ -1,8 +1,8 @@
 //! Requests with a compressed body. Functions that learn its coding get the body as it was sent; where JSON or text is needed, it
 //! is decompressed.
 
+use background::emit;
 use bytes::Bytes;
-use events::emit;
 use gateway_core::body::{self, EdgeLimits};
 use gateway_core::{Error, GatewayState};
 use http::HeaderMap;

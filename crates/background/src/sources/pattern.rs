@@ -266,7 +266,7 @@ impl Rule {
                 },
                 Value::String(text),
             ) => {
-                if ignores_case {
+                if *ignores_case {
                     matches_glob(parts, &text.to_lowercase())
                 } else {
                     matches_glob(parts, text)

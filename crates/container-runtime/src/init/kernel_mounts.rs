@@ -159,9 +159,9 @@ fn restrict_paths() -> io::Result<()> {
     fs::create_dir(EMPTY)?;
     for path in MASKED {
         if Path::new(path).is_dir() {
-            mount::bind(EMPTY, path, READ_ONLY_DATA)?
+            mount::bind(EMPTY, path, READ_ONLY_DATA)?;
         } else {
-            if_exists(mount_bind("dev/null", path))?
+            if_exists(mount_bind("dev/null", path))?;
         }
     }
     Ok(())

@@ -120,9 +120,9 @@ async fn wait_accepted(
 /// Tokio's timers take up to 2 ms for any shorter pause, which is more than a small program needs to start.
 async fn sleep(pause: Duration) {
     if pause < Duration::from_millis(1) {
-        drop(tokio::task::spawn_blocking(move || std::thread::sleep(pause)).await)
+        drop(tokio::task::spawn_blocking(move || std::thread::sleep(pause)).await);
     } else {
-        tokio::time::sleep(pause).await
+        tokio::time::sleep(pause).await;
     }
 }
 

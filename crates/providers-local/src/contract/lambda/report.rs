@@ -114,9 +114,9 @@ impl Drop for Report {
         });
         drop(pending);
         if self.shared.closed.is_cancelled() {
-            self.shared.flush_reports()
+            self.shared.flush_reports();
         } else {
-            self.shared.reports.added.notify_one()
+            self.shared.reports.added.notify_one();
         }
     }
 }

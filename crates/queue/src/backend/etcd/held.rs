@@ -179,9 +179,9 @@ impl HeldDeliveries {
             }
             new += 1;
             if has_room {
-                self.lease_table.insert(id, entry, now)
+                self.lease_table.insert(id, entry, now);
             } else {
-                self.lease_table.insert_over_limit(id, entry, now)
+                self.lease_table.insert_over_limit(id, entry, now);
             }
             if batch.is_suspect {
                 self.lease_table.mark_suspect(id);

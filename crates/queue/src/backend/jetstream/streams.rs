@@ -126,7 +126,7 @@ pub(super) async fn ensure(api: &Api, names: &Names, options: &Options) -> Resul
                 keep_records(&existing, &mut wanted);
             }
             if compare(&stream, current, &wanted)? {
-                tracing::info!(stream, "updating a stream to the settings of this node")
+                tracing::info!(stream, "updating a stream to the settings of this node");
             } else {
                 continue;
             }

@@ -78,7 +78,7 @@ impl Shared {
                 SessionState::Dead => ClaimAction::Waits { has_died: true },
             };
             if claims.len() < CLAIMS_MAX {
-                claims.push(Claim { key, head, action })
+                claims.push(Claim { key, head, action });
             } else {
                 is_all = false;
             }

@@ -157,7 +157,7 @@ await step('logs name call and release, and are selected by failure and period',
     await button(page, 'Set period').click();
   };
   await setPeriod(brokenAtMs - 7_200_000, brokenAtMs - 3_600_000);
-  await see(main, 'No line matches');
+  await see(main, 'No matching log lines');
   await setPeriod(brokenAtMs, Date.now());
   await link(log, 'GET /charge 500').click();
   await see(main, 'Written during invocation');
@@ -168,7 +168,7 @@ await step('a function names its application, and its editor names hearth up', a
   await visit(page, 'functions/pay/settings');
   await see(main, 'Part of the application shop');
   await button(page, 'Edit').click();
-  await see(page.getByRole('dialog'), /will not reach the site.*hearth up/s);
+  await see(page.getByRole('dialog'), /does not affect live traffic.*hearth up/s);
   await save('edit');
   await link(page.getByRole('dialog'), 'shop').click();
   await see(main, 'Releases');

@@ -78,7 +78,7 @@ await step('axe-core finds no violation', async () => {
   await check('events', 'source is /console, the filter expects /warehouse');
   await link(page, 'Follow this event').click();
   await see(page, /^Delivered$/);
-  await check('event', 'Given up');
+  await check('event', 'Failed permanently');
   await visit(page, 'functions/send-receipt/call');
   await button(page, 'Call function').click();
   await see(page, 'Status 200');
@@ -96,7 +96,7 @@ await step('axe-core finds no violation', async () => {
     schedules: 'nightly',
     secrets: 'db-password',
     members: ada.email,
-    spaces: 'Settings of default',
+    spaces: 'Settings for default',
     users: ada.email,
     keys: 'No keys yet',
     functions: 'failing',
@@ -162,7 +162,7 @@ await step('an application is rolled back, and its failed call leads to its logs
   await see(main, 'Logs of a failed call');
   await see(main, 'Dashed lines mark releases');
   await check('application', `${MARKUP}\\u202e`);
-  await button(release(1), 'Roll back to this').click();
+  await button(release(1), 'Roll back to this release').click();
   await see(page.getByRole('dialog'), 'version 2 → version 1');
   await button(page.getByRole('dialog'), 'Roll back').click();
   await see(release(4), `${ada.email} · aaaa111 · restores release 1`);
@@ -173,15 +173,15 @@ await step('an application is rolled back, and its failed call leads to its logs
     await page.getByRole('searchbox').fill(text);
     await page.keyboard.press('Enter');
   };
-  await link(main, 'Its calls').click();
+  await link(main, 'View calls').click();
   await see(main, 'GET /home');
   await page.getByRole('combobox', { name: 'Status' }).selectOption('failed');
   await page.getByRole('row', { name: 'GET /home 200' }).waitFor({ state: 'detached' });
   await search('/nothing');
-  await see(main, 'No call matches');
+  await see(main, 'No matching calls');
   await search('/CART');
   await check('calls', 'GET /cart');
-  await link(main, 'Its logs').click();
+  await link(main, 'View logs').click();
   await see(page.getByRole('log'), 'cannot connect to db-old');
   await visit(page, 'logs');
   await see(page.getByRole('log'), 'received');
@@ -266,7 +266,7 @@ await step('a workflow shows its timeline, and is completed, failed or stopped',
   await submitDialog(page, 'Edit');
   assert.deepEqual((await api('GET', `${SPACE}/functions/order`)).durable, {});
   await button(page, 'Pause function').click();
-  await see(page.getByRole('dialog'), 'also those accepted during the pause');
+  await see(page.getByRole('dialog'), 'including any accepted during the pause');
   await page.keyboard.press('Escape');
   await visit(page, 'functions/order/call');
   await page.getByLabel('Payload').fill(JSON.stringify(FOREIGN));
@@ -277,7 +277,7 @@ await step('a workflow shows its timeline, and is completed, failed or stopped',
   const payment = page.getByRole('listitem').filter({ has: button(page, 'payment') });
   await button(payment, 'charge').click();
   await see(payment, `receipt ${MARKUP}`);
-  await button(payment.getByRole('row', { name: `declined ${MARKUP}\\u202e` }), 'Its logs').click();
+  await button(payment.getByRole('row', { name: `declined ${MARKUP}\\u202e` }), 'View logs').click();
   await see(payment.getByRole('log'), 'charging, attempt 1');
   await check('workflow', `approval ${MARKUP}\\u202e`);
   assert.equal(await page.locator('main img, main script').count(), 0);
@@ -334,9 +334,9 @@ await step('a viewer is offered no rollback, call or event, and cannot end a wor
   await visit(page, 'applications/site');
   await page.reload();
   await see(page, 'Release 4');
-  assert.equal(await button(page, 'Roll back to this').count(), 0);
+  assert.equal(await button(page, 'Roll back to this release').count(), 0);
   await visit(page, 'functions/web/call');
-  await see(page, 'Last failures');
+  await see(page, 'Recent failures');
   assert.equal(await link(page, 'Call').or(button(page, 'Call function')).count(), 0);
   await visit(page, 'events');
   await see(page, 'Recent deliveries');
@@ -344,7 +344,7 @@ await step('a viewer is offered no rollback, call or event, and cannot end a wor
   await visit(page, `executions/${waiting}`);
   await see(page, 'approval waiting');
   assert.equal(await page.getByRole('button', { name: /^(Stop workflow|Move to .*|\w+ callback)$/ }).count(), 0);
-  for (const [path, text] of Object.entries({ executions: waiting, 'functions/order': 'Last failures' })) {
+  for (const [path, text] of Object.entries({ executions: waiting, 'functions/order': 'Recent failures' })) {
     await visit(page, path);
     await see(page, text);
     assert.equal(await page.getByRole('button', { name: / all$|^Pause function$/ }).count(), 0);

@@ -45,10 +45,10 @@ async function task(name, clicksMax, run) {
 
 await task('find out why a function fails, and roll it back', 5, async () => {
   await link(page, 'checkout is failing').click();
-  await link(page.getByRole('row', { name: 'database unavailable' }), 'Its logs').click();
+  await link(page.getByRole('row', { name: 'database unavailable' }), 'View logs').click();
   await see(page, 'cannot connect to db-old');
   await link(page, 'Versions').click();
-  await button(page, 'Roll back to this').click();
+  await button(page, 'Roll back to this version').click();
   await see(page, 'db-old → db-main');
   await button(page.getByRole('dialog'), 'Roll back').click();
   await see(page, 'has the settings of version 1');
@@ -217,7 +217,7 @@ await step('a page that cannot be loaded says why, and recovers', async () => {
 
   await tab.context().setOffline(true);
   await visit(tab, 'secrets');
-  await see(tab.getByRole('alert'), 'The node does not answer');
+  await see(tab.getByRole('alert'), 'The node is not responding');
   await tab.context().setOffline(false);
   await heading('Secrets');
 
@@ -246,17 +246,17 @@ await step('a page that cannot be loaded says why, and recovers', async () => {
 
 await step('the load of processors is described in words', () => {
   const full = { total: 2, asked: 0, pressurePercent: 100, saturated: true };
-  const foreign = '2 processors, 100% busy (no time to spare) · no instance is busy, so the load has another cause';
+  const foreign = '2 CPUs, 100% busy (saturated) · no instance is busy, so the load comes from other processes';
   assert.equal(describeProcessors(full), foreign);
   const light = { total: 1, asked: 0.5, pressurePercent: 35, saturated: false };
-  assert.equal(describeProcessors(light), '1 processor, 35% busy · busy instances may use 0.5 processors');
+  assert.equal(describeProcessors(light), '1 CPU, 35% busy · busy instances may use 0.5 CPUs');
 });
 
 await task('see a node die and its work move', 1, async () => {
   const card = ({ name }) => page.getByRole('region', { name: `Node ${name}` });
   await link(page, 'Cluster').click();
   await link(card(home), 'catalog').waitFor();
-  await see(card(home), /processors?, \d+% busy/);
+  await see(card(home), /CPUs?, \d+% busy/);
   process.kill(home.pid, 'SIGKILL');
   await see(card(home), /^(silent|dead)$/);
   assert.equal(await card(home).getByRole('link').count(), 0);
@@ -267,7 +267,7 @@ await task('see a node die and its work move', 1, async () => {
 await step('calls and logs name the dead node', async () => {
   for (const noun of ['call', 'line']) {
     await visit(page, noun === 'call' ? 'calls' : 'logs');
-    await see(page, `No complete answer from ${home.name}, so ${noun}s may be missing`);
+    await see(page, `Incomplete response from ${home.name}, so ${noun}s may be missing`);
   }
 });
 

@@ -2,6 +2,7 @@ import { html } from '../lib/html.js';
 
 const TONES = Object.entries({
   good: [
+    'connected',
     'healthy',
     'alive',
     'active',
@@ -31,13 +32,19 @@ const TONES = Object.entries({
   ],
 });
 
+/** Labels for API states whose names are not self-explanatory. */
+const LABELS = new Map([
+  ['away', 'unavailable'],
+  ['refused', 'rejected'],
+]);
+
 /**
  * A state, as a word and a colour.
  * @param {{ state: string }} props
  */
 export function Badge({ state }) {
   const tone = TONES.find(([, states]) => states.includes(state))?.[0] ?? 'muted';
-  return html`<span class="badge ${tone}">${state}</span>`;
+  return html`<span class="badge ${tone}">${LABELS.get(state) ?? state}</span>`;
 }
 
 /**

@@ -16,7 +16,7 @@ import { Field } from './Field.js';
 export function DeleteButton({ name, label = 'Delete', target, onDone, children = 'This cannot be undone.' }) {
   /** @param {Fields} fields */
   async function remove({ typed }) {
-    if (typed.trim() !== plain(name).trim()) throw new Error(`That is not “${name}”. Nothing was deleted.`);
+    if (typed.trim() !== plain(name).trim()) throw new Error(`The text does not match “${name}”. Nothing was deleted.`);
     if (typeof target !== 'string') return target();
     await request('DELETE', target);
     onDone?.();

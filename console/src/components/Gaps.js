@@ -7,7 +7,7 @@ import { html } from '../lib/html.js';
  */
 export function Gaps({ noun, missingNodes, dropped = 0 }) {
   return html`
-    ${missingNodes && html`<p class="notice warn">No complete answer from ${plain(missingNodes)}, so ${noun}s may be missing.</p>`}
-    ${dropped > 0 && html`<p class="notice warn">Nodes could not store ${formatCount(dropped, noun)} of this period.</p>`}
+    ${missingNodes && html`<p class="notice warn">Incomplete response from ${plain(missingNodes)}, so ${noun}s may be missing.</p>`}
+    ${dropped > 0 && html`<p class="notice warn">Nodes could not store ${formatCount(dropped, noun)} in this time range.</p>`}
   `;
 }

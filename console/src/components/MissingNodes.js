@@ -7,6 +7,6 @@ import { html } from '../lib/html.js';
  */
 export function MissingNodes({ nodes = [] }) {
   return nodes.map(
-    ({ node, error }) => html`<p class="notice warn">Data of node ${plain(node)} is missing: ${plain(error)}</p>`,
+    ({ node, error }) => html`<p class="notice warn">Data from node ${plain(node)} is missing: ${plain(error)}</p>`,
   );
 }

@@ -16,7 +16,7 @@ const NAMED_MARKS_MAX = 5;
 export function Traffic({
   live: { activity, history, range, setRange },
   releases = [],
-  durationTitle = 'Duration, p99',
+  durationTitle = 'Duration (p99)',
 }) {
   if (!activity || !history) return null;
   const marks = releases

@@ -35,7 +35,7 @@ export class ApiError extends Error {
    * @param {string} body
    */
   constructor(status, body) {
-    super(body || `The node answered ${status}.`);
+    super(body || `The node responded with status ${status}.`);
     this.status = status;
     try {
       const { error, errors } = JSON.parse(body);
@@ -116,7 +116,7 @@ async function sendOnce(path, { api, method, body, headers, signal = AbortSignal
       },
     });
   } catch (cause) {
-    throw new Error(`No answer from ${origin}.`, { cause });
+    throw new Error(`No response from ${origin}.`, { cause });
   }
 }
 

@@ -25,7 +25,7 @@ export function findFault(name, activity, copies) {
   // The only calls of a worker are the checks of releases.
   if (!activity || copies !== undefined) return undefined;
   if (state === 'failing') {
-    const detail = `${Math.round(errorShare(activity.rates) * 100)}% of its calls`;
+    const detail = `${Math.round(errorShare(activity.rates) * 100)}% error rate`;
     return { level: 'critical', text: `${name} is failing`, detail, symptom: 'calls' };
   }
   if (!hasFailedLately(activity)) return undefined;
@@ -56,7 +56,7 @@ export function functionsOf({ space, functions = {}, workers }, activity) {
  * @param {Api['Activity']} [activity]
  */
 export function applicationHealth(application, activity) {
-  if (!application.release) return { state: 'not in service', faults: [] };
+  if (!application.release) return { state: 'not deployed', faults: [] };
   if (!activity) return { state: 'unknown', faults: [] };
   const faults = functionsOf(application, activity)
     .flatMap((row) => findFault(row.functionId, row.activity, row.copies) ?? [])

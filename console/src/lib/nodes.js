@@ -11,7 +11,7 @@ export const hasLostStore = (node) => node.storeStalenessSeconds > STALENESS_SEC
  * @param {Api['NodeProcessors']} processors
  */
 export function describeProcessors({ total, asked, pressurePercent, saturated }) {
-  const measured = `${formatCount(total, 'processor')}, ${pressurePercent}% busy${saturated ? ' (no time to spare)' : ''}`;
-  const instances = asked > 0 ? `busy instances may use ${formatCount(asked, 'processor')}` : 'no instance is busy';
-  return `${measured} · ${instances}${saturated && asked === 0 ? ', so the load has another cause' : ''}`;
+  const measured = `${formatCount(total, 'CPU')}, ${pressurePercent}% busy${saturated ? ' (saturated)' : ''}`;
+  const instances = asked > 0 ? `busy instances may use ${formatCount(asked, 'CPU')}` : 'no instance is busy';
+  return `${measured} · ${instances}${saturated && asked === 0 ? ', so the load comes from other processes' : ''}`;
 }

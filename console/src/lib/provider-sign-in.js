@@ -30,6 +30,7 @@ export async function finishSignIn() {
   const { state, codeVerifier, page = '' } = takeAttempt();
   history.replaceState(null, '', location.pathname + page);
   if (answer.state !== state) throw new Error('This sign-in did not start in this tab. Sign in again.');
-  if (!answer.code) throw new Error(`The provider refuses the sign-in: ${answer.error_description ?? answer.error}`);
+  if (!answer.code)
+    throw new Error(`The identity provider rejected the sign-in: ${answer.error_description ?? answer.error}`);
   setCredential(await request('POST', '/api/v1/oidc/token', { code: answer.code, state, codeVerifier }));
 }

@@ -49,7 +49,7 @@ async function keepReading(path, reader, signal) {
     } catch (error) {
       if (signal.aborted) return;
       reader.onError(
-        error instanceof ApiError ? error : new Error('The node does not answer. What you see may be out of date.'),
+        error instanceof ApiError ? error : new Error('The node is not responding. What you see may be out of date.'),
       );
       pauseMs = Math.min(pauseMs * 2, PAUSE_MS_MAX);
     }

@@ -18,7 +18,7 @@ export function Shell({ caller }) {
   const pages = PAGES.filter((page) => caller.admin || !page.isForAdmins);
   const page = pages.find(({ name }) => name === route.page);
   const view = (route.id && page?.detail) || page?.view;
-  const notFound = html`<${Page} title="No such page" about="It does not exist, or it is for admins." />`;
+  const notFound = html`<${Page} title="Page not found" about="This page does not exist, or requires the admin role." />`;
   const isReadOnly = page?.group !== 'access' && isViewer(route.space);
   return html`
     <div class="shell">

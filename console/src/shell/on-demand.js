@@ -55,14 +55,15 @@ export function onDemand(importView) {
 /** @param {() => Promise<Function>} importView */
 async function load(importView) {
   const [isUp, version] = await Promise.all([isNodeUp(), firstVersion && readVersion()]);
-  if (!isUp) throw new Error('The node does not answer. This page appears when it is back; other nodes serve it too.');
+  if (!isUp)
+    throw new Error('The node is not responding. Wait for it to recover, or open the console on another node.');
   if (version && version !== firstVersion) {
     throw new ReloadRequired(`The node now runs Hearth ${version}, and this console is from ${firstVersion}.`);
   }
   try {
     return await importView();
   } catch (cause) {
-    throw new ReloadRequired('The files of this page could not be loaded. The node may have been upgraded.', { cause });
+    throw new ReloadRequired('This page could not be loaded. The node may have been upgraded.', { cause });
   }
 }
 

@@ -32,8 +32,8 @@ const COLUMNS = [
     title: 'Calls and logs',
     kind: 'actions',
     cell: ({ space, functionId, copies }) => html`
-      ${copies === undefined && html`<a href=${pageUrl(space, ['calls'], { function: functionId })}>Its calls</a>`}
-      <a href=${pageUrl(space, ['logs'], { function: functionId })}>Its logs</a>
+      ${copies === undefined && html`<a href=${pageUrl(space, ['calls'], { function: functionId })}>View calls</a>`}
+      <a href=${pageUrl(space, ['logs'], { function: functionId })}>View logs</a>
     `,
   },
 ];
@@ -48,7 +48,7 @@ export function ApplicationFunctions({ application, activity }) {
   return html`
     <${Card} title="Functions">
       <${Table} label="Functions" columns=${COLUMNS} rows=${rows} keys=${['functionId']}>
-        <${Empty} title="No function is in service" command="hearth up">They appear once a release has passed its checks.<//>
+        <${Empty} title="No functions are deployed" command="hearth up">They appear once a release has passed its checks.<//>
       <//>
     <//>
   `;

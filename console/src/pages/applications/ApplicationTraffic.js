@@ -37,7 +37,7 @@ export function ApplicationTraffic({ application, live }) {
   if (ids.length === 0) return null;
   const rates = sumRates(functions.map(({ activity }) => activity?.rates));
   const own = { ...live, history: history.current, activity: live.activity && { ...live.activity, rates } };
-  const durationTitle = ids.length > 1 ? 'Duration, highest p99' : undefined;
+  const durationTitle = ids.length > 1 ? 'Duration (highest p99)' : undefined;
   return html`
     <${ErrorNotice} error=${error} />
     <${Traffic} live=${own} releases=${releaseMarks([application])} durationTitle=${durationTitle} />

@@ -16,12 +16,12 @@ export function ApplicationsPage({ space }) {
   const live = useLive(spacePath(space));
   const list = useCombined([space], (signal) => readApplications(space, signal), INTERVAL_MS);
   return html`
-    <${Page} title="Applications" about="Space ${space}" live=${live}>
+    <${Page} title="Applications" about="Space: ${space}" live=${live}>
       <${Card}>
         <${Pending} resource=${list} />
         <${ApplicationTable} applications=${list.data} activity=${currentActivity(live)}>
           <${Empty} title="No applications yet" command="hearth init && hearth up">
-            An application is several functions that are released together. In a directory with a Dockerfile:
+            An application is a group of functions that are released together. In a directory with a Dockerfile:
           <//>
         <//>
       <//>

@@ -8,10 +8,10 @@ export function Certificate({ certificate: { source, state, expiresAtMs, error, 
   return html`
     <p>
       <${Badge} state=${state} />
-      ${source !== 'none' && (source === 'acme' ? ' by ACME' : ' uploaded')}
+      ${source !== 'none' && (source === 'acme' ? ' issued through ACME' : ' uploaded')}
       ${expiresAtMs && html`, valid until <${Time} at=${expiresAtMs} />`}
     </p>
-    ${error && html`<p class="bad">The last order failed: ${plain(error, 1000)}</p>`}
+    ${error && html`<p class="bad">The last certificate request failed: ${plain(error, 1000)}</p>`}
     ${nextAttemptAtMs && html`<p class="muted">Next attempt: <${Time} at=${nextAttemptAtMs} /></p>`}
   `;
 }

@@ -17,8 +17,8 @@ export function RollBack({ application, release, onDone }) {
     const plan = await request('POST', spacePath(space, 'applications', name, 'rollback'), { release: number });
     onDone();
     return plan.release
-      ? `The rollback has begun, as release ${plan.release.number}.`
-      : `Release ${number} does not differ from what is in service.`;
+      ? `Started the rollback as release ${plan.release.number}.`
+      : `Release ${number} is identical to the live release.`;
   }
 
   /** @param {number} [version] */
@@ -26,10 +26,10 @@ export function RollBack({ application, release, onDone }) {
   const changed = Object.keys({ ...before, ...after }).filter((id) => before[id] !== after[id]);
   const facts = Object.fromEntries(changed.map((id) => [id, `${describe(before[id])} → ${describe(after[id])}`]));
   return html`
-    <${DialogButton} label="Roll back to this" title="Roll ${name} back to release ${number}" submit="Roll back" onSubmit=${rollBack}>
-      <p>A new release restores its functions, domains, subscriptions and schedules, and deletes those that came later.</p>
+    <${DialogButton} label="Roll back to this release" title="Roll ${name} back to release ${number}" submit="Roll back" onSubmit=${rollBack}>
+      <p>A new release restores its functions, domains, subscriptions and schedules, and deletes any that were added later.</p>
       <p>It does not undo release commands, such as migrations.</p>
-      ${application.deploying && html`<p class="notice warn">Release ${application.deploying} is under way. The rollback cancels it.</p>`}
+      ${application.deploying && html`<p class="notice warn">Release ${application.deploying} is in progress. The rollback cancels it.</p>`}
       ${changed.length > 0 && html`<${Facts} facts=${facts} />`}
     <//>
   `;

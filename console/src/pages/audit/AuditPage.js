@@ -19,7 +19,7 @@ const PAGE_LEN = 50;
  */
 const columnsBelow = (base) => [
   { title: 'Time', cell: (entry) => html`<${Time} at=${entry.atMs} />` },
-  { title: 'Who', cell: (entry) => describeActor(entry.actor) },
+  { title: 'Actor', cell: (entry) => describeActor(entry.actor) },
   {
     title: 'Request',
     kind: 'wide',
@@ -29,7 +29,7 @@ const columnsBelow = (base) => [
   { title: 'Details', kind: 'wide', cell: describeDetails },
   { title: 'Outcome', cell: ({ outcome }) => html`<${Badge} state=${outcome ?? 'unknown'} />` },
   { title: 'Status', cell: ({ status }) => status ?? '–' },
-  { title: 'From', cell: (entry) => entry.address },
+  { title: 'Client address', cell: (entry) => entry.address },
 ];
 
 /**
@@ -48,7 +48,7 @@ export function AuditPage({ space, query: { all, after } }) {
     <button onClick=${list.reload}>Refresh</button>
   `;
   return html`
-    <${Page} title="Audit log" about=${all ? 'All spaces, users, keys and the cluster' : `Space ${space}`} actions=${actions}>
+    <${Page} title="Audit log" about=${all ? 'All spaces, users, keys and the cluster' : `Space: ${space}`} actions=${actions}>
       <${Card}>
         <${Pending} resource=${list} />
         <${Table} label="Audit log" columns=${columns} rows=${list.data?.entries} keys=${['id']}>

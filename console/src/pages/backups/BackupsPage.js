@@ -19,11 +19,11 @@ export function BackupsPage() {
   const status = report.data?.status;
   const empty = html`
     <${Empty} title="No backups are scheduled" command="hearth cluster backup schedule s3://BUCKET/PREFIX">
-      Name a bucket, or a directory on the nodes:
+      Choose an S3 bucket or a directory on the nodes:
     <//>
   `;
   return html`
-    <${Page} title="Backups" about="Of the cluster's records and code">
+    <${Page} title="Backups" about="Scheduled backups of the cluster's configuration and code">
       <${Card}>
         <${Pending} resource=${report} />
         ${report.data && (status ? renderStatus(status) : empty)}
@@ -46,7 +46,7 @@ function renderStatus(status) {
     Schedule: `every ${formatDuration(status.everyMs)}, keeping ${status.keep}`,
   };
   return html`
-    ${lastError && html`<p class="notice bad">The attempt of <${Time} at=${lastAttemptAt} /> failed: ${plain(lastError, TEXT_LENGTH_MAX)}</p>`}
+    ${lastError && html`<p class="notice bad">The backup at <${Time} at=${lastAttemptAt} /> failed: ${plain(lastError, TEXT_LENGTH_MAX)}</p>`}
     ${warnings.slice(0, WARNINGS_MAX).map((text) => html`<p class="notice warn">${plain(text, TEXT_LENGTH_MAX)}</p>`)}
     <${Facts} facts=${facts} />
   `;

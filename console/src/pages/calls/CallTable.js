@@ -29,7 +29,7 @@ export function CallTable({ space, calls, children }) {
       title: 'Logs',
       kind: 'actions',
       cell: ({ functionId, invocationId: invocation }) =>
-        html`<a href=${pageUrl(space, ['functions', functionId, 'logs'], { invocation })}>Its logs</a>`,
+        html`<a href=${pageUrl(space, ['functions', functionId, 'logs'], { invocation })}>View logs</a>`,
     },
   ];
   const keys = ['invocationId', 'functionId', 'startedAtMs'];

@@ -26,10 +26,10 @@ export function CallsPage({ space, query }) {
   const older = oldest && pageUrl(space, ['calls'], { ...filter, untilMs: olderUntilMs(oldest.startedAtMs, untilMs) });
   const empty =
     untilMs || Object.values(filter).some(Boolean)
-      ? html`<${Empty} title="No call matches">Nodes keep calls for 7 days by default.<//>`
-      : html`<${Empty} title="No calls yet" command="hearth invoke hello">Each call of a function appears here:<//>`;
+      ? html`<${Empty} title="No matching calls">Nodes keep calls for 7 days by default.<//>`
+      : html`<${Empty} title="No calls yet" command="hearth invoke hello">Invoke a function to see its calls here:<//>`;
   return html`
-    <${Page} title="Calls" about="Space ${space}" actions=${html`<button onClick=${list.reload}>Refresh</button>`}>
+    <${Page} title="Calls" about="Space: ${space}" actions=${html`<button onClick=${list.reload}>Refresh</button>`}>
       <${Card}>
         <${Filter} space=${space} page="calls" filter=${filter} statuses=${['failed']} searchLabel="Path, error or invocation ID" withPeriod />
         <${Pending} resource=${list} />

@@ -34,7 +34,7 @@ function renderFinding({ severity, check, node, problem, remedy }) {
         <${Badge} state=${severity} /><strong>${plain(node ? `${check} on ${node}` : check)}</strong>
       </div>
       <p>${plain(problem, TEXT_LENGTH_MAX)}</p>
-      <p class="muted">Remedy: ${plain(remedy, TEXT_LENGTH_MAX)}</p>
+      <p class="muted">Suggested fix: ${plain(remedy, TEXT_LENGTH_MAX)}</p>
     </li>
   `;
 }

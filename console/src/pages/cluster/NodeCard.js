@@ -18,7 +18,7 @@ export function NodeCard({ node, functions }) {
       ({ space, functionId, nodes }) => html`
         <li class="row spread" key="${space}/${functionId}">
           <${FunctionLink} space=${space} functionId=${functionId} withSpace />
-          <small>${describeInstances(nodes[node.name]) || 'no instance'} · ${formatRate(nodes[node.name].runsPerSecond)}/s</small>
+          <small>${describeInstances(nodes[node.name]) || 'no instances'} · ${formatRate(nodes[node.name].runsPerSecond)}/s</small>
         </li>
       `,
     );
@@ -28,14 +28,14 @@ export function NodeCard({ node, functions }) {
   const load = html`
     <div>
       <p>${formatRate(node.rates.callsPerSecond)} calls/s received · ${formatCount(node.freeSlots, 'free slot')}</p>
-      <small>${formatCount(node.memoryUsedMb)} of ${formatCount(node.memoryMaxMb)} MiB</small>
+      <small>${formatCount(node.memoryUsedMb)} of ${formatCount(node.memoryMaxMb)} MiB reserved by instance limits</small>
       <${Bar} share=${node.memoryUsedMb / node.memoryMaxMb} />
     </div>
     ${node.processors && html`<${Processors} processors=${node.processors} />`}
-    ${node.problem && html`<p class="notice bad">It gets less work: ${plain(node.problem, 400)}</p>`}
-    ${hasLostStore(node) && html`<p class="notice warn">No answer from the config store for ${formatDuration(staleMs)}.</p>`}
-    ${node.deliveryProblem && html`<p class="notice bad">It cannot deliver: ${plain(node.deliveryProblem, 400)}</p>`}
-    ${items.length ? html`<ul class="list">${items}</ul>` : html`<p class="muted">No function runs here.</p>`}
+    ${node.problem && html`<p class="notice bad">This node is receiving less traffic: ${plain(node.problem, 400)}</p>`}
+    ${hasLostStore(node) && html`<p class="notice warn">No response from the config store for ${formatDuration(staleMs)}.</p>`}
+    ${node.deliveryProblem && html`<p class="notice bad">This node cannot deliver events: ${plain(node.deliveryProblem, 400)}</p>`}
+    ${items.length ? html`<ul class="list">${items}</ul>` : html`<p class="muted">No functions are running on this node.</p>`}
   `;
   return html`
     <section class="card stack node ${isDown ? 'down' : ''}" aria-label="Node ${plain(node.name)}">
@@ -44,7 +44,7 @@ export function NodeCard({ node, functions }) {
         <${Badge} state=${node.state} />
       </div>
       ${place && html`<small>${plain(place, 2200)}</small>`}
-      ${isDown ? html`<p class="muted">It does not answer. Calls go to the other nodes.</p>` : load}
+      ${isDown ? html`<p class="muted">This node is not responding. Calls are routed to the other nodes.</p>` : load}
     </section>
   `;
 }
@@ -52,7 +52,7 @@ export function NodeCard({ node, functions }) {
 /** @param {{ processors: Api['NodeProcessors'] }} props */
 function Processors({ processors }) {
   return html`
-    <div title="The percentage counts all programs on these processors, not only functions.">
+    <div title="Utilization includes all processes on these CPUs, not only functions.">
       <small>${describeProcessors(processors)}</small>
       <${Bar} share=${Math.min(processors.pressurePercent / 100, 1)} />
     </div>

@@ -34,7 +34,7 @@ export function DeadLetterActions({ which = '', count, path, filter, onDone }) {
   return html`
     <${DialogButton} label=${`Redrive ${which}`.trim()} title="Redrive ${name}" submit="Redrive"
       onSubmit=${() => change('redrive', 'queued again')}>
-      <p>Each is delivered again, to the function as it is now. Fix the cause first.</p>
+      <p>Each event is redelivered to the current version of its function. Fix the cause first.</p>
     <//>
     <${DeleteButton} label=${`Delete ${which}`.trim()} name=${name} target=${() => change('delete', 'deleted')} />
   `;

@@ -29,18 +29,18 @@ export function DeadLetterPage({ space, id }) {
     Message: letter.message,
     Attempts: letter.attempts,
     Accepted: html`<${Time} at=${letter.acceptedAtMs} />`,
-    'Given up': html`<${Time} at=${letter.diedAtMs} />`,
+    'Failed at': html`<${Time} at=${letter.diedAtMs} />`,
   };
   return html`
     <${Page} title="Dead letter" about=${id} actions=${actions}>
       <${Pending} resource=${search} />
       <${MissingNodes} nodes=${search.data?.missing} />
-      ${search.data?.total === 0 && html`<${Empty} title="No such dead letter">It may have been redriven or deleted.<//>`}
+      ${search.data?.total === 0 && html`<${Empty} title="Dead letter not found">It may have been redriven or deleted.<//>`}
       ${
         letter &&
         html`
         <${Card}><${Facts} facts=${facts} /><//>
-        ${letter.answer && html`<${Card} title="Last answer"><${Payload} text=${letter.answer} /><//>`}
+        ${letter.answer && html`<${Card} title="Last response"><${Payload} text=${letter.answer} /><//>`}
         <${Card} title="Event"><${Payload} text=${formatJson(letter.event ?? null)} /><//>
       `
       }

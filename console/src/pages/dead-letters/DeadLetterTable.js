@@ -32,7 +32,7 @@ export function DeadLetterTable({ search: { deadLetters, total }, path, onDone }
     { title: 'Function', cell: (row) => row.functionId },
     { title: 'Reason', cell: (row) => row.code },
     { title: 'Attempts', kind: 'number', cell: (row) => row.attempts },
-    { title: 'Given up', kind: 'number', cell: (row) => html`<${Time} at=${row.diedAtMs} />` },
+    { title: 'Failed at', kind: 'number', cell: (row) => html`<${Time} at=${row.diedAtMs} />` },
   ];
   const title =
     (total > deadLetters.length ? `The newest ${deadLetters.length} of ` : '') + formatCount(total, 'dead letter');

@@ -21,8 +21,8 @@ export function DeadLettersPage({ space, query }) {
   // Dead letters that the user has not seen stay as they are.
   const untilMs = data?.deadLetters[0]?.diedAtMs;
   const about = filter.function
-    ? html`Of ${plain(filter.function)} only. <a href=${pageUrl(space, ['dead-letters'])}>Show all</a>`
-    : 'Deliveries that were given up, on all nodes';
+    ? html`Filtered by function ${plain(filter.function)}. <a href=${pageUrl(space, ['dead-letters'])}>Show all</a>`
+    : 'Events whose delivery failed permanently';
   const actions = html`
     <button onClick=${reload}>Refresh</button>
     <${DeadLetterActions} which="all" count=${data?.total} path=${path} filter=${{ ...filter, untilMs }} onDone=${reload} />
@@ -35,7 +35,7 @@ export function DeadLettersPage({ space, query }) {
         data?.total === 0 &&
         html`
         <${Card}>
-          <${Empty} title="No dead letters">An event whose delivery fails for good waits here until you redrive or delete it.<//>
+          <${Empty} title="No dead letters">Events that cannot be delivered are kept here until you redrive or delete them.<//>
         <//>
       `
       }

@@ -18,7 +18,7 @@ export function ReasonTable({ reasons, untilMs, onDone }) {
       title: 'Reason',
       cell: (row) => html`<a href=${pageUrl(row.space, ['dead-letters'], filterOf(row))}>${row.code}</a>`,
     },
-    { title: 'Example', kind: 'wide', cell: (row) => row.message },
+    { title: 'Sample error', kind: 'wide', cell: (row) => row.message },
     { title: 'Count', kind: 'number', cell: (row) => formatCount(row.count) },
     {
       title: 'Actions',

@@ -29,9 +29,9 @@ const COLUMNS = [
   },
   { title: 'Function', cell: (row) => html`<${FunctionLink} ...${row} />` },
   {
-    title: 'Requires',
+    title: 'Authentication',
     cell: ({ jwt, authorizerId }) =>
-      [jwt && `JWT of ${jwt.issuer}`, authorizerId && `authorizer ${authorizerId}`].filter(Boolean).join(', ') || '–',
+      [jwt && `JWT from ${jwt.issuer}`, authorizerId && `authorizer ${authorizerId}`].filter(Boolean).join(', ') || '–',
   },
   {
     title: 'Certificate',

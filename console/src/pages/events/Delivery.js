@@ -7,12 +7,12 @@ import { pageUrl } from '../../lib/paths.js';
 
 /** @type {Fields} */
 const TITLES = {
-  unmatched: 'Arrived, and nothing was queued',
-  queued: 'Arrived and queued',
+  unmatched: 'Received, but no delivery was queued',
+  queued: 'Received and queued',
   started: 'Attempt started',
   retrying: 'Attempt failed',
   delivered: 'Delivered',
-  failed: 'Given up',
+  failed: 'Failed permanently',
 };
 
 /**
@@ -27,7 +27,7 @@ export function Delivery({ space, steps }) {
         <div class="row">
           <strong>${TITLES[state] ?? state}</strong>
           <span class="muted"><${Time} at=${atMs} /> · +${formatDuration(atMs - steps[0].atMs)} · ${plain(node)}</span>
-          ${functionId && invocation && html`<a href=${pageUrl(space, ['functions', functionId, 'logs'], { invocation })}>Its logs</a>`}
+          ${functionId && invocation && html`<a href=${pageUrl(space, ['functions', functionId, 'logs'], { invocation })}>View logs</a>`}
           ${delivery && state === 'failed' && html`<a href=${pageUrl(space, ['dead-letters', delivery])}>Dead letter</a>`}
         </div>
         ${message && html`<p>${plain(message)}</p>`}
@@ -35,7 +35,7 @@ export function Delivery({ space, steps }) {
     `,
   );
   return html`
-    <${Card} title=${functionId ? `To ${functionId}` : 'No delivery'} actions=${html`<${Badge} state=${state} />`}>
+    <${Card} title=${functionId ? `Delivery to ${functionId}` : 'No delivery'} actions=${html`<${Badge} state=${state} />`}>
       <ol class="timeline">${items}</ol>
     <//>
   `;

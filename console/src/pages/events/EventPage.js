@@ -30,8 +30,8 @@ export function EventPage({ space, id }) {
       ${
         list.data?.steps.length === 0 &&
         html`
-        <${Empty} title="No node remembers this event">
-          Nodes keep only their latest events. One that failed is among the <a href=${pageUrl(space, ['dead-letters'])}>dead letters</a>.
+        <${Empty} title="Event not found">
+          Nodes keep only recent events. If its delivery failed, look in the <a href=${pageUrl(space, ['dead-letters'])}>dead letters</a>.
         <//>
       `
       }

@@ -44,7 +44,7 @@ export function EventsPage({ space }) {
   `;
   const rows = lastSteps && [...lastSteps.values()].reverse();
   return html`
-    <${Page} title="Events" about="Space ${space}">
+    <${Page} title="Events" about="Space: ${space}">
       ${!isViewer(space) && html`<${Publisher} space=${space} onPublished=${list.reload} />`}
       <${Card} title="Recent deliveries" actions=${actions}>
         <${Pending} resource=${list} />

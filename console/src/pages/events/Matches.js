@@ -11,12 +11,15 @@ import { pageUrl } from '../../lib/paths.js';
  */
 export function Matches({ space, matches }) {
   if (!matches)
-    return html`<p class="muted">Publish or check an event to see which subscriptions match, and why others do not.</p>`;
+    return html`<p class="muted">Publish an event or do a dry run to see which subscriptions match, and why others do not.</p>`;
   /** @type {Column<Api['EventMatch']>[]} */
   const columns = [
     { title: 'Function', cell: (row) => html`<${FunctionLink} space=${space} functionId=${row.functionId} />` },
     { title: 'Subscribed to', cell: (row) => row.eventType },
-    { title: 'Result', cell: (row) => (row.mismatch ? `No: ${row.mismatch}` : html`<${Badge} state="matched" />`) },
+    {
+      title: 'Result',
+      cell: (row) => (row.mismatch ? `No match: ${row.mismatch}` : html`<${Badge} state="matched" />`),
+    },
   ];
   return html`
     <${Table} label="Matches" columns=${columns} rows=${matches} keys=${['subscriptionId']} step=${10}>

@@ -52,7 +52,7 @@ export function Publisher({ space, onPublished }) {
   return html`
     <div class="columns">
       <${Card} title="Publish an event">
-        <${Form} submit="Publish" onSubmit=${publish} buttons=${html`<button name="dryRun" value="yes">Only check</button>`}>
+        <${Form} submit="Publish" onSubmit=${publish} buttons=${html`<button name="dryRun" value="yes">Dry run</button>`}>
           <${Field} label="Type" name="type" placeholder="order.placed" required />
           <${Field} label="Data (JSON)" name="data" rows="3" defaultValue="{}" />
           <details>
@@ -64,7 +64,7 @@ export function Publisher({ space, onPublished }) {
           </details>
         <//>
       <//>
-      <${Card} title="Who gets it" actions=${follow}><${Matches} space=${space} matches=${result.matches} /><//>
+      <${Card} title="Matching subscriptions" actions=${follow}><${Matches} space=${space} matches=${result.matches} /><//>
     </div>
   `;
 }

@@ -19,7 +19,7 @@ const ACTIONS = [
     statuses: FAILED,
     applies: ({ workflow, retriedAs }) => !workflow && !retriedAs,
     send: (path) => request('POST', `${path}/retry`),
-    view: () => html`<p>The function gets each payload again, in a new execution. Fix the cause first.</p>`,
+    view: () => html`<p>Each job runs again with the same payload, as a new execution. Fix the cause first.</p>`,
   },
   {
     label: 'Resume all',
@@ -49,8 +49,8 @@ const ACTIONS = [
     applies: () => true,
     send: (path) => request('DELETE', path),
     view: () => html`
-      <p>They end now, whether they wait or run, and cannot be retried or resumed.</p>
-      <${Field} label="Type their number to confirm" name="typed" inputmode="numeric" required />
+      <p>Both waiting and running executions are cancelled immediately. They cannot be retried or resumed.</p>
+      <${Field} label="Type the number of executions to confirm" name="typed" inputmode="numeric" required />
     `,
   },
 ];

@@ -56,9 +56,9 @@ export function BulkDialog({ action, space, filter, onChanged }) {
 
   /** @param {Fields} fields */
   async function change(fields) {
-    if (!ids || !closed) throw new Error('The executions are not counted yet. Nothing was changed.');
+    if (!ids || !closed) throw new Error('The executions are still being counted. Nothing was changed.');
     if (action.isCancel && fields.typed.replace(/[,\s]/g, '') !== String(ids.length))
-      throw new Error(`That is not ${formatCount(ids.length)}. Nothing was cancelled.`);
+      throw new Error(`The number does not match ${formatCount(ids.length)}. Nothing was cancelled.`);
     /** @param {Selection} next */
     const show = (next) => closed.aborted || setSelection({ ids, closed, ...next });
     let moving = 0;
@@ -70,13 +70,13 @@ export function BulkDialog({ action, space, filter, onChanged }) {
     show({ sent: 0 });
     const tally = await sendAll(ids, send, closed, (sent) => show({ sent }));
     onChanged();
-    const trials = moving ? ` Waiting for the trial of the latest code: ${formatCount(moving)}.` : '';
+    const trials = moving ? ` Waiting for a compatibility check with the latest code: ${formatCount(moving)}.` : '';
     const summary = `${formatCount(tally.done.size - moving)} of ${formatCount(ids.length, action.noun)} ${action.done}.${trials}`;
     if (closed.aborted || tally.done.size === ids.length) return summary;
     // A cancellation is refused only after the end.
-    if (action.isCancel && !tally.error) return `${summary} The others had ended.`;
+    if (action.isCancel && !tally.error) return `${summary} The others had already finished.`;
     show({ ids: ids.filter((id) => !tally.done.has(id)), refused: tally.refused });
-    throw new Error(`${summary} ${tally.error?.message ?? `${formatCount(tally.refused.length)} refused.`}`);
+    throw new Error(`${summary} ${tally.error?.message ?? `${formatCount(tally.refused.length)} rejected.`}`);
   }
 
   const scope = filter.function ? `function ${plain(filter.function)}` : `space ${plain(space)}`;

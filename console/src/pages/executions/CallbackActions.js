@@ -15,22 +15,22 @@ export function CallbackActions({ space, id, name, onChanged }) {
   async function succeed({ result }) {
     await request('POST', `${path}/succeed`, result);
     onChanged();
-    return 'The callback is completed.';
+    return 'Completed the callback.';
   }
 
   /** @param {Fields} fields */
   async function fail({ type, message }) {
     await request('POST', `${path}/fail`, { ErrorType: type || undefined, ErrorMessage: message || undefined });
     onChanged();
-    return 'The callback has failed.';
+    return 'Marked the callback as failed.';
   }
 
   return html`
     <${DialogButton} label="Complete callback" title="Complete ${name}" tone="primary" onSubmit=${succeed}>
-      <${Field} label="Result" name="result" rows="5" hint="It is sent as you type it. Most workflows expect JSON." />
+      <${Field} label="Result" name="result" rows="5" hint="The result is sent exactly as entered. Most workflows expect JSON." />
     <//>
     <${DialogButton} label="Fail callback" title="Fail ${name}" tone="danger" onSubmit=${fail}>
-      <p>The workflow gets this error, and fails unless it handles it.</p>
+      <p>The workflow receives this error, and fails unless your code handles it.</p>
       <${Field} label="Error type" name="type" placeholder="Rejected" />
       <${Field} label="Message" name="message" />
     <//>

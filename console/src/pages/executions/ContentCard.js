@@ -19,7 +19,7 @@ export function ContentCard({ title, content }) {
     contentType,
     formatCount(bytes, 'byte'),
     encoding && `shown as ${encoding}`,
-    truncated && 'only its beginning is kept',
+    truncated && 'truncated',
   ];
   return html`
     <${Card} title=${title}>

@@ -16,7 +16,7 @@ export function ExecutionActions({ execution, onChanged }) {
   async function cancel() {
     await request('DELETE', path);
     onChanged();
-    return workflow ? 'The workflow is stopped.' : 'The execution is cancelled.';
+    return workflow ? 'Stopped the workflow.' : 'Cancelled the execution.';
   }
 
   async function retry() {
@@ -31,7 +31,7 @@ export function ExecutionActions({ execution, onChanged }) {
     /** @type {Api['Execution']} */
     const resumed = await request('POST', `${path}/resume`, resumeOptions(fields));
     onChanged();
-    if (resumed.workflow?.isMoving) return 'The workflow waits for the trial of the latest code.';
+    if (resumed.workflow?.isMoving) return 'The workflow is waiting for a compatibility check with the latest code.';
     return fields.latest ? 'The workflow continues with the latest code.' : 'The workflow continues.';
   }
 
@@ -51,21 +51,21 @@ export function ExecutionActions({ execution, onChanged }) {
     return html`
       ${executionState(execution) === 'waiting' && move}
       <${DialogButton} key="stop" label="Stop workflow" tone="danger" onSubmit=${cancel}>
-        <p>It ends now, whether it waits or runs, and cannot be continued. What its steps have done is not undone.</p>
+        <p>The workflow stops immediately and cannot be resumed. Completed steps are not undone.</p>
       <//>
     `;
   }
   if (!hasEnded(execution)) {
     return html`
       <${DialogButton} key="cancel" label="Cancel execution" tone="danger" onSubmit=${cancel}>
-        <p>It ends now, whether it waits or runs, and cannot be retried.</p>
+        <p>The execution is cancelled immediately and cannot be retried.</p>
       <//>
     `;
   }
   if (!hasFailed(execution) || !execution.payload || execution.retriedAs) return null;
   return html`
     <${DialogButton} key="retry" label="Retry" title="Retry this execution" tone="primary" onSubmit=${retry}>
-      <p>The function gets the same payload again, in a new execution. Fix the cause first.</p>
+      <p>The job runs again with the same payload, as a new execution. Fix the cause first.</p>
     <//>
   `;
 }

@@ -43,13 +43,13 @@ function Details({ execution, after }) {
     Workflow: workflow?.name,
     Group: execution.group,
     Version: workflow && (workflow.version ?? '$LATEST'),
-    'Move to latest code': workflow?.isMoving ? 'waits for its trial' : workflow?.moveError,
+    'Move to latest code': workflow?.isMoving ? 'compatibility check pending' : workflow?.moveError,
     Reason: error?.code,
     Message: error?.message,
     [workflow ? 'Invocations' : 'Attempts']: execution.attemptsMade,
     Accepted: html`<${Time} at=${execution.acceptedAtMs} />`,
     'Earliest start': execution.notBeforeMs && html`<${Time} at=${execution.notBeforeMs} />`,
-    Ended: execution.endedAtMs && html`<${Time} at=${execution.endedAtMs} />`,
+    Finished: execution.endedAtMs && html`<${Time} at=${execution.endedAtMs} />`,
     'Retry of': retryOf && html`<${ExecutionLink} space=${space} id=${retryOf} />`,
     'Retried as': retriedAs && html`<${ExecutionLink} space=${space} id=${retriedAs} />`,
   };
@@ -59,11 +59,11 @@ function Details({ execution, after }) {
     : html`<${Logs} space=${space} path=${spacePath(space, 'functions', functionId)} invocation=${id} />`;
   return html`
     <${Card}><${Facts} facts=${facts} /><//>
-    ${isPayloadMissing && html`<p class="notice warn">Its payload is not kept, so it cannot be retried.</p>`}
-    ${workflow?.detailsRemoved && html`<p class="notice warn">Its payload, its operations and any large result were removed to make room.</p>`}
+    ${isPayloadMissing && html`<p class="notice warn">This execution cannot be retried, because its payload is not stored.</p>`}
+    ${workflow?.detailsRemoved && html`<p class="notice warn">The payload, the operations and any large result were deleted to free up storage.</p>`}
     ${payload && html`<${ContentCard} title="Payload" content=${payload} />`}
     ${result && html`<${ContentCard} title="Result" content=${result} />`}
-    ${!result && error?.answer && html`<${Card} title="Last answer"><${Payload} text=${error.answer} /><//>`}
+    ${!result && error?.answer && html`<${Card} title="Last response"><${Payload} text=${error.answer} /><//>`}
     ${workflow && !workflow.detailsRemoved && html`<${Timeline} execution=${execution} after=${after} />`}
     ${!workflow && html`<${AttemptTable} execution=${execution} />${logs}`}
   `;

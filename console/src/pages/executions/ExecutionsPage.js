@@ -47,9 +47,9 @@ export function ExecutionsPage({ space, query }) {
   const next = list.data?.next;
   // A request searches a limited number of records, so an empty page may not be the last.
   const empty = next
-    ? html`<${Empty} title="No match among these executions">Older ones may match.<//>`
+    ? html`<${Empty} title="No matches on this page">Select “Older” to keep searching.<//>`
     : filter.function || filter.status || after
-      ? html`<${Empty} title="No execution matches">Finished executions are kept for a limited time.<//>`
+      ? html`<${Empty} title="No matching executions">Finished executions are kept for a limited time.<//>`
       : html`
           <${Empty} title="No executions yet" command="hearth invoke hello --async">
             An asynchronous invocation or a workflow appears here, with its status and result:
@@ -60,7 +60,7 @@ export function ExecutionsPage({ space, query }) {
     <button onClick=${list.reload}>Refresh</button>
   `;
   return html`
-    <${Page} title="Executions" about="Space ${space}" actions=${actions}>
+    <${Page} title="Executions" about="Space: ${space}" actions=${actions}>
       <${Card}>
         <${Filter} space=${space} page="executions" filter=${filter} statuses=${STATUSES} />
         <${Pending} resource=${list} />

@@ -32,7 +32,7 @@ export function InvocationTable({ label, execution, rows }) {
   const toggle = ({ invocation }) =>
     invocation &&
     html`
-      <button aria-pressed=${invocation === chosen} onClick=${() => setChosen(invocation === chosen ? null : invocation)}>Its logs</button>
+      <button aria-pressed=${invocation === chosen} onClick=${() => setChosen(invocation === chosen ? null : invocation)}>View logs</button>
     `;
   const columns = [...(rows[0]?.number ? [NUMBER] : []), ...COLUMNS, { title: 'Logs', kind: 'actions', cell: toggle }];
   const isRunning = !hasEnded(execution) && rows.some((row) => row.invocation === chosen && !row.endedAtMs);

@@ -59,7 +59,7 @@ function Operation({ operation, shared }) {
     plain(kind, 100),
     operation.discarded && 'discarded by a resume',
     attempts > 1 && `${attempts} attempts`,
-    operation.parentId && depth === 0 && 'in a context of an earlier page',
+    operation.parentId && depth === 0 && 'parent context is on an earlier page',
   ];
   const due = isActive && dueAtMs && html` · ${DUE[type] ?? 'due at'} <${Time} at=${dueAtMs} />`;
   const callback = isActive && operation.callbackId;
@@ -96,7 +96,7 @@ function Details({ execution, operation }) {
   const { result, truncated, endedAtMs, attempts = [] } = operation;
   const facts = {
     Started: html`<${Time} at=${operation.startedAtMs} />`,
-    Ended: endedAtMs && html`<${Time} at=${endedAtMs} />`,
+    Finished: endedAtMs && html`<${Time} at=${endedAtMs} />`,
     Function: operation.function,
     Execution: operation.execution && html`<${ExecutionLink} space=${execution.space} id=${operation.execution} />`,
     'Callback ID': operation.callbackId,
@@ -108,7 +108,7 @@ function Details({ execution, operation }) {
     ${
       attempts.length > 0 &&
       html`
-      <small>The logs of an attempt are those of its invocation, which may have run other steps too.</small>
+      <small>An attempt's logs cover the whole invocation, which may include other steps.</small>
       <${InvocationTable} label="Attempts" execution=${execution} rows=${[...attempts].reverse()} />
     `
     }

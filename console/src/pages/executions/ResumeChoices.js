@@ -3,7 +3,7 @@ import { html } from '../../lib/html.js';
 /** What a resume does, and its options `latest` and `force`. */
 export function ResumeChoices() {
   return html`
-    <p>A workflow continues at the operation that failed. Stored steps do not run again. Fix the cause first.</p>
+    <p>A workflow continues at the operation that failed. Completed steps do not run again. Fix the cause first.</p>
     <label><input type="checkbox" name="latest" /> Use the latest code</label>
     <label><input type="checkbox" name="force" /> Force: resume even if steps ran after the failure, or a step's outcome is unknown</label>
   `;
@@ -12,7 +12,7 @@ export function ResumeChoices() {
 /** What `latest` does to a workflow that waits. */
 export function LatestNotice() {
   return html`
-    <p>A workflow keeps its steps, waits and callbacks. If its history does not fit the latest code, it stays as it is.</p>
+    <p>A workflow keeps its steps, waits and callbacks. If its history is incompatible with the latest code, it is left unchanged.</p>
     <input type="hidden" name="latest" value="on" />
   `;
 }

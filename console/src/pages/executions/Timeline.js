@@ -44,7 +44,7 @@ export function Timeline({ execution, after }) {
       failed.length > 0 &&
       html`
       <${Card} title="Failed invocations">
-        <p class="muted">The function gave no answer. A further invocation continues at the last checkpoint.</p>
+        <p class="muted">The function did not respond. The next invocation continues from the last checkpoint.</p>
         <${InvocationTable} label="Failed invocations" execution=${execution} rows=${newestFirst(failed)} />
       <//>
     `

@@ -34,23 +34,24 @@ export function ActivityTab({ space, id, record, live, application }) {
     {
       title: 'Logs',
       kind: 'actions',
-      cell: ({ invocation }) => html`<a href=${pageUrl(space, ['functions', id, 'logs'], { invocation })}>Its logs</a>`,
+      cell: ({ invocation }) =>
+        html`<a href=${pageUrl(space, ['functions', id, 'logs'], { invocation })}>View logs</a>`,
     },
   ];
   const advice =
     workerCopies(record) === undefined
       ? html`<span data-changes="yes"><a href=${pageUrl(space, ['functions', id, 'call'])}>Call the function</a> to try it.</span>`
-      : 'If it exits, its logs say why.';
+      : 'If the worker keeps exiting, check its logs.';
   return html`
     <${Traffic} live=${live} releases=${releaseMarks(application && [application])} />
-    <${Card} title="Last failures" actions=${html`<a href=${pageUrl(space, ['calls'], { function: id })}>All its calls</a>`}>
-      <${Table} label="Last failures" columns=${failureColumns} rows=${live.history?.failures} keys=${['invocation', 'atMs']} step=${5}>
-        <p class="muted">No call has failed lately.</p>
+    <${Card} title="Recent failures" actions=${html`<a href=${pageUrl(space, ['calls'], { function: id })}>View all calls</a>`}>
+      <${Table} label="Recent failures" columns=${failureColumns} rows=${live.history?.failures} keys=${['invocation', 'atMs']} step=${5}>
+        <p class="muted">No calls have failed recently.</p>
       <//>
     <//>
     <${Card} title="Instances">
       <${Table} label="Instances" columns=${PLACEMENT_COLUMNS} rows=${live.activity && placements} keys=${['node']}>
-        <p class="muted">None is running. ${advice}</p>
+        <p class="muted">No instances are running. ${advice}</p>
       <//>
     <//>
   `;

@@ -33,8 +33,8 @@ export function Aliases({ path, versions }) {
   /** @type {Column<Api['Alias']>[]} */
   const columns = [
     { title: 'Alias', cell: (alias) => alias.name },
-    { title: 'Calls go to', cell: describeTarget },
-    { title: 'Before', cell: ({ previous }) => previous && describeTarget(previous) },
+    { title: 'Target', cell: describeTarget },
+    { title: 'Previous target', cell: ({ previous }) => previous && describeTarget(previous) },
     {
       title: 'Actions',
       kind: 'actions',
@@ -43,11 +43,11 @@ export function Aliases({ path, versions }) {
           previous &&
           html`
           <${DialogButton} label="Roll back" title="Roll back ${name}" onSubmit=${() => request('POST', `${pathOf(name)}/rollback`).then(report)}>
-            <p>All its calls go to ${plain(describeTarget(previous))}. A second rollback undoes this.</p>
+            <p>All calls to this alias will go to ${plain(describeTarget(previous))}. A second rollback undoes this.</p>
           <//>
         `
         }
-        <${DeleteButton} name=${name} target=${pathOf(name)} onDone=${list.reload}>Calls of this alias will fail.<//>
+        <${DeleteButton} name=${name} target=${pathOf(name)} onDone=${list.reload}>Calls to this alias will fail.<//>
       `,
     },
   ];

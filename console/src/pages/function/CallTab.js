@@ -42,7 +42,7 @@ export function CallTab({ space, id, path, record }) {
     const body = `{${fields}}`;
     const response = await send('/invoke', { method: 'POST', body, signal: AbortSignal.timeout(TIMEOUT_MS) });
     setResult({ response, text: indentJson(await response.text()) });
-    announce(`The call ended with status ${response.status}.`);
+    announce(`The call returned status ${response.status}.`);
   }
 
   const workflow = started

@@ -66,8 +66,8 @@ export function FunctionPage(route) {
   return html`
     <${Page} title=${id} about=${about} actions=${actions} live=${live}>
       <${Pending} resource=${resource} />
-      ${record?.pausedAtMs && html`<p class="notice warn">Paused since <${Time} at=${record.pausedAtMs} />. Its events, jobs and workflows wait.</p>`}
-      ${application && html`<p>Part of the application <${ApplicationLink} ...${application} />, release ${application.release}. Roll a release back there.</p>`}
+      ${record?.pausedAtMs && html`<p class="notice warn">Paused since <${Time} at=${record.pausedAtMs} />. Events, jobs and workflows are queued until you resume the function.</p>`}
+      ${application && html`<p>Part of the application <${ApplicationLink} ...${application} />, release ${application.release}. To roll back, open the application.</p>`}
       ${
         record &&
         html`

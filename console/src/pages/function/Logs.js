@@ -34,9 +34,9 @@ export function Logs({ space, path, invocation }) {
       <${ErrorNotice} error=${error} />
       <div class="logs" ref=${box} role="log" aria-label="Logs" aria-live="off" tabindex="0">
         ${matching.slice(-SHOWN_LINES_MAX).map((line) => html`<${LogEntry} key=${line} space=${space} line=${line} />`)}
-        ${matching.length === 0 && html`<span class="muted">No lines. What the function prints appears here.</span>`}
+        ${matching.length === 0 && html`<span class="muted">No log lines to show. The function's output appears here.</span>`}
       </div>
-      ${matching.length > SHOWN_LINES_MAX && html`<small>The last ${SHOWN_LINES_MAX} lines. Filter to find earlier ones.</small>`}
+      ${matching.length > SHOWN_LINES_MAX && html`<small>Showing the last ${SHOWN_LINES_MAX} lines. Filter to find earlier ones.</small>`}
     <//>
   `;
 }

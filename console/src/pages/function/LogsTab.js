@@ -14,7 +14,7 @@ export function LogsTab({ space, id, path, query: { invocation } }) {
     `;
   }
   return html`
-    <p>The last lines of each node, and new ones. <a href=${pageUrl(space, ['logs'], { function: id })}>Search older logs</a></p>
+    <p>Live output from all nodes. <a href=${pageUrl(space, ['logs'], { function: id })}>Search older logs</a></p>
     <${Logs} space=${space} path=${path} />
   `;
 }

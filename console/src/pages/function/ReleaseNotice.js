@@ -9,7 +9,7 @@ export function ReleaseNotice({ application }) {
   if (!application) return null;
   return html`
     <p class="notice warn">
-      This change will not reach the site: the application <${ApplicationLink} ...${application} /> keeps running its release ${application.release}. Change hearth.toml and run <code>hearth up</code>, or roll the application back.
+      This change does not affect live traffic: the application <${ApplicationLink} ...${application} /> keeps running its release ${application.release}. Change hearth.toml and run <code>hearth up</code>, or roll the application back.
     </p>
   `;
 }

@@ -19,16 +19,16 @@ export function RestoreVersion({ id, path, record, etag, reload, application, pu
     ).finally(reload);
     if ('provider.digest' in changedSettings(stored, published.function)) {
       throw new Error(
-        `The settings are restored, but not the image: ${describeSource(stored)} names another one now. ` +
+        `The settings are restored, but not the image: ${describeSource(stored)} now refers to a different image. ` +
           `Tag the earlier image again, or call version ${published.version} through an alias.`,
       );
     }
     return `${id} has the settings of version ${published.version} again.`;
   }
   return html`
-    <${DialogButton} label="Roll back to this" title="Roll ${id} back to version ${published.version}" submit="Roll back" onSubmit=${restore}>
+    <${DialogButton} label="Roll back to this version" title="Roll ${id} back to version ${published.version}" submit="Roll back" onSubmit=${restore}>
       <${ReleaseNotice} application=${application} />
-      ${!application && html`<p>This applies to events, schedules and calls without a version. Aliases stay as they are.</p>`}
+      ${!application && html`<p>This applies to events, schedules and calls without a version. Aliases are not changed.</p>`}
       <${Facts} facts=${changedSettings(record, published.function)} />
     <//>
   `;

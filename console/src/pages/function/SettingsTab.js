@@ -24,10 +24,14 @@ export function SettingsTab({ space, id, path, record, etag, reload, application
       await request('PUT', path, changed, unchanged);
     } catch (cause) {
       if (!(cause instanceof ApiError && cause.status === 412)) throw cause;
-      throw new Error('Someone else has changed this function. Cancel, and choose “Settings” to see how.', { cause });
+      throw new Error('Someone else has changed this function. Cancel, and select “Settings” to load the changes.', {
+        cause,
+      });
     }
     reload();
-    return application ? `Saved ${id}. The site changes only with hearth up.` : `Saved ${id}.`;
+    return application
+      ? `Saved ${id}. To update the live application, edit hearth.toml and run hearth up.`
+      : `Saved ${id}.`;
   }
 
   const settings = Object.entries(flattenSettings(record)).map(([name, value]) => [
@@ -48,7 +52,7 @@ export function SettingsTab({ space, id, path, record, etag, reload, application
   return html`
     <${Card} title="Settings" actions=${actions}>
       <${Facts} facts=${Object.fromEntries(settings)} />
-      <small>Settings that are not listed have their defaults.</small>
+      <small>Settings that are not listed use their defaults.</small>
     <//>
   `;
 }

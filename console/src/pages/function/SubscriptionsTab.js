@@ -50,7 +50,7 @@ export function SubscriptionsTab({ space, id }) {
     <${DialogButton} label="New subscription" submit="Subscribe" onSubmit=${subscribe}>
       <${Field} label="Event" name="event" hint="A type such as order.placed, a pattern such as order.*, or http." required />
       <${Field} label="Path" name="path" defaultValue="/" required />
-      <${Field} label="Method, for http" name="method" options=${METHODS} />
+      <${Field} label="Method (HTTP only)" name="method" options=${METHODS} />
       <${Field} label="Filter (JSON)" name="filter" placeholder='{"source": "/shop"}' />
     <//>
   `;

@@ -30,7 +30,7 @@ export function VersionsTab(props) {
       { 'if-match': etag },
     );
     list.reload();
-    return `The current settings are version ${version}.`;
+    return `Published the current settings as version ${version}.`;
   }
 
   /** @param {Api['PublishedVersion']} row */
@@ -40,7 +40,7 @@ export function VersionsTab(props) {
     { title: 'Version', cell: (row) => row.version },
     { title: 'Description', cell: (row) => row.description },
     {
-      title: 'Differs from the current settings in',
+      title: 'Differences from current settings',
       cell: (row) => differences(row) || html`<${Badge} state="current" />`,
     },
     { title: 'Published', cell: (row) => html`<${Time} at=${row.publishedAtMs} />` },

@@ -22,7 +22,7 @@ export function FunctionTable({ rows, withSpace, children }) {
     { title: 'Errors/s', kind: 'number', cell: (row) => formatRate(row.activity?.rates.errorsPerSecond) },
     { title: 'p50', kind: 'number', cell: (row) => formatDuration(row.activity?.rates.p50Ms) },
     { title: 'p99', kind: 'number', cell: (row) => formatDuration(row.activity?.rates.p99Ms) },
-    { title: 'Calls, 1 h', kind: 'number', cell: (row) => formatCount(row.activity?.callsLastHour ?? 0) },
+    { title: 'Calls (1 h)', kind: 'number', cell: (row) => formatCount(row.activity?.callsLastHour ?? 0) },
   ];
   return html`<${Table} label="Functions" columns=${columns} rows=${rows} keys=${['space', 'functionId']}>${children}<//>`;
 }

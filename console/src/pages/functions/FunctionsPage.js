@@ -31,14 +31,14 @@ export function FunctionsPage({ space }) {
     return isShown ? [{ space, functionId, activity, copies, paused }] : [];
   });
   const empty = search
-    ? html`<${Empty} title="No function matches">Search by name, type or state.<//>`
+    ? html`<${Empty} title="No matching functions">Search by name, type or state.<//>`
     : html`
         <${Empty} title="No functions yet" command="hearth new --lang python hello && cd hello && hearth up">
           Choose “New function” if you have an image, or start from a template:
         <//>
       `;
   return html`
-    <${Page} title="Functions" about="Space ${space}" live=${live} actions=${html`<${NewFunction} space=${space} />`}>
+    <${Page} title="Functions" about="Space: ${space}" live=${live} actions=${html`<${NewFunction} space=${space} />`}>
       <${Card}>
         <${Search} label="Search by name, type or state" onChange=${setSearch} />
         <${Pending} resource=${list} />

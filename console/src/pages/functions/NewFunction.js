@@ -19,7 +19,7 @@ export function NewFunction({ space }) {
     <${DialogButton} label="New function" submit="Create" tone="primary" onSubmit=${create}>
       <${Field} label="Name" name="functionId" required />
       <${Field} label="Image or webhook URL" name="source" placeholder="hello:latest" required />
-      <${Field} label="Contract of the image" name="contract" options=${['http', 'stdio', 'lambda']}
+      <${Field} label="Image contract" name="contract" options=${['http', 'stdio', 'lambda']}
         hint="http: a server on port 8080. stdio: one run for each call. lambda: an AWS Lambda image." />
     <//>
   `;

@@ -38,7 +38,7 @@ export function KeyList() {
   const columns = [
     { title: 'Key', cell: (key) => key.name },
     { title: 'Scopes', cell: (key) => key.scopes.join(', ') },
-    { title: 'Spaces', cell: (key) => key.spaces?.join(', ') ?? 'all of yours' },
+    { title: 'Spaces', cell: (key) => key.spaces?.join(', ') ?? 'all your spaces' },
     { title: 'Expires', cell: (key) => (key.expiresAtMs ? html`<${Time} at=${key.expiresAtMs} />` : 'never') },
     {
       title: 'Actions',
@@ -55,7 +55,7 @@ export function KeyList() {
     <${DialogButton} label="New key" submit="Create" tone="primary" onSubmit=${create}>
       <${Field} label="Name" name="name" required />
       <div class="row spread" role="group" aria-label="Scopes">${scopes}</div>
-      <${Field} label="Spaces" name="spaces" placeholder="all of yours" />
+      <${Field} label="Spaces" name="spaces" placeholder="all your spaces" />
       <${Field} label="Days until it expires" name="days" type="number" min="1" placeholder="never" />
     <//>
   `;
@@ -63,7 +63,7 @@ export function KeyList() {
     ${
       created &&
       html`
-      <${Card} title="Copy your new key: it is not shown again" actions=${html`<button onClick=${() => setCreated(null)}>Done</button>`}>
+      <${Card} title="Copy your new key now. It will not be shown again." actions=${html`<button onClick=${() => setCreated(null)}>Done</button>`}>
         <pre>${created.key}</pre>
       <//>
     `

@@ -7,8 +7,8 @@ import { KeyList } from './KeyList.js';
 
 export function KeysPage() {
   return html`
-    <${Page} title="API keys" about="Credentials for programs that act in your name">
-      ${hasUserSession() ? html`<${KeyList} />` : html`<${Card} title="Keys belong to a user: sign in as one"><${SignInForms} /><//>`}
+    <${Page} title="API keys" about="Credentials for programs that act on your behalf">
+      ${hasUserSession() ? html`<${KeyList} />` : html`<${Card} title="Sign in with a user account to manage API keys"><${SignInForms} /><//>`}
     <//>
   `;
 }

@@ -19,9 +19,9 @@ export function InvocationLogs({ space, functionId, invocation, isRunning }) {
   return html`
     <${Card} title="Logs" actions=${html`<button onClick=${found.reload}>Refresh</button>`}>
       <${StoredLines} space=${space} found=${found}>
-        <p class="muted">No lines. The invocation printed nothing, or its lines are no longer kept.</p>
+        <p class="muted">This invocation produced no output, or its logs have expired.</p>
       <//>
-      ${found.data?.olderMs && html`<p class="muted">These are its last lines. <a href=${all}>Search all of them</a></p>`}
+      ${found.data?.olderMs && html`<p class="muted">Showing only the last lines. <a href=${all}>Search the full log</a></p>`}
     <//>
   `;
 }

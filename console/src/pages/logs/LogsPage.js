@@ -27,14 +27,14 @@ export function LogsPage({ space, query }) {
   const all = pageUrl(space, ['logs'], { ...filter, invocation: undefined });
   const empty =
     untilMs || Object.values(filter).some(Boolean)
-      ? html`<${Empty} title="No line matches">Nodes keep logs for 7 days by default.<//>`
-      : html`<${Empty} title="No logs yet" command="hearth invoke hello">What functions print appears here. Call one:<//>`;
+      ? html`<${Empty} title="No matching log lines">Nodes keep logs for 7 days by default.<//>`
+      : html`<${Empty} title="No logs yet" command="hearth invoke hello">Invoke a function to see its output here:<//>`;
   return html`
-    <${Page} title="Logs" about="Space ${space}" actions=${html`<button onClick=${found.reload}>Refresh</button>`}>
+    <${Page} title="Logs" about="Space: ${space}" actions=${html`<button onClick=${found.reload}>Refresh</button>`}>
       <${Card}>
         <${Filter} space=${space} page="logs" filter=${filter} statuses=${[FAILED]} searchLabel="Text" withPeriod />
         ${invocation && html`<p>Written during invocation <code>${plain(invocation)}</code>. <a href=${all}>Show all</a></p>`}
-        ${!!failedCalls && html`<p class="muted">Written during ${formatCount(failedCalls, 'failed call')}.${older && ' “Older” has earlier ones.'}</p>`}
+        ${!!failedCalls && html`<p class="muted">Written during ${formatCount(failedCalls, 'failed call')}.${older && ' Select “Older” for earlier calls.'}</p>`}
         <${StoredLines} space=${space} found=${found} withFunction=${!functionId}>${empty}<//>
         <${Pager} newest=${untilMs && pageUrl(space, ['logs'], filter)} older=${older} />
       <//>

@@ -52,11 +52,11 @@ export function MembersPage({ space }) {
     <${DialogButton} label="Add member" submit="Add" tone="primary" onSubmit=${add}>
       <${Field} label="Email" name="email" required />
       <${Field} label="Access" name="access" options=${['member', 'viewer']}
-        hint="Members can read and change everything in the space. Viewers change and call nothing." />
+        hint="Members can read and change everything in the space. Viewers have read-only access and cannot call functions." />
     <//>
   `;
   return html`
-    <${Page} title="Members" about="Space ${space}" actions=${isAdmin() && addButton}>
+    <${Page} title="Members" about="Space: ${space}" actions=${isAdmin() && addButton}>
       <${Card}>
         <${Pending} resource=${list} />
         <${Table} label="Members" columns=${columns} rows=${rows} keys=${['id']}>

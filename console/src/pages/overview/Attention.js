@@ -67,13 +67,23 @@ function* findProblems(space, { atMs, nodes, functions, deadLetters }) {
     } else if (hasLostStore(node)) {
       yield { level: 'critical', text: `Node ${node.name} cannot reach the config store`, url };
     } else if (node.memoryUsedMb > node.memoryMaxMb * MEMORY_SHARE_MAX) {
-      yield { level: 'warning', text: `Node ${node.name} has little memory left for instances`, url };
+      yield { level: 'warning', text: `Node ${node.name} is low on memory for new instances`, url };
     }
     if (node.problem && node.state === 'alive') {
-      yield { level: 'critical', text: `Node ${node.name} gets less work`, detail: plain(node.problem), url };
+      yield {
+        level: 'critical',
+        text: `Node ${node.name} is receiving less traffic`,
+        detail: plain(node.problem),
+        url,
+      };
     }
     if (node.deliveryProblem) {
-      yield { level: 'critical', text: `Node ${node.name} cannot deliver`, detail: plain(node.deliveryProblem), url };
+      yield {
+        level: 'critical',
+        text: `Node ${node.name} cannot deliver events`,
+        detail: plain(node.deliveryProblem),
+        url,
+      };
     }
   }
   for (const entry of functions) {
@@ -87,7 +97,7 @@ function* findProblems(space, { atMs, nodes, functions, deadLetters }) {
       };
     }
     if (entry.queue && atMs - entry.queue.oldestAtMs > QUEUE_AGE_MS_MAX) {
-      const detail = `the oldest for ${formatDuration(atMs - entry.queue.oldestAtMs)}`;
+      const detail = `the oldest has waited ${formatDuration(atMs - entry.queue.oldestAtMs)}`;
       yield { level: 'warning', text: `Deliveries to ${name} are waiting`, detail, url: pageUrl(space, ['queues']) };
     }
   }

@@ -49,7 +49,7 @@ function* findProblems(space, { data, error }) {
   }
   yield* records.slice(0, RECORDS_MAX).map(describeRecord);
   if (records.length > RECORDS_MAX) {
-    const text = `${formatCount(records.length - RECORDS_MAX, 'more record')} would be refused`;
+    const text = `${formatCount(records.length - RECORDS_MAX, 'more record')} would be rejected`;
     yield { level: 'warning', text, detail: 'GET /v1/cluster/attention lists all', url };
   }
   if (uncheckedImages > 0) {
@@ -65,9 +65,9 @@ function describeRecord({ reason, value, space, functionId, version }) {
   const name = `${space}/${functionId}${version ? `:${version}` : ''}`;
   const tab = reason === 'system_events' ? 'subscriptions' : version ? 'versions' : 'settings';
   const [text, detail] = {
-    capability: [`${name} has the capability ${value}`, 'only admins grant it, and the space has members'],
+    capability: [`${name} has the capability ${value}`, 'only admins can grant it, but the space has members'],
     image: [`${name} runs ${value}`, 'its space may not use this image'],
-    system_events: [`${name} gets ${value} of all spaces`, 'members of its space can read these events'],
+    system_events: [`${name} receives ${value} from all spaces`, 'members of its space can read these events'],
   }[reason];
   return { level: 'warning', text, detail, url: pageUrl(space, ['functions', functionId, tab]) };
 }

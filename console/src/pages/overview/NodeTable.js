@@ -9,7 +9,10 @@ const LOAD = [
   { title: 'Calls/s', cell: (node) => formatRate(node.rates.callsPerSecond) },
   { title: 'In flight', cell: (node) => node.inFlight },
   { title: 'Free slots', cell: (node) => node.freeSlots },
-  { title: 'Memory', cell: (node) => `${formatCount(node.memoryUsedMb)} of ${formatCount(node.memoryMaxMb)} MiB` },
+  {
+    title: 'Memory reserved',
+    cell: (node) => `${formatCount(node.memoryUsedMb)} of ${formatCount(node.memoryMaxMb)} MiB`,
+  },
 ];
 
 /** @type {Column<Api['NodeActivity']>[]} */

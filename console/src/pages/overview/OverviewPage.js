@@ -37,7 +37,7 @@ export function OverviewPage({ space }) {
     <//>
   `;
   return html`
-    <${Page} title="Overview" about=${isAdmin() ? 'All nodes and spaces' : `Space ${space}`} live=${live}>
+    <${Page} title="Overview" about=${isAdmin() ? 'All nodes and spaces' : `Space: ${space}`} live=${live}>
       ${
         activity &&
         html`

@@ -33,10 +33,10 @@ export function QueuesPage({ space }) {
     { title: 'Age', kind: 'number', cell: (row) => formatDuration(atMs - row.oldestAtMs) },
   ];
   return html`
-    <${Page} title="Queues" about="Events and asynchronous calls that have not ended, on all nodes" live=${live}>
+    <${Page} title="Queues" about="Waiting and running events and jobs on all nodes" live=${live}>
       <${Card}>
         <${Table} label="Queues" columns=${columns} rows=${rows} keys=${['space', 'functionId']}>
-          <${Empty} title="Nothing is waiting">
+          <${Empty} title="All queues are empty">
             <a href=${pageUrl(space, ['events'])}>Publish an event</a> to queue a delivery for each subscriber.
           <//>
         <//>

@@ -40,7 +40,7 @@ export function ScheduleEditor({ space, schedule, onDone }) {
       <${Field} label="Name" name="scheduleId" defaultValue=${schedule?.scheduleId} readOnly=${Boolean(schedule)} required />
       <${Field} label="When" name="when" defaultValue=${schedule?.cron ?? schedule?.every} required
         hint="An interval such as 15m, or a cron expression such as 0 3 * * *." />
-      <${Field} label="Time zone, for cron" name="timeZone" defaultValue=${schedule?.timeZone ?? 'UTC'} required />
+      <${Field} label="Time zone (cron only)" name="timeZone" defaultValue=${schedule?.timeZone ?? 'UTC'} required />
       <${Field} label="Function" name="functionId" defaultValue=${target}
         hint="An ID, or ID:ALIAS. Without one, the event goes to all subscribers of its type." />
       <${Field} label="Event type" name="eventType" defaultValue=${schedule?.eventType} />

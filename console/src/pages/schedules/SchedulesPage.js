@@ -22,8 +22,8 @@ export function SchedulesPage({ space }) {
     { title: 'State', cell: (row) => html`<${Badge} state=${row.enabled === false ? 'paused' : 'enabled'} />` },
     { title: 'When', cell: (row) => (row.cron ? `${row.cron} (${row.timeZone ?? 'UTC'})` : `every ${row.every}`) },
     { title: 'Target', cell: (row) => (row.functionId ? html`<${FunctionLink} ...${row} />` : row.eventType) },
-    { title: 'Last', cell: (row) => html`<${Time} at=${row.last?.at} />` },
-    { title: 'Next', cell: (row) => html`<${Time} at=${row.next} />` },
+    { title: 'Last run', cell: (row) => html`<${Time} at=${row.last?.at} />` },
+    { title: 'Next run', cell: (row) => html`<${Time} at=${row.next} />` },
     {
       title: 'Actions',
       kind: 'actions',
@@ -34,7 +34,7 @@ export function SchedulesPage({ space }) {
     },
   ];
   return html`
-    <${Page} title="Schedules" about="Space ${space}" actions=${html`<${ScheduleEditor} space=${space} onDone=${list.reload} />`}>
+    <${Page} title="Schedules" about="Space: ${space}" actions=${html`<${ScheduleEditor} space=${space} onDone=${list.reload} />`}>
       <${Card}>
         <${Pending} resource=${list} />
         <${Table} label="Schedules" columns=${columns} rows=${list.data?.schedules} keys=${['scheduleId']}>

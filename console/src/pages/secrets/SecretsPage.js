@@ -27,13 +27,13 @@ export function SecretsPage({ space }) {
   /** @param {string} [name] */
   const fields = (name) => html`
     <${Field} label="Name" name="name" defaultValue=${name} readOnly=${Boolean(name)} required />
-    <${Field} label="Value" name="value" rows="3" hint="It is never shown again. Functions that use it get new instances." required />
+    <${Field} label="Value" name="value" rows="3" hint="The value is never shown again. Functions that use it are restarted." required />
   `;
   /** @type {Column<Api['Secret']>[]} */
   const columns = [
     { title: 'Secret', cell: (row) => row.name },
     { title: 'Used by', cell: (row) => row.functions.join(', ') || '–' },
-    { title: 'Last set', cell: (row) => html`<${Time} at=${row.updatedAt} />` },
+    { title: 'Updated', cell: (row) => html`<${Time} at=${row.updatedAt} />` },
     {
       title: 'Actions',
       kind: 'actions',
@@ -45,11 +45,11 @@ export function SecretsPage({ space }) {
   ];
   const actions = html`<${DialogButton} label="Set secret" submit="Save" tone="primary" onSubmit=${save}>${fields()}<//>`;
   return html`
-    <${Page} title="Secrets" about="Space ${space}" actions=${actions}>
+    <${Page} title="Secrets" about="Space: ${space}" actions=${actions}>
       <${Card}>
         <${Pending} resource=${list} />
         <${Table} label="Secrets" columns=${columns} rows=${list.data?.secrets} keys=${['name']}>
-          <${Empty} title="No secrets yet">Set one, then name it in <code>provider.secrets</code> of a function.<//>
+          <${Empty} title="No secrets yet">Set one, then add it to a function's <code>provider.secrets</code>.<//>
         <//>
       <//>
     <//>

@@ -13,7 +13,7 @@ export function SignInForms() {
   return html`
     <div class="stack">
       ${issuer && html`<${Form} submit="Sign in with ${new URL(issuer).host}" onSubmit=${startSignIn} />`}
-      ${passwords ? form : html`<details><summary>Use the password of a recovered admin</summary>${form}</details>`}
+      ${passwords ? form : html`<details><summary>Sign in with a recovery admin password</summary>${form}</details>`}
     </div>
   `;
 }

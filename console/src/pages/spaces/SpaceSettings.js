@@ -11,11 +11,11 @@ import { isAdmin } from '../../lib/session.js';
 
 const LABELS = Object.entries({
   perSecond: 'Calls per second',
-  burst: 'Calls in a burst',
-  concurrent: 'Calls in flight',
+  burst: 'Burst size',
+  concurrent: 'Concurrent calls',
   functions: 'Functions',
   queued: 'Queued deliveries',
-  volumesMb: 'Volumes in MiB',
+  volumesMb: 'Volume storage (MiB)',
 });
 
 /** @param {{ space: string }} props */
@@ -46,12 +46,12 @@ export function SpaceSettings({ space }) {
       ${LABELS.map(([name, label]) => html`<${Field} label=${label} name=${name} type="number" min=${name === 'volumesMb' ? 0 : 1} defaultValue=${limits[name]} />`)}
     <//>
   `;
-  const facts = Object.fromEntries(LABELS.map(([name, label]) => [label, limits[name] ?? 'no limit of its own']));
+  const facts = Object.fromEntries(LABELS.map(([name, label]) => [label, limits[name] ?? 'not set']));
   const { memberGroups, viewerGroups, trustRules } = settings.data;
-  if (memberGroups) facts['Groups of members'] = memberGroups.join(', ');
-  if (viewerGroups) facts['Groups of viewers'] = viewerGroups.join(', ');
+  if (memberGroups) facts['Member groups'] = memberGroups.join(', ');
+  if (viewerGroups) facts['Viewer groups'] = viewerGroups.join(', ');
   if (trustRules) facts['Trust rules for CI'] = trustRules.map((rule) => rule.name).join(', ');
   return html`
-    <${Card} title="Settings of ${space}" actions=${isAdmin() && editButton}><${Facts} facts=${{ Events: events, ...facts }} /><//>
+    <${Card} title="Settings for ${space}" actions=${isAdmin() && editButton}><${Facts} facts=${{ Events: events, ...facts }} /><//>
   `;
 }

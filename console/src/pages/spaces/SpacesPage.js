@@ -39,7 +39,7 @@ export function SpacesPage({ space }) {
     {
       title: 'Functions',
       kind: 'actions',
-      cell: ({ name }) => html`<a href=${pageUrl(name, ['functions'])}>Its functions</a>`,
+      cell: ({ name }) => html`<a href=${pageUrl(name, ['functions'])}>View functions</a>`,
     },
   ];
   const newButton = html`
@@ -48,7 +48,7 @@ export function SpacesPage({ space }) {
     <//>
   `;
   return html`
-    <${Page} title="Spaces" about="Each has its own functions, events, secrets and members" actions=${isAdmin() && newButton}>
+    <${Page} title="Spaces" about="Each space has its own functions, events, secrets and members" actions=${isAdmin() && newButton}>
       <${Card}>
         <${Pending} resource=${caller} />
         <${Table} label="Spaces" columns=${columns} rows=${caller.data?.spaces.map((name) => ({ name }))} keys=${['name']} step=${15}>

@@ -24,14 +24,14 @@ const COLUMNS = [
     title: 'State',
     cell: ({ state, operation }) => (operation ? renderOperation(operation) : html`<${Badge} state=${state} />`),
   },
-  { title: 'Use', cell: renderUse },
+  { title: 'Disk usage', cell: renderUse },
   {
     title: 'Last backup',
     cell: ({ lastBackup }) =>
       lastBackup ? `${formatDuration(Math.max(0, Date.now() - lastBackup.takenAt))} ago` : 'none',
   },
   {
-    title: 'Pause of writes',
+    title: 'Write pause',
     kind: 'number',
     cell: ({ lastBackup }) => (lastBackup ? formatDuration(lastBackup.pauseMs) : '–'),
   },
@@ -44,7 +44,7 @@ export function VolumesPage({ space }) {
   const problems = list.data?.volumes.flatMap((volume) => volume.problems) ?? [];
   problems.sort((left, right) => left.severity.localeCompare(right.severity));
   return html`
-    <${Page} title="Volumes" about="Directories that outlive instances and releases">
+    <${Page} title="Volumes" about="Persistent storage that survives restarts and releases">
       <${Card}>
         <${Pending} resource=${list} />
         <${Table} label="Volumes" columns=${COLUMNS} rows=${list.data?.volumes} keys=${['name']}>
@@ -72,7 +72,7 @@ function renderOperation({ step, doneBytes, totalBytes }) {
 
 /** @param {Api['Finding']} finding */
 function renderProblem({ severity, problem, remedy }) {
-  return html`<li><p><${Badge} state=${severity} /> ${withCode(problem)}</p><p class="muted">Remedy: ${withCode(remedy)}</p></li>`;
+  return html`<li><p><${Badge} state=${severity} /> ${withCode(problem)}</p><p class="muted">Suggested fix: ${withCode(remedy)}</p></li>`;
 }
 
 /** @param {string} text */

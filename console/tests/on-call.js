@@ -178,6 +178,7 @@ await step('an admin sees the domains of all spaces, and the backups', async () 
   await api('POST', '/v1/spaces/blog/functions', record('posts'));
   await api('POST', '/v1/spaces/blog/domains', { name: 'blog.localhost', functionId: 'posts' });
   await settle();
+  await link(page, 'Cluster').click();
   await link(page, 'Domains').click();
   await row(/pay\.localhost.* default shop pay:live – missing/).waitFor();
   await row(/blog\.localhost.* blog – posts/).waitFor();

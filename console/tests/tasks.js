@@ -127,6 +127,7 @@ await step('a member cancels, retries and pages through executions, and pauses a
   await signIn(member, 'bob@example.com');
   const select = (name, value) => member.getByRole('combobox', { name }).selectOption(value);
 
+  await link(member, 'Runs').click();
   await link(member, 'Executions').click();
   await link(member, failed).waitFor();
   await select('Function', 'send-receipt');
@@ -185,6 +186,11 @@ await step('a member sees the space and no nodes; the session is only in the tab
   await signIn(member, 'bob@example.com');
   await link(member, 'catalog').waitFor();
   assert.equal(await member.getByText(/^(Cluster|Users|Nodes|Domains|Backups)$/).count(), 0);
+  await link(member, 'Access').click();
+  await link(member, 'API keys').waitFor();
+  assert.equal(await link(member, 'Users').count(), 0);
+  await link(member, 'Overview').click();
+  await link(member, 'catalog').waitFor();
   assert.deepEqual(await member.context().storageState(), { cookies: [], origins: [] });
   const saved = () => member.evaluate(() => JSON.parse(sessionStorage.getItem('hearth.session')));
   const reload = async (text) => {
@@ -235,7 +241,7 @@ await step('a page that cannot be loaded says why, and recovers', async () => {
       assert.ok(await tab.evaluate((url) => performance.getEntriesByName(url).length, about)),
     );
     await tab.route(url, (route) => route.fulfill(answer));
-    await link(tab, title).click();
+    await visit(tab, title.toLowerCase());
     await see(tab.getByRole('alert'), reason);
     await tab.unroute(url);
     await button(tab, 'Reload the console').click();

@@ -15,6 +15,22 @@ interface Route {
   query: Fields;
 }
 
+/** A link in the main navigation, and the pages that it groups. */
+interface Section {
+  title: string;
+  icon: string;
+  pages: {
+    name: string;
+    title: string;
+    view: Function;
+    /** Shows one of the items that `view` lists. */
+    detail?: Function;
+    isForAdmins?: boolean;
+    /** The user's role in the selected space does not restrict this page. */
+    isGlobal?: boolean;
+  }[];
+}
+
 /** A column of a table. Text that `cell` returns is shortened, and its control characters are made visible. */
 interface Column<Row> {
   title: string;

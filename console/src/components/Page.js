@@ -18,7 +18,7 @@ export function Page({ title, about, actions, live, children }) {
   }, [title]);
   const state = live?.error ? 'reconnecting' : live?.activity ? 'connected' : 'connecting';
   return html`
-    <div class="row spread">
+    <div class="row spread page-heading">
       <div>
         <h1 tabindex="-1" ref=${heading}>${plain(title)}</h1>
         <p class="muted">${typeof about === 'string' ? plain(about) : about}</p>

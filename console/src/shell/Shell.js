@@ -1,12 +1,13 @@
 import { Page } from '../components/Page.js';
 import { Toast } from '../components/Toast.js';
 import { html } from '../lib/html.js';
+import { pageUrl } from '../lib/paths.js';
 import { useRoute } from '../lib/route.js';
 import { isViewer } from '../lib/session.js';
 import { useEffect } from '../vendor/hooks.js';
 import { Sidebar } from './Sidebar.js';
 import { rememberVersion } from './on-demand.js';
-import { PAGES } from './pages.js';
+import { visibleSections } from './pages.js';
 
 /**
  * The navigation, and the page that the address names.
@@ -15,20 +16,31 @@ import { PAGES } from './pages.js';
 export function Shell({ caller }) {
   const route = useRoute(firstSpace(caller));
   useEffect(() => void rememberVersion(), []);
-  const pages = PAGES.filter((page) => caller.admin || !page.isForAdmins);
-  const page = pages.find(({ name }) => name === route.page);
+  const sections = visibleSections(caller);
+  const section = sections.find(({ pages }) => pages.some(({ name }) => name === route.page));
+  const page = section?.pages.find(({ name }) => name === route.page);
   const view = (route.id && page?.detail) || page?.view;
   const notFound = html`<${Page} title="Page not found" about="This page does not exist, or requires the admin role." />`;
-  const isReadOnly = page?.group !== 'access' && isViewer(route.space);
+  const isReadOnly = !page?.isGlobal && isViewer(route.space);
   return html`
     <div class="shell">
-      <${Sidebar} pages=${pages} route=${route} caller=${caller} />
+      <${Sidebar} sections=${sections} current=${section} route=${route} caller=${caller} />
       <main class=${isReadOnly ? 'stack viewer' : 'stack'} key="${route.space}/${route.page}/${route.id}">
+        ${section && section.pages.length > 1 && html`<${SectionTabs} section=${section} route=${route} />`}
         ${view ? html`<${view} ...${route} />` : notFound}
       </main>
     </div>
     <${Toast} />
   `;
+}
+
+/** @param {{ section: Section, route: Route }} props */
+function SectionTabs({ section, route }) {
+  const links = section.pages.map(
+    ({ name, title }) =>
+      html`<a href=${pageUrl(route.space, [name])} aria-current=${name === route.page ? 'page' : undefined}>${title}</a>`,
+  );
+  return html`<nav class="tabs" aria-label=${section.title}>${links}</nav>`;
 }
 
 /**

@@ -1,4 +1,5 @@
 import { Field } from '../components/Field.js';
+import { Icon } from '../components/Icon.js';
 import { hasCredential } from '../lib/api.js';
 import { plain } from '../lib/format.js';
 import { html } from '../lib/html.js';
@@ -9,24 +10,20 @@ import { Brand } from './Brand.js';
 
 /**
  * The navigation. On a phone it is behind a button.
- * @param {{ pages: { group: string, name: string, title: string }[], route: Route, caller: Api['CallerAccess'] }} props
+ * @param {{ sections: Section[], current?: Section, route: Route, caller: Api['CallerAccess'] }} props
  */
-export function Sidebar({ pages, route, caller }) {
+export function Sidebar({ sections, current, route, caller }) {
   const [isOpen, setOpen] = useState(false);
   const spaces = [...new Set([...caller.spaces, route.space])];
 
-  /** @param {string} wanted */
-  const links = (wanted) =>
-    pages
-      .filter(({ group }) => group === wanted)
-      .map(
-        ({ name, title }) => html`
-          <li>
-            <a href=${pageUrl(route.space, [name])} aria-current=${name === route.page ? 'page' : undefined}
-              onClick=${() => setOpen(false)}>${title}</a>
-          </li>
-        `,
-      );
+  const links = sections.map(
+    (section) => html`
+      <li>
+        <a href=${pageUrl(route.space, [section.pages[0].name])} aria-current=${section === current ? 'true' : undefined}
+          onClick=${() => setOpen(false)}><${Icon} name=${section.icon} />${section.title}</a>
+      </li>
+    `,
+  );
   /** @param {{ currentTarget: HTMLSelectElement }} event */
   const switchSpace = ({ currentTarget }) => location.assign(pageUrl(currentTarget.value, [route.page]));
 
@@ -38,12 +35,9 @@ export function Sidebar({ pages, route, caller }) {
         <button class="menu" aria-expanded=${isOpen} onClick=${() => setOpen(!isOpen)}>Menu</button>
       </div>
       <nav aria-label="Main" class=${isOpen ? 'open' : ''}>
-        <ul>${links('monitor')}</ul>
-        <div>
-          <${Field} label="Space" options=${spaces} value=${route.space} onChange=${switchSpace} />
-          <ul>${links('space')}</ul>
-        </div>
-        <ul>${links('access')}<li><a href="/docs/" target="_blank">API reference</a></li></ul>
+        <${Field} label="Space" options=${spaces} value=${route.space} onChange=${switchSpace} />
+        <ul>${links}</ul>
+        <ul class="secondary"><li><a href="/docs/" target="_blank"><${Icon} name="external" />API reference</a></li></ul>
         <div class="account row">
           <small>${plain(caller.email ?? (hasCredential() ? 'Administrator' : 'Authentication is off'))}</small>
           ${hasCredential() && html`<button class="small" onClick=${signOut}>Sign out</button>`}

@@ -9,7 +9,7 @@ export function ClusterPage() {
   const live = useLive('/v1/cluster');
   const { nodes = [], functions } = live.activity ?? {};
   return html`
-    <${Page} title="Cluster" about="Node health, function placement and call forwarding" live=${live}>
+    <${Page} title="Nodes" about="Node health, function placement and call forwarding" live=${live}>
       <div class="columns">
         ${nodes.map((node) => html`<${NodeCard} key=${node.name} node=${node} functions=${functions} />`)}
       </div>

@@ -1,20 +1,17 @@
-import { plain } from '../lib/format.js';
+import { downloadText } from '../lib/download.js';
+import { excerpt } from '../lib/format.js';
 import { html } from '../lib/html.js';
 
 const LENGTH_MAX = 4000;
 
 /**
- * A body of any size. Of a long one it shows the beginning, and offers the whole as a file.
+ * A body of any size. A long one shows its start and end, and can be downloaded in full.
  * @param {{ text: string }} props
  */
 export function Payload({ text }) {
-  function download() {
-    const href = URL.createObjectURL(new Blob([text], { type: 'application/octet-stream' }));
-    Object.assign(document.createElement('a'), { href, download: 'payload.txt' }).click();
-    URL.revokeObjectURL(href);
-  }
+  const download = () => downloadText('payload.txt', text);
   return html`
-    <pre>${plain(text, LENGTH_MAX)}</pre>
+    <pre>${excerpt(text, LENGTH_MAX)}</pre>
     ${text.length > LENGTH_MAX && html`<div><button type="button" onClick=${download}>Download all</button></div>`}
   `;
 }

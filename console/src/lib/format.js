@@ -6,6 +6,8 @@ const CLOCK = { hour: '2-digit', minute: '2-digit', second: '2-digit', hourCycle
 const TIME = new Intl.DateTimeFormat('en', CLOCK);
 const DATE_AND_TIME = new Intl.DateTimeFormat('en', { ...CLOCK, year: 'numeric', month: 'short', day: 'numeric' });
 
+/** Omitting less would not make up for the note that replaces it. */
+const OMITTED_LENGTH_MIN = 40;
 /** Characters that reorder or hide text. */
 const CONTROLS = /(?![\t\n\r])[\p{Cc}\p{Bidi_Control}]/gu;
 
@@ -18,6 +20,20 @@ export function plain(text, lengthMax = 300) {
     .slice(0, lengthMax)
     .replace(CONTROLS, (control) => `\\u${control.charCodeAt(0).toString(16).padStart(4, '0')}`);
   return text.length > lengthMax ? `${shown}… (${formatCount(text.length - lengthMax, 'more character')})` : shown;
+}
+
+/**
+ * Like `plain`, but omits the middle: Python names the exception at the end of a traceback, and JavaScript at the start.
+ * @param {string} text
+ */
+export function excerpt(text, lengthMax = 300) {
+  const omitted = text.length - lengthMax;
+  if (omitted < OMITTED_LENGTH_MIN) return plain(text, Infinity);
+  const half = lengthMax / 2;
+  return plain(
+    `${text.slice(0, half)} … (${formatCount(omitted, 'character')} omitted) … ${text.slice(-half)}`,
+    Infinity,
+  );
 }
 
 /**

@@ -1,4 +1,5 @@
 import { Badge } from '../../components/Badge.js';
+import { ErrorText } from '../../components/ErrorText.js';
 import { Time } from '../../components/Time.js';
 import { formatCount, plain } from '../../lib/format.js';
 import { html } from '../../lib/html.js';
@@ -29,7 +30,7 @@ export function Release({ release, children }) {
         ${children}
       </div>
       ${step && html`<p>${plain(step)}</p>`}
-      ${error && html`<p class="notice bad">${plain(error, 1000)}</p>`}
+      ${error && html`<div class="notice bad"><${ErrorText} text=${error} /></div>`}
       ${output && html`<div class="logs" tabindex="0" role="group" aria-label="Output of release ${number}"><div>${plain(output, OUTPUT_LENGTH_MAX)}</div></div>`}
       ${changes.length > 0 && changeList}
     </li>

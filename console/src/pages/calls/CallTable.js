@@ -1,4 +1,5 @@
 import { Badge } from '../../components/Badge.js';
+import { ErrorText } from '../../components/ErrorText.js';
 import { FunctionLink } from '../../components/FunctionLink.js';
 import { HttpStatus } from '../../components/HttpStatus.js';
 import { Table } from '../../components/Table.js';
@@ -18,7 +19,7 @@ export function CallTable({ space, calls, children }) {
       kind: 'wide',
       cell: ({ trigger, method, path, error }) => html`
         ${plain(method ? `${method} ${path ?? ''}` : trigger)}
-        ${error && html`<p class="muted">${plain(error)}</p>`}
+        ${error && html`<${ErrorText} text=${error} />`}
       `,
     },
     { title: 'Status', cell: statusOf },

@@ -1,5 +1,6 @@
 import { Card } from '../../components/Card.js';
 import { Empty } from '../../components/Empty.js';
+import { ErrorText } from '../../components/ErrorText.js';
 import { Facts } from '../../components/Facts.js';
 import { FunctionLink } from '../../components/FunctionLink.js';
 import { MissingNodes } from '../../components/MissingNodes.js';
@@ -26,7 +27,7 @@ export function DeadLetterPage({ space, id }) {
     Event: letter.eventId && html`<a href=${pageUrl(space, ['events', letter.eventId])}>${plain(letter.eventId)}</a>`,
     Destination: letter.destination && JSON.stringify(letter.destination),
     Reason: letter.code,
-    Message: letter.message,
+    Message: html`<${ErrorText} text=${letter.message} />`,
     Attempts: letter.attempts,
     Accepted: html`<${Time} at=${letter.acceptedAtMs} />`,
     'Failed at': html`<${Time} at=${letter.diedAtMs} />`,

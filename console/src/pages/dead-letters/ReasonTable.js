@@ -1,4 +1,5 @@
 import { Card } from '../../components/Card.js';
+import { ErrorText } from '../../components/ErrorText.js';
 import { FunctionLink } from '../../components/FunctionLink.js';
 import { Table } from '../../components/Table.js';
 import { formatCount } from '../../lib/format.js';
@@ -18,7 +19,7 @@ export function ReasonTable({ reasons, untilMs, onDone }) {
       title: 'Reason',
       cell: (row) => html`<a href=${pageUrl(row.space, ['dead-letters'], filterOf(row))}>${row.code}</a>`,
     },
-    { title: 'Sample error', kind: 'wide', cell: (row) => row.message },
+    { title: 'Sample error', kind: 'wide', cell: (row) => html`<${ErrorText} text=${row.message} />` },
     { title: 'Count', kind: 'number', cell: (row) => formatCount(row.count) },
     {
       title: 'Actions',

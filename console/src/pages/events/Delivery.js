@@ -1,5 +1,6 @@
 import { Badge } from '../../components/Badge.js';
 import { Card } from '../../components/Card.js';
+import { ErrorText } from '../../components/ErrorText.js';
 import { Time } from '../../components/Time.js';
 import { formatDuration, plain } from '../../lib/format.js';
 import { html } from '../../lib/html.js';
@@ -30,7 +31,7 @@ export function Delivery({ space, steps }) {
           ${functionId && invocation && html`<a href=${pageUrl(space, ['functions', functionId, 'logs'], { invocation })}>View logs</a>`}
           ${delivery && state === 'failed' && html`<a href=${pageUrl(space, ['dead-letters', delivery])}>Dead letter</a>`}
         </div>
-        ${message && html`<p>${plain(message)}</p>`}
+        ${message && html`<${ErrorText} text=${message} />`}
       </li>
     `,
   );

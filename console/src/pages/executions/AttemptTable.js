@@ -1,4 +1,5 @@
 import { Card } from '../../components/Card.js';
+import { ErrorText } from '../../components/ErrorText.js';
 import { Table } from '../../components/Table.js';
 import { Time } from '../../components/Time.js';
 import { formatDuration } from '../../lib/format.js';
@@ -9,7 +10,7 @@ const COLUMNS = [
   { title: 'Started', cell: (row) => html`<${Time} at=${row.startedAtMs} />` },
   { title: 'Node', cell: (row) => row.node },
   { title: 'Version', cell: (row) => row.version ?? '–' },
-  { title: 'Error', kind: 'wide', cell: (row) => row.error?.message ?? '–' },
+  { title: 'Error', kind: 'wide', cell: (row) => html`<${ErrorText} text=${row.error?.message} />` },
   {
     title: 'Duration',
     kind: 'number',

@@ -1,5 +1,6 @@
 import { Badge } from '../../components/Badge.js';
 import { Card } from '../../components/Card.js';
+import { ErrorText } from '../../components/ErrorText.js';
 import { Facts } from '../../components/Facts.js';
 import { FunctionLink } from '../../components/FunctionLink.js';
 import { Page } from '../../components/Page.js';
@@ -45,7 +46,7 @@ function Details({ execution, after }) {
     Version: workflow && (workflow.version ?? '$LATEST'),
     'Move to latest code': workflow?.isMoving ? 'compatibility check pending' : workflow?.moveError,
     Reason: error?.code,
-    Message: error?.message,
+    Message: error && html`<${ErrorText} text=${error.message} />`,
     [workflow ? 'Invocations' : 'Attempts']: execution.attemptsMade,
     Accepted: html`<${Time} at=${execution.acceptedAtMs} />`,
     'Earliest start': execution.notBeforeMs && html`<${Time} at=${execution.notBeforeMs} />`,

@@ -1,7 +1,8 @@
+import { ErrorText } from '../../components/ErrorText.js';
 import { Table } from '../../components/Table.js';
 import { Time } from '../../components/Time.js';
 import { hasEnded } from '../../lib/executions.js';
-import { formatDuration, plain } from '../../lib/format.js';
+import { formatDuration } from '../../lib/format.js';
 import { html } from '../../lib/html.js';
 import { useState } from '../../vendor/hooks.js';
 import { InvocationLogs } from '../logs/InvocationLogs.js';
@@ -14,7 +15,7 @@ const NUMBER = { title: 'Attempt', cell: (row) => row.number };
 /** @type {Column<Row>[]} */
 const COLUMNS = [
   { title: 'Started', cell: (row) => html`<${Time} at=${row.startedAtMs} />` },
-  { title: 'Error', kind: 'wide', cell: (row) => html`<span>${plain(row.error ?? '–', 1000)}</span>` },
+  { title: 'Error', kind: 'wide', cell: (row) => html`<${ErrorText} text=${row.error} />` },
   {
     title: 'Duration',
     kind: 'number',

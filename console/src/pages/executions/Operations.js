@@ -1,5 +1,6 @@
 import { Badge } from '../../components/Badge.js';
 import { Bar } from '../../components/Bar.js';
+import { ErrorText } from '../../components/ErrorText.js';
 import { Facts } from '../../components/Facts.js';
 import { Payload } from '../../components/Payload.js';
 import { Time } from '../../components/Time.js';
@@ -75,7 +76,7 @@ function Operation({ operation, shared }) {
         <${Time} at=${startedAtMs} />
         <${Bar} share=${durationMs / scaleMs} offset=${Math.min((startedAtMs - startMs) / scaleMs, 0.98)} />
         <span class="duration">${formatDuration(durationMs)}</span>
-        ${error && !isExpanded && html`<p class="below bad" style=${indent}>${plain(error)}</p>`}
+        ${error && !isExpanded && html`<div class="below bad" style=${indent}><${ErrorText} text=${error} /></div>`}
         ${
           callback &&
           html`
@@ -100,7 +101,7 @@ function Details({ execution, operation }) {
     Function: operation.function,
     Execution: operation.execution && html`<${ExecutionLink} space=${execution.space} id=${operation.execution} />`,
     'Callback ID': operation.callbackId,
-    Error: operation.error,
+    Error: operation.error && html`<${ErrorText} text=${operation.error} />`,
     Result: result ? shownResult(result, truncated) : null,
   };
   return html`

@@ -2,7 +2,7 @@ import { Card } from '../../components/Card.js';
 import { Pending } from '../../components/Pending.js';
 import { Time } from '../../components/Time.js';
 import { hasEnded } from '../../lib/executions.js';
-import { plain } from '../../lib/format.js';
+import { excerpt } from '../../lib/format.js';
 import { html } from '../../lib/html.js';
 import { pageUrl, spacePath, withQuery } from '../../lib/paths.js';
 import { useResource } from '../../lib/resource.js';
@@ -38,7 +38,7 @@ export function Timeline({ execution, after }) {
     <${Card} title="Timeline" actions=${(after || next != null) && pager}>
       <${Pending} resource=${resource} />
       ${operations && html`<${Operations} execution=${execution} operations=${operations} onChanged=${resource.reload} />`}
-      ${resumptions.map(({ atMs, error }) => html`<p class="muted">Resumed at <${Time} at=${atMs} />${error && ` after ${plain(error)}`}</p>`)}
+      ${resumptions.map(({ atMs, error }) => html`<p class="muted multiline">Resumed at <${Time} at=${atMs} />${error && ` after ${excerpt(error)}`}</p>`)}
     <//>
     ${
       failed.length > 0 &&

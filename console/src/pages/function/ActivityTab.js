@@ -1,4 +1,5 @@
 import { Card } from '../../components/Card.js';
+import { ErrorText } from '../../components/ErrorText.js';
 import { Table } from '../../components/Table.js';
 import { Time } from '../../components/Time.js';
 import { Traffic } from '../../components/Traffic.js';
@@ -27,7 +28,7 @@ export function ActivityTab({ space, id, record, live, application }) {
   /** @type {Column<Api['CallFailure']>[]} */
   const failureColumns = [
     { title: 'Time', cell: (row) => html`<${Time} at=${row.atMs} />` },
-    { title: 'Cause', kind: 'wide', cell: (row) => row.message },
+    { title: 'Cause', kind: 'wide', cell: (row) => html`<${ErrorText} text=${row.message} />` },
     { title: 'Code', cell: (row) => row.code },
     { title: 'Version', cell: (row) => row.version ?? 'current' },
     { title: 'Node', cell: (row) => row.node },

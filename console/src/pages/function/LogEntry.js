@@ -1,5 +1,5 @@
 import { Time } from '../../components/Time.js';
-import { plain } from '../../lib/format.js';
+import { excerpt, plain } from '../../lib/format.js';
 import { html } from '../../lib/html.js';
 import { lineTone } from '../../lib/log-lines.js';
 import { pageUrl } from '../../lib/paths.js';
@@ -19,7 +19,7 @@ export function LogEntry({ space, line, calls, withFunction }) {
     return html`
       <div>
         <span class="muted"><${Time} at=${line.at_ms} /> ${plain(line.node)} ${withFunction && `${line.function_id} `}${line.stream} ${describeOrigin({ space, line, calls })}</span>
-        <bdi class=${lineTone(line)}>${plain(line.text, isExpanded ? EXPANDED_LENGTH_MAX : LENGTH_MAX)}</bdi>
+        <bdi class=${lineTone(line)}>${excerpt(line.text, isExpanded ? EXPANDED_LENGTH_MAX : LENGTH_MAX)}</bdi>
         ${line.text.length > LENGTH_MAX && toggle}
       </div>
     `;

@@ -1,3 +1,4 @@
+import { ErrorText } from '../../components/ErrorText.js';
 import { Time } from '../../components/Time.js';
 import { plain } from '../../lib/format.js';
 import { findOnset } from '../../lib/health.js';
@@ -30,7 +31,7 @@ export function Diagnosis({ space, functionId, symptom }) {
   return html`
     <div class="diagnosis">
       ${cause && html`<p><code>${plain(cause)}</code></p>`}
-      ${failure && html`<p class="muted">${plain(failure.message)}</p>`}
+      ${failure && html`<${ErrorText} text=${failure.message} />`}
       <p class="muted">
         ${sinceMs && html`Since about <${Time} at=${sinceMs} /> · `}
         ${failure && symptom === 'earlier calls' && html`Last at <${Time} at=${failure.atMs} /> · `}

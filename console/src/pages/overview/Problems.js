@@ -18,7 +18,7 @@ export function Problems({ problems }) {
   const items = sorted.map(
     ({ level, text, detail, url, subject }) => html`
       <li class="row" key=${text}>
-        <${Badge} state=${level} /><a href=${url}>${plain(text)}</a><span class="muted">${detail}</span>
+        <${Badge} state=${level} /><a href=${url}>${plain(text)}</a><span class="muted multiline">${detail}</span>
         ${subject && diagnosed.includes(subject) && html`<${Diagnosis} ...${subject} />`}
       </li>
     `,

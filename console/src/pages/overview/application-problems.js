@@ -1,6 +1,6 @@
 // The lines of "Needs attention" that the overview and the page of an application share.
 
-import { formatTime, plain } from '../../lib/format.js';
+import { excerpt, formatTime } from '../../lib/format.js';
 import { failedRelease, findFault } from '../../lib/health.js';
 import { pageUrl } from '../../lib/paths.js';
 
@@ -36,7 +36,7 @@ export function releaseProblem(shownSpace, application) {
   return {
     level: 'warning',
     text: `Release ${failed.number} of ${space === shownSpace ? name : `${space}/${name}`} failed`,
-    detail: `${formatTime(new Date(failed.createdAtMs))}: ${plain(failed.error ?? '')}`,
+    detail: `${formatTime(new Date(failed.createdAtMs))}: ${excerpt(failed.error ?? '')}`,
     url: pageUrl(space, ['applications', name]),
   };
 }

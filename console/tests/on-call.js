@@ -129,11 +129,14 @@ await step('the application has states, instances and charts, and no value excee
   await save('application');
   await button(page, '1 day').click();
   await eventually(async () => {
-    const start = await errors.locator('small time').getAttribute('datetime');
+    const start = await errors.locator('.x-axis time').first().getAttribute('datetime');
     assert.ok(Date.now() - Date.parse(start) > 80_000_000);
   });
   const [now, peak] = (await errors.innerText()).match(/[\d.]+/g).map(Number);
   assert.ok(now > 0 && now <= peak, `${now} and ${peak}`);
+  const [top, middle, bottom] = (await errors.locator('.y-axis span').allTextContents()).map(Number);
+  assert.ok(top > 0);
+  assert.deepEqual([middle, bottom], [top / 2, 0]);
 });
 
 await step('logs name call and release, and are selected by failure and period', async () => {

@@ -1,3 +1,4 @@
+import { axisMax, formatTick } from '../lib/axis.js';
 import { html } from '../lib/html.js';
 import { useState } from '../vendor/hooks.js';
 import { Time } from './Time.js';
@@ -22,7 +23,13 @@ export function Chart({ title, figure, format, tone = 'info', now, history, mark
   const last = values.length - 1;
   // The value now covers a shorter time than a step, so it can exceed all of them.
   const peak = Math.max(now[figure] ?? 0, ...values.map((value) => value ?? 0));
-  const { line, area } = outline(values, peak || 1);
+  const top = axisMax(peak);
+  const { line, area } = outline(values, top);
+  const spanMs = last * history.stepMs;
+  const timeTicks = [0, spanMs / 2].map((offsetMs) => {
+    const date = new Date(history.startMs + offsetMs);
+    return html`<time datetime=${date.toISOString()}>${formatTick(date, spanMs)}</time>`;
+  });
   const placed = marks.map((mark) => ({ ...mark, x: Math.min(last, (mark.atMs - history.startMs) / history.stepMs) }));
   const labelled = placed.filter(({ x }, at) => ((placed[at + 1]?.x ?? Infinity) - x) / last > LABEL_SHARE);
   const labels = labelled.map(
@@ -43,15 +50,17 @@ export function Chart({ title, figure, format, tone = 'info', now, history, mark
         <strong>${format(pointed === null ? now[figure] : values[pointed])}</strong>
       </figcaption>
       <small class="scale">peak ${format(peak || null)}</small>
-      ${labels.length > 0 && html`<svg class="marks" aria-hidden="true">${labels}</svg>`}
-      <svg viewBox="0 0 ${last} 1" preserveAspectRatio="none" role="img" aria-label="${title} over time"
+      <svg class="marks" aria-hidden="true">${labels}</svg>
+      <small class="y-axis">${[top, top / 2, 0].map((tick) => html`<span>${format(tick)}</span>`)}</small>
+      <svg class="plot" viewBox="0 0 ${last} 1" preserveAspectRatio="none" role="img" aria-label="${title} over time"
         onPointerMove=${point} onPointerLeave=${() => setPointed(null)}>
+        <path class="line grid" d="M0,0H${last}M0,0.5H${last}M${last / 2},0V1" />
         <path class="area" d=${area} />
         <path class="line" d=${line} />
         ${placed.map(({ x, hasFailed }) => html`<path class="line mark ${hasFailed ? 'bad' : 'muted'}" d="M${x},0V1" />`)}
         ${pointed !== null && html`<path class="line muted" d="M${pointed},0V1" />`}
       </svg>
-      <small class="row spread"><${Time} at=${history.startMs} /><span>now</span></small>
+      <small class="x-axis">${timeTicks}<span>now</span></small>
     </figure>
   `;
 }

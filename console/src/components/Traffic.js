@@ -40,7 +40,7 @@ export function Traffic({
   return html`
     <div class="row spread">
       <h2>Traffic</h2>
-      <div class="row" role="group" aria-label="Time range">${ranges}</div>
+      <div class="segmented" role="group" aria-label="Time range">${ranges}</div>
     </div>
     <${MissingNodes} nodes=${missing} />
     <div class="columns">

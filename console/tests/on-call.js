@@ -157,8 +157,9 @@ await step('logs name call and release, and are selected by failure and period',
     for (const [label, ms] of Object.entries({ From: fromMs, To: toMs })) {
       await page.getByLabel(label, { exact: true }).fill(new Date(ms).toISOString().slice(0, 19).replace(/:00$/, ''));
     }
-    await button(page, 'Set period').click();
+    await button(page, 'Apply').click();
   };
+  await page.getByLabel('Time range').selectOption('Custom range');
   await setPeriod(brokenAtMs - 7_200_000, brokenAtMs - 3_600_000);
   await see(main, 'No matching log lines');
   await setPeriod(brokenAtMs, Date.now());

@@ -173,6 +173,8 @@ await step('an application is rolled back, and its failed call leads to its logs
     await page.getByRole('searchbox').fill(text);
     await page.keyboard.press('Enter');
   };
+  // On a phone, the filters are collapsed.
+  await page.setViewportSize({ width: 1280, height: 800 });
   await link(main, 'View calls').click();
   await see(main, 'GET /home');
   await page.getByRole('combobox', { name: 'Status' }).selectOption('failed');

@@ -16,6 +16,10 @@ export function Filter({ space, page, filter, statuses, searchLabel, withPeriod 
   /** @type {Resource<Api['Functions']>} */
   const list = useResource(spacePath(space, 'functions'));
   const functionIds = list.data?.functions.flatMap(({ functionId }) => functionId ?? []) ?? [];
+  const [isOpen, setOpen] = useState(false);
+  const activeCount = [filter.function, filter.status, filter.last || filter.fromMs || filter.toMs].filter(
+    Boolean,
+  ).length;
   const [search, setSearch] = useState(filter.search);
   useLayoutEffect(() => setSearch(filter.search), [filter.search]);
 
@@ -48,16 +52,19 @@ export function Filter({ space, page, filter, statuses, searchLabel, withPeriod 
 
   const searchForm = html`
     <form class="search" role="search" onSubmit=${submit}>
-      <${Field} label=${searchLabel} type="search" value=${search ?? ''} onInput=${type} />
+      <${Field} label=${searchLabel} type="search" placeholder=${searchLabel} value=${search ?? ''} onInput=${type} />
       <button>Search</button>
+      <button type="button" class="phone-only" aria-expanded=${isOpen} onClick=${() => setOpen(!isOpen)}>
+        Filters${activeCount > 0 && ` (${activeCount})`}
+      </button>
     </form>
   `;
   return html`
-    <div class="columns">
+    <div class=${searchLabel && !isOpen ? 'filters collapsed' : 'filters'}>
+      ${searchLabel && searchForm}
       ${select('Function', 'function', functionIds)}
       ${statuses && select('Status', 'status', statuses)}
-      ${searchLabel && searchForm}
+      ${withPeriod && html`<${Period} filter=${filter} onChange=${apply} />`}
     </div>
-    ${withPeriod && html`<${Period} fromMs=${filter.fromMs} toMs=${filter.toMs} onChange=${apply} />`}
   `;
 }

@@ -34,12 +34,27 @@ export const widestPath = (space) => (isAdmin() ? '/v1/cluster' : spacePath(spac
  */
 export const pageUrl = (space, segments, query) => withQuery(`#/${join(segments)}`, { space, ...query });
 
+/** The relative time ranges, by their value in the URL parameter `last`. */
+export const TIME_PRESETS = [
+  { name: '15m', label: 'Last 15 minutes', ms: 900_000 },
+  { name: '1h', label: 'Last hour', ms: 3_600_000 },
+  { name: '24h', label: 'Last 24 hours', ms: 86_400_000 },
+  { name: '7d', label: 'Last 7 days', ms: 604_800_000 },
+];
+
+/** @param {string} [last] */
+function presetStartMs(last) {
+  const preset = TIME_PRESETS.find(({ name }) => name === last);
+  return preset && String(Date.now() - preset.ms);
+}
+
 /**
- * The period of a search: that of the filter, which is in whole seconds, up to where the page begins.
+ * The time range of a search, up to where the page begins. The filter is in whole seconds. A preset depends on the
+ * clock, so call this when sending a request, not when rendering.
  * @param {Fields} query
  */
-export const searchPeriod = ({ fromMs, toMs, untilMs }) => ({
-  sinceMs: fromMs,
+export const searchPeriod = ({ last, fromMs, toMs, untilMs }) => ({
+  sinceMs: fromMs || presetStartMs(last),
   untilMs: untilMs || (toMs && String(Number(toMs) + 999)),
 });
 

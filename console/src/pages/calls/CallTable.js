@@ -10,15 +10,16 @@ import { pageUrl } from '../../lib/paths.js';
 
 /** @param {{ space: string, calls?: Api['FoundCall'][], children: Children }} props */
 export function CallTable({ space, calls, children }) {
-  /** @type {Column<Api['FoundCall']>[]} */
+  /** @type {Column<Api['FoundCall'] & { eventType?: string | null }>[]} */
   const columns = [
     { title: 'Time', cell: (call) => html`<${Time} at=${call.startedAtMs} />` },
     { title: 'Function', cell: (call) => html`<${FunctionLink} space=${space} functionId=${call.functionId} />` },
     {
-      title: 'Call',
+      title: 'Trigger',
       kind: 'wide',
-      cell: ({ trigger, method, path, error }) => html`
-        ${plain(method ? `${method} ${path ?? ''}` : trigger)}
+      cell: ({ trigger, eventType, method, path, error }) => html`
+        ${plain(method ? `${method} ${path ?? ''}` : (eventType ?? trigger))}
+        ${!method && eventType && html` <small>${trigger}</small>`}
         ${error && html`<${ErrorText} text=${error} />`}
       `,
     },

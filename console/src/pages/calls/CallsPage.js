@@ -7,19 +7,19 @@ import { Pager } from '../../components/Pager.js';
 import { Pending } from '../../components/Pending.js';
 import { html } from '../../lib/html.js';
 import { olderUntilMs, pageUrl, searchPeriod, spacePath, withQuery } from '../../lib/paths.js';
-import { useResource } from '../../lib/resource.js';
+import { readBody, useCombined } from '../../lib/resource.js';
 import { CallTable } from './CallTable.js';
 
 const PAGE_LEN = 50;
 
 /** @param {Route} route */
 export function CallsPage({ space, query }) {
-  const { fromMs, toMs, untilMs } = query;
+  const { last, fromMs, toMs, untilMs } = query;
   const selection = { function: query.function, status: query.status, search: query.search };
-  const filter = { ...selection, fromMs, toMs };
+  const filter = { ...selection, last, fromMs, toMs };
   /** @type {Resource<Api['CallList']>} */
-  const list = useResource(
-    withQuery(spacePath(space, 'calls'), { ...selection, ...searchPeriod(query), limit: PAGE_LEN }),
+  const list = useCombined([space, query], (signal) =>
+    readBody(withQuery(spacePath(space, 'calls'), { ...selection, ...searchPeriod(query), limit: PAGE_LEN }), signal),
   );
   const { calls, truncated, missingNodes, dropped } = list.data ?? {};
   const oldest = truncated ? calls?.at(-1) : undefined;

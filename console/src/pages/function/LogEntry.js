@@ -11,19 +11,49 @@ const PATH_LENGTH_MAX = 40;
 
 /** @typedef {{ space: string, line: LogLine, calls?: Map<string, Api['FoundCall']> }} Source */
 
-/** @param {Source & { withFunction?: boolean }} props */
-export function LogEntry({ space, line, calls, withFunction }) {
+/**
+ * Log lines, oldest first. Consecutive lines from one source, such as a traceback, share a heading.
+ * @param {Omit<Source, 'line'> & { lines: LogLine[], withFunction?: boolean }} props
+ */
+export function LogEntries({ lines, ...shared }) {
+  const sources = lines.map(sourceKey);
+  const counts = new Map();
+  return lines.map((line, index) => {
+    // Lines have no ID. A stable key preserves selected text and expanded lines across refreshes.
+    const key = `${sources[index]}/${line.at_ms}`;
+    counts.set(key, (counts.get(key) ?? 0) + 1);
+    return html`<${LogEntry} key="${key}/${counts.get(key)}" line=${line} isContinuation=${sources[index] === sources[index - 1]} ...${shared} />`;
+  });
+}
+
+/** @param {LogLine} line */
+const sourceKey = (line) =>
+  [Math.floor(line.at_ms / 1000), line.node, line.function_id, line.instance, line.stream, line.invocations].join('/');
+
+/** @param {Source & { withFunction?: boolean, isContinuation: boolean }} props */
+function LogEntry({ space, line, calls, withFunction, isContinuation }) {
   const [isExpanded, setExpanded] = useState(false);
   return useMemo(() => {
     const toggle = html` <button class="small" onClick=${() => setExpanded(!isExpanded)}>${isExpanded ? 'Less' : 'More'}</button>`;
+    const source =
+      !isContinuation &&
+      html`
+      <span class="source">
+        ${withFunction && `${line.function_id} `}<span class="desktop-only">${line.stream} ${plain(line.node)} </span>
+        ${describeOrigin({ space, line, calls })}
+      </span>
+    `;
     return html`
-      <div>
-        <span class="muted"><${Time} at=${line.at_ms} /> ${plain(line.node)} ${withFunction && `${line.function_id} `}${line.stream} ${describeOrigin({ space, line, calls })}</span>
-        <bdi class=${lineTone(line)}>${excerpt(line.text, isExpanded ? EXPANDED_LENGTH_MAX : LENGTH_MAX)}</bdi>
-        ${line.text.length > LENGTH_MAX && toggle}
+      <div class=${isContinuation ? 'entry continuation' : 'entry'}>
+        <${Time} at=${line.at_ms} />
+        ${source}
+        <span class="message">
+          <bdi class=${lineTone(line)}>${excerpt(line.text, isExpanded ? EXPANDED_LENGTH_MAX : LENGTH_MAX)}</bdi>
+          ${line.text.length > LENGTH_MAX && toggle}
+        </span>
       </div>
     `;
-  }, [space, line, calls, withFunction, isExpanded]);
+  }, [space, line, calls, withFunction, isContinuation, isExpanded]);
 }
 
 /**
@@ -34,16 +64,16 @@ function describeOrigin({ space, line: { invocations = [], function_id: function
   if (invocations.length === 0) return null;
   const known = invocations.flatMap((id) => calls?.get(id) ?? []);
   const releases = [...new Set(known.flatMap(({ release }) => release ?? []))];
-  const release = releases.length > 0 && `release ${releases.join(' or ')} `;
+  const release = releases.length > 0 && html`<span class="desktop-only">release ${releases.join(' or ')} </span>`;
   if (invocations.length > 1) {
     const url = pageUrl(space, ['calls'], { function: functionId, toMs: atMs - (atMs % 1000) });
-    return html`${release}<a href=${url}>one of ${invocations.length} calls</a>${' '}`;
+    return html`${release}<a href=${url}>one of ${invocations.length} calls</a>`;
   }
   const [[invocation], [call]] = [invocations, known];
   const request = call?.method ? `${call.method} ${shorten(call.path ?? '')}` : `call ${invocation.slice(-8)}`;
   const outcome = call?.error && (call.status ?? 0) < 400 ? 'failed' : call?.status;
   const url = pageUrl(space, ['logs'], { function: functionId, invocation });
-  return html`${release}<a href=${url} title=${plain(invocation)}>${plain(request)}${outcome && ` ${outcome}`}</a>${' '}`;
+  return html`${release}<a href=${url} title=${plain(invocation)}>${plain(request)}${outcome && ` ${outcome}`}</a>`;
 }
 
 /** @param {string} path */

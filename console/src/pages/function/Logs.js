@@ -3,9 +3,10 @@ import { ErrorNotice } from '../../components/ErrorNotice.js';
 import { Search } from '../../components/Search.js';
 import { html } from '../../lib/html.js';
 import { withQuery } from '../../lib/paths.js';
+import { useScrollToEnd } from '../../lib/scroll.js';
 import { followLines } from '../../lib/stream.js';
-import { useEffect, useLayoutEffect, useRef, useState } from '../../vendor/hooks.js';
-import { LogEntry } from './LogEntry.js';
+import { useEffect, useState } from '../../vendor/hooks.js';
+import { LogEntries } from './LogEntry.js';
 
 const KEPT_LINES_MAX = 5000;
 const SHOWN_LINES_MAX = 300;
@@ -19,11 +20,7 @@ export function Logs({ space, path, invocation }) {
   const [isPaused, setPaused] = useState(false);
   const [search, setSearch] = useState('');
   const { lines, error } = useLogLines(withQuery(`${path}/logs`, { follow: 'true', invocation }), isPaused);
-  const box = useRef(/** @type {HTMLElement | null} */ (null));
-  const wasAtEnd = !box.current || box.current.scrollHeight - box.current.scrollTop - box.current.clientHeight < 40;
-  useLayoutEffect(() => {
-    if (wasAtEnd) box.current?.scrollTo(0, box.current.scrollHeight);
-  });
+  const box = useScrollToEnd();
   const matching = search ? lines.filter(({ text }) => text.toLowerCase().includes(search.toLowerCase())) : lines;
   const actions = html`
     <${Search} label="Filter lines" onChange=${setSearch} />
@@ -33,7 +30,7 @@ export function Logs({ space, path, invocation }) {
     <${Card} title="Logs" actions=${actions}>
       <${ErrorNotice} error=${error} />
       <div class="logs" ref=${box} role="log" aria-label="Logs" aria-live="off" tabindex="0">
-        ${matching.slice(-SHOWN_LINES_MAX).map((line) => html`<${LogEntry} key=${line} space=${space} line=${line} />`)}
+        <${LogEntries} space=${space} lines=${matching.slice(-SHOWN_LINES_MAX)} />
         ${matching.length === 0 && html`<span class="muted">No log lines to show. The function's output appears here.</span>`}
       </div>
       ${matching.length > SHOWN_LINES_MAX && html`<small>Showing the last ${SHOWN_LINES_MAX} lines. Filter to find earlier ones.</small>`}

@@ -3,36 +3,55 @@ import { Empty } from '../../components/Empty.js';
 import { Filter } from '../../components/Filter.js';
 import { Page } from '../../components/Page.js';
 import { Pager } from '../../components/Pager.js';
+import { downloadText } from '../../lib/download.js';
 import { formatCount, plain } from '../../lib/format.js';
 import { html } from '../../lib/html.js';
 import { olderUntilMs, pageUrl, searchPeriod } from '../../lib/paths.js';
 import { useCombined } from '../../lib/resource.js';
+import { useState } from '../../vendor/hooks.js';
 import { StoredLines } from './StoredLines.js';
 import { searchFailedLines, searchLines } from './search.js';
 
 const FAILED = 'failed';
+const FOLLOW_INTERVAL_MS = 2000;
+/** Finding the lines of failed calls takes one search per call. */
+const FOLLOW_FAILED_INTERVAL_MS = 10_000;
 
 /**
  * Searches the stored output of one function or of all.
  * @param {Route} route
  */
 export function LogsPage({ space, query }) {
-  const { function: functionId, invocation, search, status, fromMs, toMs, untilMs } = query;
-  const filter = { function: functionId, invocation, search, status, fromMs, toMs };
-  const selection = { functionId, invocation, search, ...searchPeriod(query) };
+  const { function: functionId, invocation, search, status, last, fromMs, toMs, untilMs } = query;
+  const filter = { function: functionId, invocation, search, status, last, fromMs, toMs };
+  const [wantsFollow, setWantsFollow] = useState(false);
+  const canFollow = !toMs && !untilMs;
+  const isFollowing = wantsFollow && canFollow;
+  const intervalMs = status === FAILED ? FOLLOW_FAILED_INTERVAL_MS : FOLLOW_INTERVAL_MS;
   const find = status === FAILED ? searchFailedLines : searchLines;
-  const found = useCombined([space, selection, status], (signal) => find(space, selection, signal));
-  const { olderMs, failedCalls } = found.data ?? {};
+  const found = useCombined(
+    [space, query],
+    (signal) => find(space, { functionId, invocation, search, ...searchPeriod(query) }, signal),
+    isFollowing ? intervalMs : undefined,
+  );
+  const { lines = [], olderMs, failedCalls } = found.data ?? {};
   const older = olderMs && pageUrl(space, ['logs'], { ...filter, untilMs: olderUntilMs(olderMs, untilMs) });
   const all = pageUrl(space, ['logs'], { ...filter, invocation: undefined });
   const empty =
     untilMs || Object.values(filter).some(Boolean)
       ? html`<${Empty} title="No matching log lines">Nodes keep logs for 7 days by default.<//>`
       : html`<${Empty} title="No logs yet" command="hearth invoke hello">Invoke a function to see its output here:<//>`;
+  const download = () => downloadText(`${functionId || space}.log`, lines.map(formatLine).join(''));
+  const actions = html`
+    <button class=${isFollowing ? 'primary' : ''} aria-pressed=${isFollowing} disabled=${!canFollow}
+      onClick=${() => setWantsFollow(!wantsFollow)}>Follow</button>
+    <button disabled=${lines.length === 0} onClick=${download}>Download</button>
+    <button onClick=${found.reload}>Refresh</button>
+  `;
   return html`
-    <${Page} title="Logs" about="Space: ${space}" actions=${html`<button onClick=${found.reload}>Refresh</button>`}>
+    <${Page} title="Logs" about="Space: ${space}" actions=${actions}>
       <${Card}>
-        <${Filter} space=${space} page="logs" filter=${filter} statuses=${[FAILED]} searchLabel="Text" withPeriod />
+        <${Filter} space=${space} page="logs" filter=${filter} statuses=${[FAILED]} searchLabel="Search logs" withPeriod />
         ${invocation && html`<p>Written during invocation <code>${plain(invocation)}</code>. <a href=${all}>Show all</a></p>`}
         ${!!failedCalls && html`<p class="muted">Written during ${formatCount(failedCalls, 'failed call')}.${older && ' Select “Older” for earlier calls.'}</p>`}
         <${StoredLines} space=${space} found=${found} withFunction=${!functionId}>${empty}<//>
@@ -41,3 +60,7 @@ export function LogsPage({ space, query }) {
     <//>
   `;
 }
+
+/** @param {LogLine} line */
+const formatLine = (line) =>
+  `${new Date(line.at_ms).toISOString()} ${line.node} ${line.function_id} ${line.stream} ${plain(line.text, Infinity)}\n`;

@@ -2,8 +2,9 @@ import { Gaps } from '../../components/Gaps.js';
 import { Pending } from '../../components/Pending.js';
 import { html } from '../../lib/html.js';
 import { useCombined } from '../../lib/resource.js';
-import { useLayoutEffect, useRef } from '../../vendor/hooks.js';
-import { LogEntry } from '../function/LogEntry.js';
+import { useScrollToEnd } from '../../lib/scroll.js';
+import { useRef } from '../../vendor/hooks.js';
+import { LogEntries } from '../function/LogEntry.js';
 import { findCalls } from './search.js';
 
 /**
@@ -14,12 +15,14 @@ export function StoredLines({ space, found, withFunction, children }) {
   const { lines, missingNodes, dropped } = found.data ?? {};
   const inputs = [space, lines?.length, lines?.[0]?.at_ms, lines?.at(-1)?.at_ms];
   // Without the calls, the lines still link to them by ID.
-  const { data: calls } = useCombined(inputs, (signal) => findCalls(space, lines ?? [], signal));
-  const box = useRef(/** @type {HTMLElement | null} */ (null));
-  useLayoutEffect(() => void box.current?.scrollTo(0, box.current.scrollHeight), [lines, calls]);
+  const { data } = useCombined(inputs, (signal) => findCalls(space, lines ?? [], signal));
+  // Keep the previous calls while new ones load, so that followed lines do not flicker.
+  const calls = useRef(data);
+  calls.current = data ?? calls.current;
+  const box = useScrollToEnd();
   const log = html`
     <div class="logs" ref=${box} role="log" aria-label="Logs" aria-live="off" tabindex="0">
-      ${lines?.map((line) => html`<${LogEntry} key=${line} space=${space} line=${line} calls=${calls} withFunction=${withFunction} />`)}
+      <${LogEntries} space=${space} lines=${lines} calls=${calls.current} withFunction=${withFunction} />
     </div>
   `;
   return html`

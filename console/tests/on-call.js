@@ -121,8 +121,8 @@ await step('the overview has the cause, its beginning, the domain and the releas
 await step('the application has states, instances and charts, and no value exceeds its peak', async () => {
   await link(main, 'Release 3 of shop failed').click();
   await see(page.locator('[aria-live=polite]'), /^failing$/);
-  await row(/^pay failing 2 1 warm on \S+ [\d.]+ 100%/).waitFor();
-  await row(/^web active 1 1 warm on \S+ [\d.]+ 0%/).waitFor();
+  await row(/^pay failing 2 1 warm on .+ MiB [\d.]+ 100%/).waitFor();
+  await row(/^web active 1 1 warm on .+ MiB [\d.]+ 0%/).waitFor();
   await see(main, CAUSE);
   const errors = page.getByRole('figure').filter({ hasText: 'Errors per second' });
   await eventually(async () => assert.equal(await errors.locator('.mark').count(), 3));

@@ -101,3 +101,17 @@ interface LogLine {
   /** Only stored lines have it. */
   function_id?: string;
 }
+
+/** Measured resource usage, summed over `instances`. Older nodes do not report it. */
+interface MeasuredUsage {
+  instances: number;
+  cpuCores?: number | null;
+  memoryBytes: number;
+  instanceMemoryBytesMax: number;
+}
+
+/** The resource limits of one instance. */
+interface InstanceLimits {
+  cpus: number;
+  memoryMb: number;
+}

@@ -9,11 +9,15 @@ import { functionsOf } from '../../lib/health.js';
 import { html } from '../../lib/html.js';
 import { pageUrl } from '../../lib/paths.js';
 import { instancesByNode } from '../functions/FunctionTable.js';
+import { usageColumns, useLimits } from '../functions/usage.js';
 
 /** @typedef {ReturnType<typeof functionsOf>[number] & { state: string, paused: boolean }} Row */
 
-/** @type {Column<Row>[]} */
-const COLUMNS = [
+/**
+ * @param {ReturnType<typeof useLimits>} limitsOf
+ * @returns {Column<Row>[]}
+ */
+const columns = (limitsOf) => [
   {
     title: 'Function',
     cell: (row) => html`<${FunctionLink} ...${row} />${row.copies !== undefined && html` <small>worker</small>`}`,
@@ -21,6 +25,7 @@ const COLUMNS = [
   { title: 'State', cell: (row) => html`<${FunctionBadges} state=${row.state} isPaused=${row.paused} />` },
   { title: 'Version', cell: (row) => row.version },
   { title: 'Instances', cell: instancesByNode },
+  ...usageColumns((row) => ({ ...row.activity, limits: limitsOf(row.functionId) })),
   { title: 'Calls/s', kind: 'number', cell: (row) => ofCalls(row, (rates) => formatRate(rates.callsPerSecond)) },
   {
     title: 'Errors',
@@ -40,6 +45,7 @@ const COLUMNS = [
 
 /** @param {{ application: Application, activity?: Api['Activity'] }} props */
 export function ApplicationFunctions({ application, activity }) {
+  const limitsOf = useLimits(application.space, [application]);
   const rows = functionsOf(application, activity).map((row) => ({
     ...row,
     state: activity ? functionState(row.activity, row.copies) : 'unknown',
@@ -47,7 +53,7 @@ export function ApplicationFunctions({ application, activity }) {
   }));
   return html`
     <${Card} title="Functions">
-      <${Table} label="Functions" columns=${COLUMNS} rows=${rows} keys=${['functionId']}>
+      <${Table} label="Functions" columns=${columns(limitsOf)} rows=${rows} keys=${['functionId']}>
         <${Empty} title="No functions are deployed" command="hearth up">They appear once a release has passed its checks.<//>
       <//>
     <//>

@@ -8,10 +8,10 @@ import { formatRate } from '../../lib/format.js';
 import { workerCopies } from '../../lib/functions.js';
 import { html } from '../../lib/html.js';
 import { pageUrl } from '../../lib/paths.js';
+import { usageColumns, useLimits } from '../functions/usage.js';
 
 /** @type {Column<Api['Placement'] & { node: string }>[]} */
 const PLACEMENT_COLUMNS = [
-  { title: 'Node', cell: (row) => row.node },
   { title: 'Warm', kind: 'number', cell: (row) => row.warm },
   { title: 'Frozen', kind: 'number', cell: (row) => row.frozen },
   { title: 'Unhealthy', kind: 'number', cell: (row) => row.unhealthy ?? 0 },
@@ -21,6 +21,13 @@ const PLACEMENT_COLUMNS = [
 
 /** @param {import('./FunctionPage.js').TabProps} props */
 export function ActivityTab({ space, id, record, live, application }) {
+  const limitsOf = useLimits(space, application && [application], [record]);
+  /** @type {typeof PLACEMENT_COLUMNS} */
+  const placementColumns = [
+    { title: 'Node', cell: (row) => row.node },
+    ...usageColumns((row) => ({ ...row, limits: limitsOf(id) })),
+    ...PLACEMENT_COLUMNS,
+  ];
   const placements = Object.entries(live.activity?.functions[0]?.nodes ?? {}).map(([node, placement]) => ({
     node,
     ...placement,
@@ -45,14 +52,14 @@ export function ActivityTab({ space, id, record, live, application }) {
       : 'If the worker keeps exiting, check its logs.';
   return html`
     <${Traffic} live=${live} releases=${releaseMarks(application && [application])} />
+    <${Card} title="Instances">
+      <${Table} label="Instances" columns=${placementColumns} rows=${live.activity && placements} keys=${['node']}>
+        <p class="muted">No instances are running. ${advice}</p>
+      <//>
+    <//>
     <${Card} title="Recent failures" actions=${html`<a href=${pageUrl(space, ['calls'], { function: id })}>View all calls</a>`}>
       <${Table} label="Recent failures" columns=${failureColumns} rows=${live.history?.failures} keys=${['invocation', 'atMs']} step=${5}>
         <p class="muted">No calls have failed recently.</p>
-      <//>
-    <//>
-    <${Card} title="Instances">
-      <${Table} label="Instances" columns=${PLACEMENT_COLUMNS} rows=${live.activity && placements} keys=${['node']}>
-        <p class="muted">No instances are running. ${advice}</p>
       <//>
     <//>
   `;

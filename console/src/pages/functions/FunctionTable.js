@@ -7,8 +7,8 @@ import { html } from '../../lib/html.js';
 
 /** @typedef {{ space: string, functionId: string, activity?: Api['FunctionActivity'], copies?: number, paused?: boolean }} Row */
 
-/** @param {{ rows?: Row[], withSpace?: boolean, children: Children }} props */
-export function FunctionTable({ rows, withSpace, children }) {
+/** @param {{ rows?: Row[], withSpace?: boolean, usage?: Column<Row>[], children: Children }} props */
+export function FunctionTable({ rows, withSpace, usage = [], children }) {
   /** @type {Column<Row>[]} */
   const columns = [
     { title: 'Function', cell: (row) => html`<${FunctionLink} ...${row} withSpace=${withSpace} />` },
@@ -17,7 +17,8 @@ export function FunctionTable({ rows, withSpace, children }) {
       cell: (row) =>
         html`<${FunctionBadges} state=${functionState(row.activity, row.copies)} isPaused=${row.paused} />`,
     },
-    { title: 'Instances', kind: 'wide', cell: instancesByNode },
+    { title: 'Instances', cell: instancesByNode },
+    ...usage,
     { title: 'Calls/s', kind: 'number', cell: (row) => formatRate(row.activity?.rates.callsPerSecond) },
     { title: 'Errors/s', kind: 'number', cell: (row) => formatRate(row.activity?.rates.errorsPerSecond) },
     { title: 'p50', kind: 'number', cell: (row) => formatDuration(row.activity?.rates.p50Ms) },

@@ -12,6 +12,7 @@ import { useCombined, useResource } from '../../lib/resource.js';
 import { useState } from '../../vendor/hooks.js';
 import { FunctionTable } from './FunctionTable.js';
 import { NewFunction } from './NewFunction.js';
+import { usageColumns, useLimits } from './usage.js';
 
 /** @param {Route} route */
 export function FunctionsPage({ space }) {
@@ -19,6 +20,8 @@ export function FunctionsPage({ space }) {
   /** @type {Resource<Api['Functions']>} */
   const list = useResource(spacePath(space, 'functions'), 30_000);
   const { data: applications } = useCombined([space], (signal) => readApplications(space, signal), 30_000);
+  const limitsOf = useLimits(space, applications, list.data?.functions);
+  const usage = usageColumns((row) => ({ ...row.activity, limits: limitsOf(row.functionId) }));
   const [search, setSearch] = useState('');
   const activities = new Map(live.activity?.functions.map((entry) => [entry.functionId, entry]));
   const rows = list.data?.functions.flatMap((record) => {
@@ -42,7 +45,7 @@ export function FunctionsPage({ space }) {
       <${Card}>
         <${Search} label="Search by name, type or state" onChange=${setSearch} />
         <${Pending} resource=${list} />
-        <${FunctionTable} rows=${rows}>${empty}<//>
+        <${FunctionTable} rows=${rows} usage=${usage}>${empty}<//>
       <//>
     <//>
   `;

@@ -1,13 +1,15 @@
 // What someone who is on call sees of an application with a failing function and a failed release.
 
 import assert from 'node:assert/strict';
-import { writeFileSync } from 'node:fs';
+import { readFileSync, writeFileSync } from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';
+import { axisMax } from '../src/lib/axis.js';
+import { excerpt } from '../src/lib/format.js';
 import { applicationHealth, findOnset } from '../src/lib/health.js';
 import { findCause, lineTone } from '../src/lib/log-lines.js';
 import { sumHistories } from '../src/lib/rates.js';
 import { button, finish, link, openConsole, see, signIn, visit } from './support/browser.js';
-import { addUser, api, deploy, dir, nodes, record, settle, visitDomain } from './support/cluster.js';
+import { SPACE, addUser, api, deploy, dir, nodes, record, settle, visitDomain } from './support/cluster.js';
 import { eventually, step } from './support/wait.js';
 
 const { SCREENSHOTS } = process.env;
@@ -67,6 +69,12 @@ await step('only lines that look like errors are red', () => {
   }
   const lines = [...TRACEBACK.split('\n'), 'request failed'].map((text) => ({ stream: 'stderr', text }));
   assert.equal(findCause(lines), CAUSE);
+});
+
+await step('axes end at a round number, and excerpts keep both ends', () => {
+  assert.deepEqual([0, 0.001, 1, 8.2, 55, 1001].map(axisMax), [1, 0.1, 1, 10, 60, 2000]);
+  assert.equal(excerpt('x'.repeat(302)), 'x'.repeat(302));
+  assert.equal(excerpt(`abc${'x'.repeat(100)}def`, 6), 'abc … (100 characters omitted) … def');
 });
 
 const served = (id, env) => ({
@@ -166,6 +174,78 @@ await step('logs name call and release, and are selected by failure and period',
   await link(log, 'GET /charge 500').click();
   await see(main, 'Written during invocation');
   await see(log, CAUSE);
+});
+
+await step('logs fit a phone, follow new output and can be downloaded', async () => {
+  await page.setViewportSize({ width: 390, height: 844 });
+  await visit(page, 'logs?function=web');
+  const log = page.getByRole('log');
+  await see(log, 'rendering');
+  const filters = await page.locator('.filters').boundingBox();
+  assert.ok(filters.y + filters.height < 280, JSON.stringify(filters));
+  await button(page, 'Follow').click();
+  for (const path of ['/first', '/second']) {
+    await eventually(async () => assert.equal(await visitDomain('web.localhost', path), 200));
+    await see(log.locator('.message'), `GET ${path}`);
+  }
+  const [download] = await Promise.all([page.waitForEvent('download'), button(page, 'Download').click()]);
+  assert.match(readFileSync(await download.path(), 'utf8'), /web stderr "GET \/second/);
+  await button(page, 'Filters (1)').click();
+  await page.getByLabel('Time range').waitFor();
+  await page.setViewportSize({ width: 1280, height: 800 });
+});
+
+await step('calls show event types and whole tracebacks, and can be limited to the last hour', async () => {
+  const error = `Traceback:\n${'  File "pay.py", line 7, in charge\n'.repeat(40)}${CAUSE}`;
+  const call = { functionId: 'pay', trigger: 'event', startedAtMs: Date.now(), durationUs: 1, node: 'n1' };
+  const calls = [
+    { ...call, invocationId: 'a', eventType: 'order.placed', error },
+    { ...call, invocationId: 'b' },
+  ];
+  const isCallList = (url) => url.pathname.endsWith('/calls');
+  await page.route(isCallList, (route) => route.fulfill({ json: { calls } }));
+  await visit(page, 'calls');
+  await row('pay event succeeded').waitFor();
+  const traceback = row('order.placed').locator('pre');
+  assert.match(await traceback.innerText(), /^Traceback:\n.*lines omitted.*\nKeyError[^\n]*$/s);
+  await button(page, 'Show full error').click();
+  await eventually(async () => assert.equal(await traceback.innerText(), error));
+  const beforeMs = Date.now();
+  const sent = page.waitForResponse(/\/calls\?sinceMs=\d+&limit/);
+  await page.getByLabel('Time range').selectOption('Last hour');
+  const endMs = Number(new URL((await sent).url()).searchParams.get('sinceMs')) + 3_600_000;
+  assert.ok(endMs >= beforeMs - 1000 && endMs <= Date.now() + 1000);
+  await page.unroute(isCallList);
+});
+
+await step('usage appears beside the limits of the live release, and as a dash if it is not reported', async () => {
+  await api('PUT', `${SPACE}/functions/web`, { ...web.function, limits: { memoryMb: 999 } });
+  const activity = await api('GET', `${SPACE}/activity`);
+  const usage = { instances: 2, cpuCores: 0.5, memoryBytes: 70 << 20, instanceMemoryBytesMax: 40 << 20 };
+  for (const entry of activity.functions) entry.usage = entry.functionId === 'web' ? usage : undefined;
+  const body = `event: activity\ndata: ${JSON.stringify(activity)}\n\n`;
+  await page.route('**/live', (route) => route.fulfill({ body }));
+  await visit(page, 'functions');
+  await row(/^web .* 0\.25 \/ 1 40 MiB \/ 128 MiB/).waitFor();
+  await row(/^pay .* – \/ 1 – \/ 128 MiB/).waitFor();
+  await page.unroute('**/live');
+});
+
+await step('at most ten links lead to all pages, and each tab has its own URL', async () => {
+  const navigation = (name) => page.getByRole('navigation', { name });
+  assert.ok((await navigation('Main').getByRole('link').count()) <= 10);
+  for (const [section, paths] of Object.entries({
+    Runs: ['calls', 'executions', 'events', 'queues', 'dead-letters'],
+    Storage: ['volumes', 'secrets'],
+    Cluster: ['cluster', 'domains', 'backups'],
+    Access: ['members', 'spaces', 'users', 'keys', 'audit'],
+  })) {
+    for (const path of paths) {
+      await visit(page, path);
+      await navigation(section).locator(`[aria-current][href^="#/${path}?"]`).waitFor();
+      await see(navigation('Main').locator('[aria-current]'), section);
+    }
+  }
 });
 
 await step('a function names its application, and its editor names hearth up', async () => {

@@ -226,8 +226,8 @@ await step('usage appears beside the limits of the live release, and as a dash i
   const body = `event: activity\ndata: ${JSON.stringify(activity)}\n\n`;
   await page.route('**/live', (route) => route.fulfill({ body }));
   await visit(page, 'functions');
-  await row(/^web .* 0\.25 \/ 1 40 MiB \/ 128 MiB/).waitFor();
-  await row(/^pay .* – \/ 1 – \/ 128 MiB/).waitFor();
+  await row(/^web .* 0\.25 \/ 1 40 MiB \/ 512 MiB/).waitFor();
+  await row(/^pay .* – \/ 1 – \/ 512 MiB/).waitFor();
   await page.unroute('**/live');
 });
 

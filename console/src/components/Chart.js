@@ -12,12 +12,13 @@ const LABEL_SHARE = 0.06;
  * @param {string} props.title
  * @param {keyof Api['CallRates']} props.figure
  * @param {(value?: number | null) => string} props.format
+ * @param {(value: number) => string} [props.formatAxis]
  * @param {string} [props.tone]
  * @param {Api['CallRates']} props.now
  * @param {Api['CallHistory']} props.history
  * @param {ReleaseMark[]} props.marks those within the history, oldest first
  */
-export function Chart({ title, figure, format, tone = 'info', now, history, marks }) {
+export function Chart({ title, figure, format, formatAxis = format, tone = 'info', now, history, marks }) {
   const [pointed, setPointed] = useState(/** @type {number | null} */ (null));
   const values = history.steps.map((step) => step[figure]);
   const last = values.length - 1;
@@ -51,7 +52,7 @@ export function Chart({ title, figure, format, tone = 'info', now, history, mark
       </figcaption>
       <small class="scale">peak ${format(peak || null)}</small>
       <svg class="marks" aria-hidden="true">${labels}</svg>
-      <small class="y-axis">${[top, top / 2, 0].map((tick) => html`<span>${format(tick)}</span>`)}</small>
+      <small class="y-axis">${[top, top / 2, 0].map((tick) => html`<span>${formatAxis(tick)}</span>`)}</small>
       <svg class="plot" viewBox="0 0 ${last} 1" preserveAspectRatio="none" role="img" aria-label="${title} over time"
         onPointerMove=${point} onPointerLeave=${() => setPointed(null)}>
         <path class="line grid" d="M0,0H${last}M0,0.5H${last}M${last / 2},0V1" />

@@ -1,3 +1,4 @@
+import { formatDurationTick } from '../lib/axis.js';
 import { formatDuration, formatRate } from '../lib/format.js';
 import { html } from '../lib/html.js';
 import { Chart } from './Chart.js';
@@ -46,7 +47,7 @@ export function Traffic({
     <div class="columns">
       <${Chart} title="Calls per second" figure="callsPerSecond" format=${formatRate} ...${series} />
       <${Chart} title="Errors per second" figure="errorsPerSecond" format=${formatRate} tone=${hasErrors ? 'bad' : 'muted'} ...${series} />
-      <${Chart} title=${durationTitle} figure="p99Ms" format=${formatDuration} ...${series} />
+      <${Chart} title=${durationTitle} figure="p99Ms" format=${formatDuration} formatAxis=${formatDurationTick} ...${series} />
     </div>
     ${marks.length > 0 && html`<small>Dashed lines mark releases${marks.length > legend.length && ', most recently'}: ${legend}</small>`}
   `;

@@ -1,5 +1,7 @@
 // Scales and labels for chart axes.
 
+import { formatRate } from './format.js';
+
 const DAY_MS = 86_400_000;
 /** Each of these also has a round half, for the middle tick. */
 const ROUND_FACTORS = [1, 2, 3, 4, 6, 8, 10];
@@ -26,3 +28,9 @@ export function formatTick(date, spanMs) {
   if (spanMs > 2 * DAY_MS) return date.toLocaleDateString('en', { month: 'short', day: 'numeric' });
   return date.toTimeString().slice(0, spanMs < 600_000 ? 8 : 5);
 }
+
+/**
+ * A label on a duration axis. Rounding to minutes would mislabel the grid lines.
+ * @param {number} ms
+ */
+export const formatDurationTick = (ms) => (ms < 1000 ? `${formatRate(ms)} ms` : `${formatRate(ms / 1000)} s`);

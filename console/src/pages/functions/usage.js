@@ -5,6 +5,8 @@ import { spacePath } from '../../lib/paths.js';
 import { readBody, useCombined } from '../../lib/resource.js';
 
 const MIB = 2 ** 20;
+/** Versions are immutable, so polling only serves to recover from a failed request. */
+const LIMITS_INTERVAL_MS = 120_000;
 const HIGH_SHARE = 0.9;
 /** The API omits limits that are not set. These are the defaults in docs/reference/function-record.md. */
 const DEFAULT_LIMITS = { cpus: 1, memoryMb: 128 };
@@ -19,14 +21,18 @@ const DEFAULT_LIMITS = { cpus: 1, memoryMb: 128 };
  */
 export function useLimits(space, applications = [], records = []) {
   const versions = new Map(applications.flatMap(({ functions = {} }) => Object.entries(functions)));
-  const { data: released } = useCombined([space, [...versions]], async (signal) => {
-    const found = new Map();
-    for (const [id, version] of versions) {
-      const published = await readBody(spacePath(space, 'functions', id, 'versions', String(version)), signal);
-      found.set(id, published.function);
-    }
-    return found;
-  });
+  const { data: released } = useCombined(
+    [space, [...versions]],
+    async (signal) => {
+      const found = new Map();
+      for (const [id, version] of versions) {
+        const published = await readBody(spacePath(space, 'functions', id, 'versions', String(version)), signal);
+        found.set(id, published.function);
+      }
+      return found;
+    },
+    LIMITS_INTERVAL_MS,
+  );
   return (id) => {
     const record = versions.has(id) ? released?.get(id) : records.find(({ functionId }) => functionId === id);
     if (!record || !['container', 'process'].includes(record.type)) return undefined;

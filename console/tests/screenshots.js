@@ -28,6 +28,8 @@ const page = await openConsole(nodes[0].config);
 await page.setViewportSize({ width: 1280, height: 930 });
 await signIn(page, ada.email);
 await button(page, '5 minutes').click();
+// Nodes measure usage only while someone is watching, and CPU usage takes two measurements.
+await page.waitForTimeout(12_000);
 for (const { name, path, texts, fullPage } of PICTURES) {
   await visit(page, path);
   for (const text of texts) await see(page.getByRole('main'), text);

@@ -1,4 +1,4 @@
-//! Checks of access for handlers that learn the space of a call from its body or its headers.
+//! Access checks for handlers that read the space of a call from its body or headers.
 
 use accounts::{Caller, Scope};
 use http::HeaderMap;
@@ -7,10 +7,10 @@ use protocol::Space;
 use crate::error::Error;
 use crate::headers;
 
-/// Checks that a caller has access with this scope to a space.
+/// Checks that a caller has this scope in a space.
 ///
 /// # Errors
-/// When it has not, naming scope and space.
+/// Returns 403, naming the space and the missing scope or role.
 pub fn may(caller: &Caller, space: &Space, scope: Scope) -> Result<(), Error> {
     match caller.can_access(space, scope) {
         true => Ok(()),
@@ -19,10 +19,10 @@ pub fn may(caller: &Caller, space: &Space, scope: Scope) -> Result<(), Error> {
     }
 }
 
-/// The space that a header names.
+/// Parses the `Space` header.
 ///
 /// # Errors
-/// When the name is invalid.
+/// Fails if the name is invalid.
 pub fn named_space(fields: &HeaderMap) -> Result<Option<Space>, Error> {
     let Some(value) = fields.get(headers::SPACE).filter(|value| !value.is_empty()) else {
         return Ok(None);

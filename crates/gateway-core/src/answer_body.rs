@@ -1,4 +1,4 @@
-//! The body of an answer: sent in pieces, or streamed.
+//! Response bodies, buffered or streamed.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -10,16 +10,16 @@ use http_body::{Body, Frame, SizeHint};
 use protocol::invocation::{Body as ReplyBody, BodyStream};
 use tokio::time::Instant;
 
-/// The body of an answer.
+/// The body of a response.
 #[derive(Debug)]
 pub enum AnswerBody {
     /// Up to three pieces in memory, sent with one system call and without joining them.
     Pieces([Bytes; 3]),
-    /// The answer of a function, streamed.
+    /// A function's streamed response.
     Stream(BodyStream),
-    /// The answer of a router's handler.
+    /// The response of an axum handler.
     Routed(axum::body::Body),
-    /// An answer that counts for its user's quotas until it has ended.
+    /// A response that counts against its user's quotas until it is complete.
     Counted(Box<AnswerBody>, QuotaPermit),
 }
 
@@ -29,7 +29,7 @@ impl AnswerBody {
         Self::Pieces([piece.into(), Bytes::new(), Bytes::new()])
     }
 
-    /// Whether its pieces are still being written.
+    /// Whether the body is still being produced.
     pub fn is_streamed(&self) -> bool {
         match self {
             Self::Pieces(_) => false,
@@ -63,7 +63,7 @@ impl Body for AnswerBody {
                 Poll::Ready(next.map(|piece| Ok(Frame::data(std::mem::take(piece)))))
             }
             Self::Stream(stream) => stream.poll_next_unpin(context).map(|item| {
-                // After an error, the server closes the connection without completing the answer.
+                // After an error, the server closes the connection without completing the response.
                 item.map(|piece| piece.map(Frame::data).map_err(axum::Error::new))
             }),
             Self::Routed(body) => Pin::new(body).poll_frame(context),

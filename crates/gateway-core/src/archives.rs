@@ -17,7 +17,7 @@ impl GatewayState {
         packages.ok_or_else(|| Error::invalid("this node stores no zip archives"))
     }
 
-    /// Answers with the bytes of an archive.
+    /// Responds with the contents of an archive.
     pub async fn send_archive(&self, space: &Space, archive: Archive) -> Result<Response, Error> {
         let pieces = blob_store::stream_file(self.packages()?.open(space, archive).await?);
         let headers = [

@@ -11,13 +11,13 @@ use protocol::Space;
 use serde::Serialize;
 use serde_json::Value;
 
-/// An extractor. What a handler notes is recorded even if it then fails, or its client disconnects. Viewers read it, so it must
-/// have no secret.
+/// An extractor for annotating the request's audit entry. Annotations are recorded even if the handler then fails or
+/// the client disconnects. Viewers can read them, so they must not contain secrets.
 #[derive(Debug, Clone, Default)]
 pub struct AuditNote(Arc<Mutex<Annotation>>);
 
 impl AuditNote {
-    /// Names a sender that has proved who it is in the body. From then on, a refusal is recorded too.
+    /// Identifies a sender that authenticated in the request body. From then on, a rejection is recorded too.
     pub fn actor(&self, mut actor: AuditActor) {
         for text in [&mut actor.email, &mut actor.key_id, &mut actor.key_name] {
             *text = text.as_deref().map(shortened);
@@ -35,7 +35,7 @@ impl AuditNote {
         self.0.lock().target = Some(shortened(target));
     }
 
-    /// Adds a detail: a text as it is, `None` not at all, and anything else as JSON.
+    /// Adds a detail. Strings are stored unchanged, `None` is skipped, and other values are stored as JSON.
     pub fn detail(&self, name: &'static str, value: impl Serialize) {
         let text = match serde_json::to_value(value).unwrap_or_default() {
             Value::Null => return,
@@ -50,7 +50,7 @@ impl AuditNote {
         self.0.lock().outcome = Some(outcome);
     }
 
-    /// Takes all that was noted.
+    /// Removes and returns the annotations.
     pub fn take(&self) -> Annotation {
         std::mem::take(&mut self.0.lock())
     }
@@ -60,7 +60,7 @@ impl<S: Send + Sync> FromRequestParts<S> for AuditNote {
     type Rejection = Infallible;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Infallible> {
-        // A request that is not recorded has none.
+        // Requests that are not audited lack the extension.
         Ok(parts.extensions.get::<Self>().cloned().unwrap_or_default())
     }
 }

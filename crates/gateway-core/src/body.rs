@@ -1,4 +1,4 @@
-//! Reads the bodies of requests whole, with a limit and a timeout.
+//! Buffers request bodies, with a size limit and a timeout.
 
 use std::time::Duration;
 
@@ -18,14 +18,14 @@ pub use self::coding::{coding, decompress, plain};
 pub use self::limits::EdgeLimits;
 use self::limits::{NoRoom, Room};
 
-/// Bytes of an unwanted body that are read and discarded, so that its sender can read the answer. The connection of a larger one
-/// breaks.
+/// How much of an unwanted body is read and discarded so that the client can read the response. A larger body breaks
+/// the connection.
 const DISCARD_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
 /// How long an unwanted body is read.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Each byte of a body gives its sender this much more time than `limits.body_timeout`, so one with 1 kB/s is never too slow.
+/// Each received byte extends `limits.body_timeout` by this much, so a client that sends 1 kB/s never times out.
 const TIME_PER_BYTE: Duration = Duration::from_millis(1);
 
 /// Why a body was not read to its end.
@@ -127,8 +127,8 @@ where
     Ok(room.hold(body))
 }
 
-/// Reads and discards a body for a while, before an answer that does not need it: closing a connection with unread bytes resets
-/// it, and the client would not see the answer. A client that waits for `100 Continue` has sent nothing.
+/// Drains an unneeded body for a limited time. Closing a connection with unread bytes resets it, and the client would
+/// not see the response. A client that waits for `100 Continue` has sent nothing to drain.
 pub async fn discard<B>(headers: &HeaderMap, body: &mut B)
 where
     B: Body<Data = Bytes> + Unpin,
@@ -146,7 +146,7 @@ where
             }
         }
     };
-    // The answer is sent next in any case.
+    // The response is sent even if draining times out.
     let _ = Box::pin(time::timeout(DISCARD_TIMEOUT, reading)).await;
 }
 

@@ -1,4 +1,4 @@
-//! The client of a request, which the listener has put into its extensions.
+//! The client's address, scheme and host, which the listener stores in the request's extensions.
 
 use std::net::{IpAddr, Ipv6Addr};
 
@@ -13,9 +13,9 @@ pub const FORWARDED_PREFIX: &str = "x-forwarded-";
 /// The client of a request, as named by trusted sources.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Client {
-    /// Its address.
+    /// The client's IP address.
     pub address: IpAddr,
-    /// Whether it speaks TLS, to this node or to the proxy.
+    /// Whether the client uses TLS, either to this node or to the proxy.
     pub is_https: bool,
     /// The requested host, with the port if the client named one.
     pub host: Option<String>,
@@ -30,7 +30,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Client {
     }
 }
 
-/// The address that a client's connections count for: an IPv6 client usually has a whole /64 network, which counts as one.
+/// The key for per-address limits. An IPv6 client usually owns a whole /64 network, so that counts as one address.
 pub fn counted_address(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),

@@ -30,7 +30,7 @@ pub use other_service::OtherService;
 /// Event Gateway's message for a failed call.
 const CALL_FAILED: &str = "Function call failed. Please check logs.";
 
-/// Event Gateway's messages for credentials that AWS refuses, by the code of AWS's error.
+/// Event Gateway's messages for credentials that AWS rejects, by AWS error code.
 const CALL_FAILED_WITH: [(&str, &str); 3] = [
     (
         "AccessDeniedException",
@@ -53,32 +53,32 @@ pub enum ErrorFormat {
     Functions,
     /// `{"errors":[{"message"}]}` and a newline, as Event Gateway.
     EventGateway,
-    /// As AWS Lambda, with an error type that its clients know.
+    /// AWS Lambda's format, with an error type that AWS clients recognize.
     Aws,
 }
 
-/// The format of this one error's body.
+/// Lets a single error override the API's body format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum BodyFormat {
-    /// The API's own.
+    /// The format of the API that was called.
     Api,
     /// Plain text, as from Event Gateway's router.
     Plain(&'static str),
-    /// As `{"ready":false,"why"}`.
+    /// `{"ready":false,"why"}`.
     NotReady,
-    /// As `{"error"}` and a newline, for routes without a space.
+    /// `{"error"}` and a newline, for routes without a space.
     Spaceless,
-    /// As an error of AWS Lambda.
+    /// An AWS Lambda error.
     Aws(aws::Kind),
 }
 
-/// An error on its way to a client.
+/// An error to send to a client.
 #[derive(Debug, Clone)]
 pub struct Error {
     status: StatusCode,
     failure: Failure,
     body_format: BodyFormat,
-    /// Additional headers of the answer, such as `allow`.
+    /// Additional response headers, such as `allow`.
     fields: Option<Box<HeaderMap>>,
     /// The body was not JSON.
     is_undecodable: bool,
@@ -107,14 +107,14 @@ impl Error {
         Self::refused(StatusCode::BAD_REQUEST, ErrorCode::InvalidRequest, message)
     }
 
-    /// A function record is refused.
+    /// A function record failed validation.
     pub fn invalid_function(tail: &protocol::function::Invalid) -> Self {
         Self::invalid(format!(
             "Function doesn't validate. Validation error: {tail}"
         ))
     }
 
-    /// A subscription is refused.
+    /// A subscription failed validation.
     pub fn invalid_subscription(why: &protocol::subscription::Invalid) -> Self {
         match why {
             protocol::subscription::Invalid::Validation(tail) => Self::invalid(format!(
@@ -129,7 +129,7 @@ impl Error {
         }
     }
 
-    /// An event type is refused.
+    /// An event type failed validation.
     pub fn invalid_event_type(why: &protocol::event_type::Invalid) -> Self {
         match why {
             protocol::event_type::Invalid::Validation(tail) => Self::invalid(format!(
@@ -191,7 +191,7 @@ impl Error {
         Self::invalid(format!("the request's body cannot be read: {why}"))
     }
 
-    /// The listener uses TLS, and the request came without.
+    /// A plain HTTP request reached a TLS listener.
     pub fn plain_http() -> Self {
         Self::invalid("this listener speaks HTTPS: begin the URL with https://")
     }
@@ -202,7 +202,7 @@ impl Error {
         Self::refused(StatusCode::NOT_FOUND, ErrorCode::NotFound, message)
     }
 
-    /// A file of the page that describes the APIs cannot be created.
+    /// A file of the API documentation page cannot be rendered.
     pub fn page(why: &dyn std::error::Error) -> Self {
         let message = format!("the page cannot be shown: {why}");
         Self::refused(
@@ -225,7 +225,7 @@ impl Error {
         .with_fields(fields)
     }
 
-    /// The config API has no such path. The text is that of Event Gateway's router.
+    /// The config API has no such path. The text matches Event Gateway's router.
     pub fn plain_not_found() -> Self {
         let error = Self::refused(StatusCode::NOT_FOUND, ErrorCode::NotFound, "no such path");
         Self {
@@ -244,7 +244,7 @@ impl Error {
         )
     }
 
-    /// The user has a function of that name.
+    /// The user already has a function with this name.
     pub fn taken(name: &str) -> Self {
         let message = format!("name is \"{name}\", and there is a function of that name");
         Self::refused(StatusCode::CONFLICT, ErrorCode::Conflict, message)
@@ -261,7 +261,7 @@ impl Error {
         Self::new(StatusCode::INTERNAL_SERVER_ERROR, failure)
     }
 
-    /// A path of the config API does not support the method. The text is that of Event Gateway's router.
+    /// A config API path does not support the method. The text matches Event Gateway's router.
     pub fn plain_method_not_allowed() -> Self {
         let error = Self::refused(
             StatusCode::METHOD_NOT_ALLOWED,
@@ -296,7 +296,7 @@ impl Error {
         )
     }
 
-    /// A user or a space has as many of these as one may have.
+    /// A user, space or client has reached its share of a limit.
     pub(crate) fn share_used(holder: &str, what: &str) -> Self {
         let message = format!("{holder} has its whole share of this node's {what}");
         Self::refused(
@@ -306,7 +306,7 @@ impl Error {
         )
     }
 
-    /// Callers that are no admins have as many of these as they may have together.
+    /// Non-admin callers together have reached their share of a limit.
     pub(crate) fn rest_is_for_admins(what: &str) -> Self {
         let message = format!("this node keeps the rest of its {what} for admins");
         Self::refused(
@@ -316,7 +316,7 @@ impl Error {
         )
     }
 
-    /// The node has as many live streams as it serves.
+    /// The node has reached its limit of live streams.
     pub fn too_many_streams(streams_max: usize) -> Self {
         let message = format!("{streams_max} live streams are open on this node");
         Self::refused(
@@ -338,7 +338,7 @@ impl Error {
         )
     }
 
-    /// The node should not get requests now.
+    /// The node is not ready for requests.
     pub fn not_ready(code: ErrorCode, why: &str) -> Self {
         let error = Self::refused(StatusCode::SERVICE_UNAVAILABLE, code, why);
         Self {
@@ -368,12 +368,13 @@ impl Error {
         .into()
     }
 
-    /// The failure, without how it is answered.
+    /// Returns the underlying failure, without the HTTP status and headers.
     pub fn into_failure(self) -> Failure {
         self.failure
     }
 
-    /// The authorizer of an event type or subscription refused an event. The reason is logged, and not sent to the client.
+    /// The authorizer of an event type or subscription rejected an event. The reason is logged, but not sent to the
+    /// client.
     pub fn not_authorized(event_type: &str) -> Self {
         let message =
             format!("Authorization of event type {event_type:?} failed. Please check logs.");
@@ -395,7 +396,7 @@ impl Error {
         self.with_fields(fields)
     }
 
-    /// A function did not answer an event. The reason is logged, and not sent to the client.
+    /// The function call for an event failed. The reason is logged, but not sent to the client.
     pub fn function_call(failed: FailedInvocation) -> Self {
         let mut failure = failed.failure;
         let is_refused = failure.effect == Effect::Refused;
@@ -421,7 +422,7 @@ impl Error {
             .rate_limit_status(rate_limit_status.as_ref())
     }
 
-    /// A function's answer to an event has the wrong form.
+    /// A function's response to an event is malformed.
     pub fn malformed_answer(why: &dyn std::error::Error, node: &str) -> Self {
         let failure = Failure::new(
             ErrorCode::MalformedAnswer,
@@ -432,7 +433,7 @@ impl Error {
         Self::new(StatusCode::INTERNAL_SERVER_ERROR, failure.at_node(node))
     }
 
-    /// Adds headers to the answer.
+    /// Adds response headers.
     pub fn with_fields(mut self, fields: HeaderMap) -> Self {
         self.fields.get_or_insert_default().extend(fields);
         self
@@ -448,7 +449,7 @@ impl Error {
 fn call_failed(failure: &Failure) -> &'static str {
     let answer = failure.answered.as_ref().map(|answered| &answered.said);
     let code = answer.and_then(|answer| answer.split(':').next());
-    // A temporary error is not recorded as the function's answer, so its code is only in the message.
+    // A temporary error is not recorded as the function's response, so its code appears only in the message.
     let is_code = |known: &str| match code {
         Some(code) => code == known,
         None => failure.message.split(": ").any(|part| part == known),
@@ -476,7 +477,7 @@ impl From<Failure> for Error {
             ErrorCode::FunctionNotFound | ErrorCode::NotFound => StatusCode::NOT_FOUND,
             ErrorCode::MethodNotAllowed => StatusCode::METHOD_NOT_ALLOWED,
             ErrorCode::Conflict => StatusCode::CONFLICT,
-            // An answer over the limit is the function's fault, a payload over it the caller's.
+            // An oversized response is the function's fault; an oversized payload is the caller's.
             ErrorCode::PayloadTooLarge if failure.effect != Effect::Refused => {
                 StatusCode::BAD_GATEWAY
             }
@@ -501,7 +502,8 @@ impl From<Failure> for Error {
     }
 }
 
-/// Passes a handler's error on as an extension: only the surface knows the body's format and the request's id.
+/// Passes a handler's error on as an extension, because only the listener's `Surface` knows the body format and request
+/// ID.
 impl IntoResponse for Error {
     fn into_response(self) -> axum::response::Response {
         let mut response = axum::response::Response::default();

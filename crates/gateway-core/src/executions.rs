@@ -1,4 +1,4 @@
-//! Asynchronous invocations: reads their options from a request, queues them, and answers that they are accepted.
+//! Asynchronous invocations: parses their options, queues them, and responds with 202.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -19,7 +19,7 @@ use crate::spans::open_span;
 
 const PREFER: HeaderName = HeaderName::from_static("prefer");
 const PREFERENCE_APPLIED: HeaderName = HeaderName::from_static("preference-applied");
-/// The header with which a client says that requests are the same.
+/// The header that lets a client retry a request without running it twice.
 pub const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 
 /// The preference of RFC 7240 for an asynchronous response.
@@ -31,7 +31,7 @@ const KEY_LEN_MAX: usize = 255;
 /// The options of an asynchronous invocation.
 #[derive(Debug, Default, PartialEq)]
 pub struct AsyncOptions {
-    /// Whether the header `Prefer` asked for it, which the response confirms.
+    /// Whether the client sent `Prefer: respond-async`, which the response then confirms.
     is_preferred: bool,
     options: Options,
 }
@@ -214,8 +214,8 @@ fn check_synchronous(
     Ok(())
 }
 
-/// Queues an asynchronous invocation and answers that it is accepted. The caller has resolved the qualifier, so that an unknown
-/// version or alias is refused now; the version that runs is chosen at delivery.
+/// Queues an asynchronous invocation and responds with 202. The caller has resolved the qualifier to reject an unknown
+/// version or alias early, but the version that runs is chosen at delivery.
 pub(crate) async fn answer(
     shared: &GatewayState,
     (request, qualifier): (invoker::Request, Option<Qualifier>),
@@ -239,10 +239,10 @@ pub(crate) fn check(
     executions::check(&shared.emitter, request, wanted.options.start).map_err(Error::from)
 }
 
-/// Queues an asynchronous invocation. Returns its execution, with the status if that is known.
+/// Queues an asynchronous invocation. Returns the execution's ID, and its status if known.
 ///
 /// # Errors
-/// When it is refused.
+/// Fails if the invocation is rejected.
 pub async fn submit(
     shared: &GatewayState,
     (mut request, qualifier): (invoker::Request, Option<Qualifier>),

@@ -1,4 +1,4 @@
-//! Extractors of path and query that refuse a request with our own errors.
+//! Path and query extractors that reject requests in Hearth's error format.
 
 use axum::extract::FromRequestParts;
 use axum::extract::rejection::PathRejection;

@@ -34,7 +34,7 @@ pub type Routes = UtoipaMethodRouter<Arc<GatewayState>>;
 
 type ResponseFuture = BoxFuture<'static, Response>;
 
-/// A handler whose type does not depend on its function.
+/// A type-erased handler.
 #[derive(Clone)]
 pub struct BoxedHandler(Arc<dyn Fn(Request, Arc<GatewayState>) -> ResponseFuture + Send + Sync>);
 

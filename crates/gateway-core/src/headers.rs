@@ -1,4 +1,4 @@
-//! Hearth's own headers, `server-timing` and those of rate limits.
+//! Hearth's own headers, `server-timing`, and rate limit headers.
 
 use std::borrow::Cow;
 
@@ -9,9 +9,9 @@ use limits::RateLimitStatus;
 use protocol::Phases;
 use protocol::invocation::StartKind;
 
-/// The request's id. Logs and traces of an invocation have the same.
+/// The request ID, which also appears in the invocation's logs and traces.
 pub const INVOCATION: HeaderName = HeaderName::from_static("x-hearth-invocation");
-/// The name of the node where it ran, or of the one that answers.
+/// The node that ran the invocation, or else the node that responds.
 pub const NODE: HeaderName = HeaderName::from_static("x-hearth-node");
 /// `warm` or `cold`.
 pub const START: HeaderName = HeaderName::from_static("x-hearth-start");
@@ -25,13 +25,13 @@ pub const UNCHANGED: HeaderName = HeaderName::from_static("x-hearth-unchanged");
 pub const WARNING: HeaderName = HeaderName::from_static("x-hearth-warning");
 /// `<code>;<component>`, on errors.
 pub const ERROR: HeaderName = HeaderName::from_static("x-hearth-error");
-/// The listener that refused a request with a 4xx status, so that a client notices a wrong port.
+/// The listener that rejected a request with a 4xx status, so that a client can detect a wrong port.
 pub const API: HeaderName = HeaderName::from_static("x-hearth-api");
-/// How an invocation ended whose output is the answer: `ok`, `failed` or `timeout`.
+/// The outcome of an invocation whose output is the response body: `ok`, `failed` or `timeout`.
 pub const OUTCOME: HeaderName = HeaderName::from_static("x-hearth-outcome");
-/// Its exit code.
+/// The exit code that accompanies [`OUTCOME`].
 pub const EXIT_CODE: HeaderName = HeaderName::from_static("x-hearth-exit-code");
-/// Bytes of its output that are missing at the end.
+/// The number of bytes truncated from the end of the output.
 pub const CUT: HeaderName = HeaderName::from_static("x-hearth-output-cut");
 /// The phases of an invocation, in milliseconds.
 pub const SERVER_TIMING: HeaderName = HeaderName::from_static("server-timing");
@@ -40,17 +40,17 @@ pub const SPACE: HeaderName = HeaderName::from_static("space");
 /// The request id that AWS's clients show.
 pub const AWS_REQUEST_ID: HeaderName = HeaderName::from_static("x-amzn-requestid");
 
-/// Calls that the strictest rate limit allows at once after a pause.
+/// The burst size of the strictest rate limit.
 const RATE_LIMIT: HeaderName = HeaderName::from_static("ratelimit-limit");
-/// Calls that it allows now.
+/// The number of calls that the rate limit still allows.
 const RATE_REMAINING: HeaderName = HeaderName::from_static("ratelimit-remaining");
-/// Whole seconds until the full number is allowed again.
+/// Whole seconds until a full burst is allowed again.
 const RATE_RESET: HeaderName = HeaderName::from_static("ratelimit-reset");
 
 /// All headers that web pages of other origins may read.
 pub const EXPOSED: &str = "x-hearth-invocation, x-hearth-node, x-hearth-start, x-hearth-version, x-hearth-route, x-hearth-error, x-hearth-outcome, x-hearth-exit-code, x-hearth-output-cut, x-hearth-missing-nodes, x-hearth-truncated, x-hearth-dropped, x-hearth-warning, server-timing, etag, location, preference-applied, retry-after, ratelimit-limit, ratelimit-remaining, ratelimit-reset";
 
-/// Headers of answers for programs. A browser may only show such an answer as it is, outside of frames, and may not cache it.
+/// Security headers for API responses. Browsers may display the body, but not run, frame or cache it.
 pub const OF_DOCUMENTS: [(HeaderName, HeaderValue); 4] = [
     (
         header::CONTENT_SECURITY_POLICY,
@@ -64,7 +64,7 @@ pub const OF_DOCUMENTS: [(HeaderName, HeaderValue); 4] = [
     (header::CACHE_CONTROL, HeaderValue::from_static("no-store")),
 ];
 
-/// The media type of JSON answers.
+/// The media type of JSON responses.
 pub const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
 /// The value of the route header.
@@ -81,7 +81,7 @@ pub fn start(kind: StartKind) -> HeaderValue {
     HeaderValue::from_static(kind.as_str())
 }
 
-/// A text as a header value. Characters that are not allowed there become `?`.
+/// Converts a string to a header value, replacing invalid characters with `?`.
 pub fn text(value: &str) -> HeaderValue {
     HeaderValue::from_str(value).unwrap_or_else(|_| {
         let plain: String = value
@@ -129,7 +129,7 @@ pub fn rate_limit(fields: &mut HeaderMap, rate_limit_status: &RateLimitStatus) {
     fields.insert(RATE_RESET, reset);
 }
 
-/// Writes a number. Every answer has some, and the formatting of the standard library is several times slower.
+/// Appends a number. This runs for every response, and `std::fmt` is several times slower.
 fn push_number(text: &mut Vec<u8>, number: impl itoa::Integer) {
     text.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
 }
@@ -166,9 +166,9 @@ pub fn is_preflight(method: &Method, fields: &HeaderMap) -> bool {
     method == Method::OPTIONS && fields.contains_key(header::ACCESS_CONTROL_REQUEST_METHOD)
 }
 
-/// Adds headers that say where a failed call went, how long it took, and how its rate limit stands.
+/// Adds the route, timing and rate limit headers of a failed call.
 pub fn describe_failed(fields: &mut HeaderMap, failed: &FailedInvocation) {
-    // A call that was refused before it was routed, such as one of an unknown function, has no route.
+    // A call that was rejected before routing, for example to an unknown function, has no route.
     if failed.is_forwarded || failed.phases.route.is_some() {
         fields.insert(ROUTE, route(failed.is_forwarded));
     }

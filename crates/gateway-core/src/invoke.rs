@@ -28,7 +28,7 @@ use crate::{access, body, headers, qualified, warnings};
 
 pub mod batch;
 
-/// The HTTP path of the warm path.
+/// The path of the invoke endpoint.
 pub const PATH: &str = "/invoke";
 
 /// The start of every successful response's body; the function's result follows.
@@ -42,7 +42,7 @@ const COPY_BYTES_MAX: usize = 8 * 1024;
 pub enum CallerIdentity {
     /// A client; `None` if its access was not checked.
     Client(Option<Caller>),
-    /// A function of this space, and what led to its call.
+    /// A function in this space, with the chain of calls and events that triggered it.
     Function(Space, Option<Arc<Chain>>),
 }
 
@@ -54,7 +54,7 @@ struct ParsedInvokeRequest {
     qualifier: Option<Qualifier>,
 }
 
-/// Answers `POST /invoke`.
+/// Handles `POST /invoke`.
 pub async fn answer(
     shared: &GatewayState,
     id: &InvocationId,
@@ -193,7 +193,7 @@ impl CallerIdentity {
     }
 }
 
-/// Counts an invocation, and makes its response.
+/// Records an invocation's metrics and builds its response.
 fn respond(
     shared: &GatewayState,
     id: &InvocationId,
@@ -231,7 +231,7 @@ fn respond(
 
 /// Parses the body, and adds warnings about its other fields to `ignored`.
 fn parse_body<'a>(body: &'a [u8], ignored: &mut Vec<String>) -> Result<InvokeRequest<'a>, Error> {
-    // Checking all of it as text at once costs less than checking each of its strings.
+    // Validating the whole body as UTF-8 once is cheaper than validating each string.
     let parsed = std::str::from_utf8(body)
         .map_or_else(|_| serde_json::from_slice(body), serde_json::from_str);
     let parsed: InvokeBody<'a> = parsed.map_err(|_| explain(body))?;
@@ -275,9 +275,10 @@ fn build_request(
     Ok(ParsedInvokeRequest { request, qualifier })
 }
 
-/// Names the encoding of a body that is not plain UTF-8. It is not converted, since a payload is handed on byte for byte.
+/// Rejects a body that is not plain UTF-8, naming its encoding. Payloads are forwarded byte for byte, so it is not
+/// converted.
 fn check_encoding(body: &[u8]) -> Result<(), Error> {
-    // The first four bytes determine it.
+    // The first four bytes determine the encoding.
     let start = body.get(..4).unwrap_or(body);
     let found = match protocol::text::decode(start) {
         Ok(Cow::Borrowed(text)) if text.len() == start.len() => return Ok(()),
@@ -290,7 +291,7 @@ fn check_encoding(body: &[u8]) -> Result<(), Error> {
     )))
 }
 
-/// Parses a refused body again, more slowly, to say which field is wrong and what was expected.
+/// Parses a rejected body again, more slowly, to report which field is wrong and what was expected.
 fn explain(body: &[u8]) -> Error {
     let syntax_error =
         |error: serde_json::Error| Error::invalid(format!("the body is not valid JSON: {error}"));

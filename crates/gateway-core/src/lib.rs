@@ -1,7 +1,16 @@
-//! What the APIs of a node share: state, errors, bodies and extractors; and `POST /invoke`.
+//! Code shared by a node's HTTP APIs: state, errors, bodies and extractors. Also handles `POST /invoke`.
 //!
-//! Invariants: only `error.rs` knows which status an error has; every body is read under a limit and a timeout; nothing here or
-//! in the APIs names a provider, a store or a peer: all go through [`Node`].
+//! Start with [`GatewayState`], [`Error`] and [`invoke`].
+//!
+//! # Invariants
+//!
+//! - Only the `error` module maps errors to status codes, so that lower crates need not know HTTP and the APIs stay
+//!   consistent.
+//! - Every body is read under a size limit and a timeout, so that a client cannot hold unbounded memory or stall
+//!   forever.
+//! - `POST /invoke` bypasses routers and middleware, because it is the warm path. `node/src/system.rs` tests its
+//!   budgets for allocations and system calls.
+//! - The APIs reach providers, stores and peers only through [`Node`], so that tests can substitute a scripted node.
 
 pub mod access;
 mod answer_body;

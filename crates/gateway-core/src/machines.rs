@@ -1,4 +1,4 @@
-//! What the APIs need of a cluster that `hearth cluster init` made.
+//! The APIs' interface to a cluster created by `hearth cluster init`.
 
 use std::time::Duration;
 
@@ -6,19 +6,19 @@ use boxed_async::boxed_async;
 use protocol::Failure;
 use protocol::api::{self, AdminToken, ClusterAuthority, JoinToken, JoinTokens};
 
-/// The machines of a cluster, their credentials, and the tokens with which more join.
+/// Manages a cluster's machines, their credentials, and join tokens.
 #[boxed_async]
 pub trait Machines: Send + Sync {
-    /// Asks all machines how they are.
+    /// Queries the status of all machines.
     async fn list(&self) -> api::Machines;
 
-    /// Removes a machine. The cluster then replaces its secret and its authority.
+    /// Removes a machine. The cluster then rotates its secret and CA.
     async fn remove(&self, name: &str) -> Result<(), Failure>;
 
-    /// Begins to replace the secret and the authority.
+    /// Starts rotating the cluster's secret and CA.
     async fn rotate(&self) -> Result<(), Failure>;
 
-    /// Creates a join token. `owner` is the id of the credential with which it ends.
+    /// Creates a join token. The token is valid only as long as the credential with the ID `owner`.
     async fn create_token(
         &self,
         lifetime: Duration,
@@ -37,12 +37,13 @@ pub trait Machines: Send + Sync {
     /// Replaces the admin token of all nodes.
     async fn replace_admin_token(&self) -> Result<AdminToken, Failure>;
 
-    /// Checks that this machine's member of etcd serves, if it has one. Returns a warning if too few voters were started for that.
+    /// Checks that this machine's etcd member, if any, is serving. Returns a warning if too few voters were started for
+    /// a quorum.
     fn check_member(&self) -> Result<Option<String>, Failure>;
 
     /// Whether this is the admin token of all nodes.
     fn is_admin_token(&self, token: &[u8]) -> bool;
 
-    /// The authority that clients should trust.
+    /// The CA that clients should trust.
     fn authority(&self) -> ClusterAuthority;
 }

@@ -26,7 +26,7 @@ impl EventMeters {
         }
     }
 
-    /// Counts a received event. `space` is one that exists, or empty.
+    /// Counts a received event. `space` must exist or be empty.
     pub fn received(&self, space: &str, event_type: &'static str) {
         metrics::counter!("gateway_events_received_total", "space" => space.to_owned(), "type" => event_type).increment(1);
     }
@@ -43,7 +43,7 @@ impl EventMeters {
         counters.insert(space.clone(), counter);
     }
 
-    /// Counts a handled event, whatever its outcome. `space` is one that exists, or empty.
+    /// Counts a handled event, whatever its outcome. `space` must exist or be empty.
     pub fn processed(&self, space: &str, event_type: &'static str) {
         metrics::counter!("gateway_events_processed_total", "space" => space.to_owned(), "type" => event_type).increment(1);
     }
@@ -69,7 +69,7 @@ impl InvocationMeters {
         }
     }
 
-    /// Records an invocation that has ended, with the time of its phases.
+    /// Records the duration of a finished invocation.
     pub fn record(&self, outcome: &Result<CompletedInvocation, Box<FailedInvocation>>) {
         let (start, phases) = match outcome {
             Ok(completed) => (Some(completed.start), &completed.phases),
@@ -79,7 +79,7 @@ impl InvocationMeters {
             .record(Duration::from_micros(phases.total()));
     }
 
-    /// The histogram for a kind of start; `None` for invocations that the function did not answer.
+    /// The histogram for a kind of start. Pass `None` if the function did not respond.
     pub fn duration(&self, start: Option<StartKind>) -> &Histogram {
         match start {
             Some(StartKind::Warm) => &self.warm,

@@ -1,4 +1,4 @@
-//! The interface between the edge and the node behind it.
+//! The gateway's interface to the rest of the node.
 
 use std::sync::Arc;
 
@@ -8,7 +8,8 @@ use boxed_async::boxed_async;
 use catalog::{Backup, Catalog};
 use protocol::{Component, Effect, ErrorCode, FunctionId, Space, api};
 
-/// The node behind the edge, with what it needs beyond events: [`actors::Control`] in a running node, a scripted one in tests.
+/// What the gateway needs in addition to [`background::Node`]. Implemented by [`actors::Control`], and by a scripted
+/// node in tests.
 #[boxed_async]
 pub trait Node: background::Node {
     /// The `--name` of the node.
@@ -32,7 +33,7 @@ pub trait Node: background::Node {
     /// The cluster as this node sees it.
     fn cluster(&self) -> api::Cluster;
 
-    /// The names of the nodes that offer sign-up off loopback.
+    /// The names of the nodes that allow sign-up on a non-loopback address.
     async fn nodes_exposing_sign_up(&self) -> Vec<String>;
 
     /// The node's actors.
@@ -44,10 +45,10 @@ pub trait Node: background::Node {
     /// Kills an actor, for fault tests; false when there is none of that name.
     fn kill_actor(&self, name: &str) -> bool;
 
-    /// Starts an instance for a command, or to check secrets, on any node. The default refuses.
+    /// Starts an instance on any node, to run a command or check secrets. The default implementation always fails.
     ///
     /// # Errors
-    /// When no node has room, or the instance fails its check.
+    /// Fails if no node has capacity, or the instance fails its check.
     async fn run_one_off(
         &self,
         _request: actors::invoker::Request,

@@ -1,4 +1,4 @@
-//! Ends a long response when its caller loses the access that it began with.
+//! Aborts a long-running response when its caller's access is revoked.
 
 use std::fmt;
 use std::sync::Arc;
@@ -23,13 +23,14 @@ use crate::shared::GatewayState;
 /// The time between two checks of a credential.
 pub const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Checks a caller with the permissions that it has now.
+/// Checks a caller's current permissions.
 pub type Authorize = Arc<dyn Fn(&Caller) -> Result<(), Error> + Send + Sync>;
 
-/// As an extension of a router's response: its client also sends input, so it is dropped even if the client reads nothing.
+/// A response extension for streams whose client also sends input. Revocation drops such a stream even if the client is
+/// not reading.
 #[derive(Clone)]
 pub struct Interactive {
-    /// What the caller needs beyond the access of the route.
+    /// An access check in addition to the route's.
     pub authorize: Authorize,
     /// Encodes the reason as the end of the body.
     pub last_piece: fn(&Failure) -> Bytes,
@@ -41,7 +42,7 @@ impl fmt::Debug for Interactive {
     }
 }
 
-/// Passes a streamed response on while the caller's credential lasts and `authorize` accepts it. Then the response is cut.
+/// Forwards a streamed response while the caller's credential is valid and `authorize` accepts it, and then aborts it.
 pub fn guard(
     shared: &Arc<GatewayState>,
     caller: Caller,
@@ -94,7 +95,8 @@ async fn revoked(shared: Arc<GatewayState>, caller: Caller, checks: Vec<Authoriz
     }
 }
 
-/// Makes the output of `end` the last item. It needs no task: a client that has paused is checked when it reads on.
+/// Stops the stream when `end` resolves, with its output as the last item. No task is needed, because a paused client
+/// is checked when it resumes reading.
 fn cut_at<T>(
     items: impl Stream<Item = T> + Unpin,
     end: impl Future<Output = T> + Unpin,
@@ -112,7 +114,7 @@ fn cut_at<T>(
     })
 }
 
-/// A task owns the stream, since a client that reads nothing polls nothing, but may still send input.
+/// Like `cut_at`, but in a task: a client that stops reading no longer polls the stream, yet may still send input.
 fn forward_until<T: Send + 'static>(
     tasks: &TaskTracker,
     mut items: BoxStream<'static, T>,

@@ -75,7 +75,7 @@ pub struct GatewayState {
     pub emitter: Arc<Emitter>,
     /// Reports what the cluster is doing.
     pub monitor: OnceLock<Arc<Monitor>>,
-    /// The machines, in a cluster that `hearth cluster init` made.
+    /// Set in a cluster created by `hearth cluster init`.
     pub machines: OnceLock<Arc<dyn Machines>>,
     /// Checks the queues of event source mappings.
     pub sqs: OnceLock<Arc<dyn background::sources::SqsApi>>,
@@ -91,24 +91,24 @@ pub struct GatewayState {
     pub start_timeout: Duration,
     /// Tasks that may outlive their client. A node that shuts down waits for them as for connections.
     pub tasks: TaskTracker,
-    /// Cancelled when the node stops accepting clients, which ends responses that would go on for ever.
+    /// Cancelled when the node stops accepting clients, to stop responses that would otherwise never finish.
     pub closing: CancellationToken,
 }
 
 impl GatewayState {
-    /// The monitor, unless the edge was built without one.
+    /// The monitor, unless the gateway was built without one.
     pub fn monitor(&self) -> Result<&Arc<Monitor>, Error> {
         self.monitor.get().ok_or_else(Error::plain_not_found)
     }
 
-    /// The scheduled backups, unless the node is the copy of a drill.
+    /// The backup scheduler. A node started for a restore drill has none.
     pub fn backups(&self) -> Result<&Backups, Error> {
         let backups = self.backups.get();
         backups
             .ok_or_else(|| Error::invalid("this node is the copy of a drill, and takes no backups"))
     }
 
-    /// The volumes, unless the edge was built without them.
+    /// The volume service, unless the gateway was built without one.
     pub fn volumes(&self) -> Result<&Arc<Volumes>, Error> {
         self.volumes.get().ok_or_else(Error::plain_not_found)
     }
@@ -130,10 +130,11 @@ impl GatewayState {
         permit.map_err(|_| Error::in_flight(self.limits.in_flight_max))
     }
 
-    /// Counts a call if the node is busy. Without auth, everybody is an admin.
+    /// Counts a call against its owner's share if the node is busy. Without authentication, every caller is an admin
+    /// and is exempt.
     ///
     /// # Errors
-    /// When the holder has its part, or all holders have theirs.
+    /// Fails if the owner's share, or the total for all owners, is exhausted.
     pub fn enter_call(
         &self,
         holder: impl FnOnce() -> Option<ShareOwner>,
@@ -155,7 +156,8 @@ impl GatewayState {
             .map(|(scheme, port)| format!("{scheme}://{host}:{port}"))
     }
 
-    /// Whether a host in lower case names the APIs. A domain may have taken it before it was reserved, or while this node was down.
+    /// Whether a lowercase host is reserved for the APIs. A domain may have claimed it before it was reserved, or while
+    /// this node was down.
     pub fn is_reserved_host(&self, host: &str) -> bool {
         let mut patterns = self.reserved_hosts.iter();
         patterns.any(|reserved| pattern::matches(reserved, host))
@@ -185,7 +187,8 @@ impl GatewayState {
         self.description(fields, completed).insert_into(fields);
     }
 
-    /// Does the same for a response whose headers nothing reads any more: the returned lines go into its extensions.
+    /// Like [`Self::describe`], for a response whose headers are not inspected afterwards. Put the returned lines into
+    /// the response's extensions.
     pub fn description(
         &self,
         fields: &mut HeaderMap,
@@ -204,14 +207,15 @@ impl GatewayState {
                 headers::write_phases(value, &completed.phases);
             });
         }
-        // In the map, where the status of a stricter limit may replace it.
+        // These headers go into the map, where a stricter limit can still replace them.
         if let Some(rate_limit_status) = &completed.rate_limit_status {
             headers::rate_limit(fields, rate_limit_status);
         }
         lines
     }
 
-    /// Does the same for the visitor of a domain, who without its debug headers learns only of rate limits.
+    /// Like [`Self::description`], for a domain's client. Unless debug headers are enabled, only rate limit headers are
+    /// sent.
     pub fn description_for_visitor(
         &self,
         fields: &mut HeaderMap,
@@ -234,7 +238,7 @@ impl fmt::Debug for GatewayState {
     }
 }
 
-/// A permit of `limits.in_flight_max` that borrows nothing, given back when it is dropped.
+/// An owned permit of `limits.in_flight_max`, released on drop.
 #[derive(Debug)]
 pub struct InFlight(Arc<GatewayState>);
 

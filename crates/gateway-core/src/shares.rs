@@ -1,4 +1,5 @@
-//! Bounds the part that one user or space has of the requests in progress, and keeps a part for admins, who are not counted.
+//! Limits each user's or space's share of the requests in progress. Admins are not counted, and some capacity is
+//! reserved for them.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -15,24 +16,24 @@ use crate::answer_body::AnswerBody;
 use crate::client::counted_address;
 use crate::error::Error;
 
-/// What users and spaces share at the edge.
+/// The gateway limits that users and spaces share.
 #[derive(Debug)]
 pub struct Shares {
     /// Requests to the config API, each of which may hold a connection.
     pub config: Arc<SharedLimit>,
     /// The monitor's live streams.
     pub live: Arc<SharedLimit>,
-    /// Calls that began while over half of `limits.in_flight_max` was in use. Others cost no count.
+    /// Calls that started while over half of `limits.in_flight_max` was in use. Other calls skip the cost of counting.
     pub(crate) calls: Arc<SharedLimit>,
     /// Open WebSockets, by the space of their function.
     websockets: Arc<SharedLimit>,
-    /// How many of them are past their handshake, and so have all the files that they need.
+    /// The number of WebSockets that completed their handshake, and so need no more file descriptors.
     pub open_websockets: Arc<AtomicUsize>,
     /// Uploads and WebSockets, by client address and function. The limit depends on the function.
     visitors: Arc<SharedLimit>,
 }
 
-/// A limit for each holder, and one for all of them.
+/// A limit per owner, and a total for all owners.
 #[derive(Debug)]
 pub struct SharedLimit {
     what: &'static str,
@@ -47,11 +48,11 @@ struct Counts {
     total: usize,
 }
 
-/// Whom a request counts for.
+/// The owner whose share a request counts against.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum ShareOwner {
     User(String),
-    /// The instances of a space, and its visitors without a credential.
+    /// A space's instances and anonymous clients.
     Space(String),
     /// A client address at one function.
     Visitor(String),
@@ -63,7 +64,7 @@ pub struct SharePermit(Option<Box<(Arc<SharedLimit>, ShareOwner)>>);
 
 impl Shares {
     pub fn new(limits: &LimitsSettings) -> Self {
-        // An admin may have the same address as all others.
+        // An admin may share one address with all other clients.
         let connections = limits
             .connections_max
             .min(limits.connections_per_address_max);
@@ -91,11 +92,11 @@ impl Shares {
         }
     }
 
-    /// Counts an upload or a WebSocket of a client, to a function that can take `capacity` of them. A loopback address is not
-    /// counted: it is the operator, or a proxy that stands for all clients.
+    /// Counts a client's upload or WebSocket to a function that can serve `capacity` of them. Loopback addresses are
+    /// exempt, because they belong to the operator or to a proxy for all clients.
     ///
     /// # Errors
-    /// When the address has half of the capacity.
+    /// Fails if the address already uses half of the capacity.
     pub fn enter_visitor(
         &self,
         address: IpAddr,
@@ -114,10 +115,10 @@ impl Shares {
             .enter_up_to(ShareOwner::Visitor(name), (capacity / 2).max(1))
     }
 
-    /// Counts a WebSocket to a function of a space.
+    /// Counts a WebSocket against a space.
     ///
     /// # Errors
-    /// When the space or the node has as many as it may.
+    /// Fails if the space or the node has reached its limit.
     pub fn enter_websocket(&self, space: &Space) -> Result<SharePermit, Error> {
         let entered = self
             .websockets
@@ -130,7 +131,7 @@ impl Shares {
 }
 
 impl ShareOwner {
-    /// `None` for an admin.
+    /// The owner of a caller's requests, or `None` for an admin.
     pub fn of(caller: &Caller) -> Option<Self> {
         (!caller.is_admin()).then(|| match caller.user_id() {
             Some(user) => Self::User(user.to_string()),
@@ -149,10 +150,10 @@ impl SharedLimit {
         })
     }
 
-    /// Counts a request, unless it has no holder.
+    /// Counts a request, unless `holder` is `None`.
     ///
     /// # Errors
-    /// When the holder has its part, or all holders have theirs.
+    /// Fails if the owner's share, or the total for all owners, is exhausted.
     pub fn enter(self: &Arc<Self>, holder: Option<ShareOwner>) -> Result<SharePermit, Error> {
         let Some(holder) = holder else {
             return Ok(SharePermit::default());
@@ -192,7 +193,7 @@ impl SharePermit {
         self.0.is_some()
     }
 
-    /// Keeps counting until a response that is not complete yet has ended.
+    /// Holds the permit until a streamed response finishes.
     pub fn hold(self, body: AnswerBody) -> AnswerBody {
         if !self.is_counted() {
             return body;
@@ -207,9 +208,9 @@ impl SharePermit {
         }
     }
 
-    /// The same for the response of a router's handler.
+    /// Like [`Self::hold`], for the response of an axum handler.
     pub fn hold_routed(self, body: axum::body::Body) -> axum::body::Body {
-        // Unlike a map of the frames, this keeps the length of the body known.
+        // Unlike `map_frame`, `map_err` preserves the body's known length.
         axum::body::Body::new(body.map_err(move |error| {
             let _held = &self;
             error

@@ -1,4 +1,4 @@
-//! A request whose body was read, and the events that are made from it.
+//! Buffered requests, and their conversion to events.
 
 use std::sync::Arc;
 
@@ -36,12 +36,12 @@ pub(crate) struct Arrival {
 pub(crate) type Params = Option<Vec<(String, String)>>;
 
 impl Arrival {
-    /// What led to the request, if a function sent it.
+    /// The chain of calls and events behind the request, if a function sent it.
     pub(crate) fn chain(&self) -> Option<Arc<Chain>> {
         self.parts.extensions.get().cloned()
     }
 
-    /// The request, for the list of calls.
+    /// Summarizes the request for the call log.
     pub(crate) fn listed(&self, has_status_in_body: bool) -> HttpRequest<'_> {
         HttpRequest {
             method: self.parts.method.as_str(),
@@ -73,7 +73,7 @@ impl Arrival {
         event.map(|event| self.with_sent_data(event))
     }
 
-    /// The event as functions and subscribers of system events get it.
+    /// Builds the `http` event for functions and subscribers of system events.
     pub(crate) fn http_event(&self, id: &InvocationId, body: Payload, params: Params) -> Event {
         let data = HttpData {
             headers: self.joined_headers(),
@@ -106,7 +106,8 @@ impl Arrival {
         shared.emitter.received(&path, event, headers);
     }
 
-    /// The unchanged request, for a function with the format `raw`. A function that gets no headers gets the body decompressed.
+    /// Encodes the unchanged request for a `raw` function. If the function receives no headers, the body is
+    /// decompressed.
     pub(crate) fn as_sent(
         &self,
         shared: &GatewayState,

@@ -31,7 +31,7 @@ pub(crate) struct FunctionCall<'a> {
     pub(crate) begun: Option<Instant>,
 }
 
-/// What a function is called for.
+/// The trigger of a function call.
 #[derive(Clone, Copy)]
 pub(crate) enum Cause<'a> {
     Event(&'a Event),
@@ -56,7 +56,7 @@ impl<'a> Cause<'a> {
 }
 
 impl FunctionCall<'_> {
-    /// The error for the client when a plugin refused the call. Notifies the subscribers of failed calls as well.
+    /// Builds the client's error for a call that a plugin rejected, and notifies the subscribers of failed calls.
     pub(crate) fn refused(&self, failure: Failure) -> Error {
         self.failed(FailedInvocation {
             failure,
@@ -74,7 +74,7 @@ impl FunctionCall<'_> {
         self.run_for(encoded, None).await
     }
 
-    /// Like [`Self::run`]; `http` is the visitor's request, for the list of calls.
+    /// Like [`Self::run`], and records the client's request `http` in the call log.
     pub(crate) async fn run_for(
         &self,
         encoded: EncodedEvent,

@@ -1,6 +1,6 @@
-//! What web pages of other origins may do with events: the rules of subscriptions, and those of custom events.
+//! CORS for subscriptions and custom events.
 //!
-//! The semantics are those of the Go library `rs/cors` 1.2, which clients of Event Gateway expect.
+//! The semantics follow the Go library `rs/cors` 1.2, as Event Gateway's clients expect.
 
 use std::sync::Arc;
 
@@ -22,11 +22,11 @@ use crate::target::Target;
 /// The rules for requests from other origins.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Rules<'a, S> {
-    /// The origins; `*` is any, and one `*` inside stands for any characters.
+    /// Allowed origins. `*` allows all, and a single `*` within an origin matches any characters.
     pub(crate) origins: &'a [S],
-    /// The methods; `OPTIONS` always is one.
+    /// Allowed methods. `OPTIONS` is always allowed.
     pub(crate) methods: &'a [S],
-    /// The headers; `*` is any, and `Origin` always is one.
+    /// Allowed headers. `*` allows all, and `Origin` is always allowed.
     pub(crate) headers: &'a [S],
     /// Whether credentials may be sent.
     pub(crate) allow_credentials: bool,
@@ -40,7 +40,6 @@ pub(crate) const CUSTOM: Rules<'static, &'static str> = Rules {
     allow_credentials: true,
 };
 
-/// The rules of a subscription.
 impl<'a> From<&'a Cors> for Rules<'a, String> {
     fn from(cors: &'a Cors) -> Self {
         Self {
@@ -52,7 +51,6 @@ impl<'a> From<&'a Cors> for Rules<'a, String> {
     }
 }
 
-/// The rules of a CORS configuration.
 impl<'a> From<&'a CorsRecord> for Rules<'a, String> {
     fn from(cors: &'a CorsRecord) -> Self {
         Self {
@@ -75,7 +73,7 @@ pub(crate) fn of_custom(node: &dyn Node, parts: &Parts) -> HeaderMap {
     }
 }
 
-/// The same for an event with another method than POST. Without a configuration there are no headers.
+/// Like [`of_custom`], for methods other than POST. Returns no headers without a CORS configuration.
 pub(crate) fn of_typed(node: &dyn Node, parts: &Parts) -> HeaderMap {
     let method = &parts.method;
     let fields = &parts.headers;
@@ -116,7 +114,7 @@ pub(crate) fn preflight_method<'a>(
 }
 
 impl<S: AsRef<str>> Rules<'_, S> {
-    /// The headers of the response to a preflight. A refused one gets the same response with fewer headers.
+    /// The response headers for a preflight. A rejected preflight receives only `Vary`.
     pub(crate) fn preflight(&self, request: &HeaderMap) -> HeaderMap {
         let mut answer = HeaderMap::with_capacity(8);
         for name in [
@@ -146,7 +144,7 @@ impl<S: AsRef<str>> Rules<'_, S> {
         answer
     }
 
-    /// The headers of the response to a request that is no preflight.
+    /// The response headers for a request that is not a preflight.
     pub(crate) fn actual(&self, method: &Method, request: &HeaderMap) -> HeaderMap {
         let mut answer = HeaderMap::new();
         if method == Method::OPTIONS {
@@ -225,7 +223,7 @@ fn insert(answer: &mut HeaderMap, name: HeaderName, value: &str) {
     }
 }
 
-/// The names of a list, in canonical capitalisation, without characters that no name has.
+/// Splits a list of header names, capitalizes them, and removes invalid characters.
 fn header_list(list: &str) -> Vec<String> {
     let names = list.split([',', ' ']).map(|name| {
         let is_allowed = |c: &char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_');

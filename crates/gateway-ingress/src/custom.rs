@@ -12,7 +12,7 @@ use crate::arrival::Arrival;
 use crate::typed::{TypedRequest, reserved_warning};
 use crate::{invoke, queueing, response};
 
-/// Answers an event that the `Event` header names.
+/// Handles an event that the `Event` header names.
 pub(crate) async fn answer(
     shared: &GatewayState,
     id: &InvocationId,
@@ -40,7 +40,7 @@ pub(crate) async fn answer(
     take(shared, id, arrival, arrival.with_sent_data(event)).await
 }
 
-/// Answers a request that carries CloudEvents.
+/// Handles a request that carries CloudEvents.
 pub(crate) async fn answer_cloud_events(
     shared: &GatewayState,
     id: &InvocationId,
@@ -109,7 +109,7 @@ async fn answer_batch(
     ))
 }
 
-/// Refuses methods other than POST.
+/// Rejects methods other than POST.
 pub(crate) fn check_method(method: &Method) -> Result<(), Error> {
     if method == Method::POST {
         Ok(())
@@ -120,7 +120,7 @@ pub(crate) fn check_method(method: &Method) -> Result<(), Error> {
     }
 }
 
-/// Answers an emitted event.
+/// Handles a single emitted event.
 pub(crate) async fn take(
     shared: &GatewayState,
     id: &InvocationId,
@@ -148,7 +148,7 @@ pub(crate) async fn take(
     Ok(answered)
 }
 
-/// Refuses system events by the names of Event Gateway's last versions, as these versions did.
+/// Rejects the system event names of Event Gateway's last versions, as those versions did.
 fn check_name(event: &Event) -> Result<(), Error> {
     if event.is_typed_system() {
         Err(Error::invalid(format!(

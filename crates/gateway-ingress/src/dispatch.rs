@@ -1,4 +1,4 @@
-//! What a request to the events API is: a custom event, a CloudEvent, or an `http` event.
+//! Classifies a request to the events API as a custom event, a CloudEvent, or an `http` event.
 
 use http::header::{ACCESS_CONTROL_REQUEST_HEADERS, CONTENT_TYPE};
 use http::{HeaderMap, HeaderName, Method};

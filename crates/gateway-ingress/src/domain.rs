@@ -1,4 +1,5 @@
-//! Domains: host and path select a function, which gets the request whatever its headers say. See docs/adr/0068.
+//! Custom domains. Host and path select a function, which receives the request regardless of event headers. See
+//! docs/adr/0068.
 
 use std::sync::Arc;
 
@@ -32,7 +33,7 @@ const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
 #[derive(Debug)]
 pub struct DomainLookup(Arc<HostDomains>);
 
-/// What a request of a domain calls.
+/// The function version that serves a request to a domain.
 struct Callee<'a> {
     domain: &'a Domain,
     /// The record of the version.
@@ -62,7 +63,7 @@ impl DomainLookup {
         (parts.method == Method::GET).then_some(token)
     }
 
-    /// Answers a challenge, if the cluster is ordering a certificate with it.
+    /// Responds to an ACME challenge, if it belongs to one of the cluster's certificate orders.
     pub async fn answer_challenge(
         &self,
         shared: &GatewayState,
@@ -99,10 +100,10 @@ impl DomainLookup {
         Some(response)
     }
 
-    /// The domain of a request.
+    /// Finds the domain for a request.
     ///
     /// # Errors
-    /// When no domain covers its path, or the path could lead past an authorizer.
+    /// Fails if no domain covers the path, or the path could bypass an authorizer.
     pub fn domain(&self, parts: &Parts) -> Result<Arc<Domain>, Error> {
         if parts.method == Method::CONNECT {
             return Err(Error::invalid("a domain opens no tunnel"));
@@ -117,7 +118,7 @@ impl DomainLookup {
         Ok(Arc::clone(domain))
     }
 
-    /// Whether an application that decodes or normalizes the path could take it for that of another domain, as with `/%61dmin`,
+    /// Whether the path could match another domain once an application decodes or normalizes it, as with `/%61dmin`,
     /// `//admin`, `/public/../admin`, `/admin;a` and `/ADMIN`.
     fn is_ambiguous(&self, path: &str, domain: &Arc<Domain>) -> bool {
         if !path.contains(['%', '\\', ';']) && !path.contains("//") && !path.contains("/.") {
@@ -140,10 +141,10 @@ impl DomainLookup {
     }
 }
 
-/// Answers a request of a domain.
+/// Handles a request to a domain.
 ///
 /// # Errors
-/// When the call is refused or fails.
+/// Fails if the call is rejected or fails.
 pub async fn answer_domain(
     shared: &Arc<GatewayState>,
     id: &InvocationId,
@@ -186,14 +187,15 @@ pub async fn answer_domain(
     answered
 }
 
-/// gRPC-Web has a media type of its own, and works.
+/// Detects native gRPC. gRPC-Web has a different media type, and is supported.
 fn is_grpc(parts: &Parts) -> bool {
     let rest = (parts.headers.get(header::CONTENT_TYPE))
         .and_then(|value| value.as_bytes().strip_prefix(b"application/grpc"));
     matches!(rest, Some([] | [b'+' | b';', ..]))
 }
 
-/// The status `UNIMPLEMENTED`, which clients show with its message. Their request may never end, so it is not read.
+/// Responds with the gRPC status `UNIMPLEMENTED` and a message that clients display. The request body may be endless,
+/// so it is not read.
 fn refuse_grpc() -> Response<AnswerBody> {
     let mut response = response::empty(StatusCode::OK);
     for (name, value) in [
@@ -250,7 +252,7 @@ impl<'a> Callee<'a> {
         })
     }
 
-    /// Calls the authorizer with the head of the request. The function has the time that it leaves.
+    /// Calls the authorizer with the request head. The time spent counts against the function's deadline.
     async fn authorize(
         &self,
         shared: &GatewayState,

@@ -25,13 +25,13 @@ mod cors;
 pub struct UrlLookup {
     /// The record, or why the request cannot be served.
     pub url: Result<Arc<FunctionUrl>, Error>,
-    /// Whether the request is a preflight that the CORS rules of the URL answer.
+    /// Whether the request is a preflight that the URL's CORS rules handle.
     pub is_preflight: bool,
     cors_fields: Option<HeaderMap>,
 }
 
 impl UrlLookup {
-    /// `None` unless the host of the request is that of a function URL.
+    /// Returns `None` unless the request's host is a function URL.
     pub fn of(shared: &GatewayState, parts: &Parts) -> Option<Box<Self>> {
         let url = find(shared, &url_id(shared, parts)?);
         let rules = url.as_ref().ok().and_then(|url| url.cors.as_ref());
@@ -61,7 +61,7 @@ pub struct UrlCall<'a> {
     pub body: Bytes,
     /// `None` if the URL is public.
     pub caller: Option<IamCaller>,
-    /// Its permit of `limits.in_flight_max`.
+    /// The request's permit of `limits.in_flight_max`.
     pub permit: SemaphorePermit<'a>,
 }
 
@@ -69,7 +69,7 @@ impl UrlCall<'_> {
     /// Calls the function.
     ///
     /// # Errors
-    /// When the call is refused or fails.
+    /// Fails if the call is rejected or fails.
     pub async fn answer(
         self,
         shared: &Arc<GatewayState>,
@@ -92,7 +92,8 @@ impl UrlCall<'_> {
     }
 }
 
-/// The id in the host of a request, if that is the host of a function URL. Runs for every request to the events listener.
+/// Extracts the function URL's ID from the request's host, if there is one. Runs for every request to the events
+/// listener.
 fn url_id(shared: &GatewayState, parts: &Parts) -> Option<String> {
     let host = match parts.uri.authority() {
         Some(authority) => authority.as_str().as_bytes(),

@@ -17,7 +17,7 @@ use crate::target::Target;
 use crate::typed::TypedRequest;
 use crate::{jwt, plugins, response};
 
-/// Answers an `http` event.
+/// Handles an `http` event.
 pub(crate) async fn answer(
     shared: &GatewayState,
     id: &InvocationId,
@@ -141,7 +141,7 @@ async fn announce(
 
 fn read_payload(shared: &GatewayState, arrival: &Arrival) -> Result<Payload, Error> {
     match arrival.payload() {
-        // The function decides about malformed JSON.
+        // Leave malformed JSON for the function to handle.
         Err(_) if is_taken_as_sent(shared, arrival) => {
             Ok(Payload::Bytes(arrival.plain_body()?.clone()))
         }
@@ -156,8 +156,8 @@ fn is_taken_as_sent(shared: &GatewayState, arrival: &Arrival) -> bool {
         .is_ok_and(|space| has_raw_route(shared, &registry, parts, &arrival.target, space.as_ref()))
 }
 
-/// Whether the function that would answer a request as an `http` event takes it as it was sent. The weights of an alias are
-/// ignored, so that equal requests are of the same kind.
+/// Whether the request's route leads to a function that receives requests unchanged. Alias weights are ignored, so that
+/// identical requests are classified alike.
 pub(crate) fn has_raw_route(
     shared: &GatewayState,
     registry: &Registry,
@@ -179,7 +179,7 @@ pub(crate) fn has_raw_route(
     registered.is_some_and(|registered| registered.function.event_format().is_request_as_sent())
 }
 
-/// The subscription that would answer a request as an `http` event.
+/// The subscription that would handle a request as an `http` event.
 pub(crate) fn route_of(
     shared: &GatewayState,
     registry: &Registry,
@@ -216,7 +216,7 @@ fn routed_method<'a>(parts: &'a Parts, requested: Option<&HeaderValue>) -> Cow<'
     }
 }
 
-/// Answers a preflight, unless the function gets it like any other request.
+/// Responds to a preflight. Returns `None` if it should be routed like any other request.
 fn answer_preflight(
     shared: &GatewayState,
     arrival: &Arrival,
@@ -231,8 +231,8 @@ fn answer_preflight(
         )));
     }
     match matched {
-        // Without rules no page is allowed anything. A typed subscription is for another method than that of a preflight, and an
-        // authorizer could not decide, since a preflight has no credentials.
+        // Without CORS rules, allow nothing. The function cannot handle the preflight: a typed subscription is for a
+        // different method, and an authorizer has no credentials to check.
         Some((subscription, _))
             if subscription.is_typed()
                 || subscription.authorizer_id.is_some()
@@ -245,7 +245,7 @@ fn answer_preflight(
     }
 }
 
-/// The rules for pages of other origins: those of the subscription, else those of the CORS configuration for the method and path.
+/// The subscription's CORS rules, or else the CORS configuration for the method and path.
 fn found_rules<'a>(
     registry: &'a Registry,
     matched: Option<&'a (Arc<Subscription>, Params)>,
@@ -267,7 +267,7 @@ fn found_rules<'a>(
 
 /// The paths a request may be routed by.
 struct Paths<'a> {
-    /// With the label of a hosted domain before it.
+    /// The path prefixed with the label of a hosted domain.
     with_label: &'a str,
     as_sent: &'a str,
 }

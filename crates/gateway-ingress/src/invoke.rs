@@ -9,7 +9,7 @@ use crate::arrival::Arrival;
 use crate::call::{Cause, FunctionCall};
 use crate::{dispatch, response};
 
-/// Answers an `invoke` event. The function must have a subscription for it, on exactly this path.
+/// Handles an `invoke` event. The function must have a subscription for it, on exactly this path.
 pub(crate) async fn answer(
     shared: &GatewayState,
     id: &InvocationId,
@@ -56,7 +56,7 @@ async fn run(
         .subscriptions
         .invoke_route(space, &function_id, &path);
     let alias = subscription.ok_or_else(not_found)?.alias.clone();
-    // The subscription of an alias opens only that alias.
+    // A subscription to an alias exposes only that alias.
     let qualifier = match (alias.map(Qualifier::Alias), qualifier) {
         (Some(alias), Some(named)) if alias != named => return Err(not_found()),
         (alias, named) => alias.or(named),

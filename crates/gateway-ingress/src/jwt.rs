@@ -13,14 +13,14 @@ use crate::response;
 
 const ANY_ORIGIN: HeaderValue = HeaderValue::from_static("*");
 
-/// In the extensions of a request that only its token has admitted. It may reach this route, and nothing else.
+/// A request extension that marks a request as admitted by its JWT alone. The request may reach only this route.
 #[derive(Clone)]
 pub(crate) struct AdmittedRoute {
     pub(crate) subscription: Arc<Subscription>,
     pub(crate) token: Arc<VerifiedToken>,
 }
 
-/// The token of a request for the route that it has now. Routes may have changed while its body was read.
+/// Returns the token verified for the request's current route. Routes may have changed while the body was read.
 pub(crate) async fn token_for_route(
     shared: &GatewayState,
     route: Option<&Arc<Subscription>>,
@@ -46,7 +46,7 @@ pub(crate) async fn verify(
         return Ok(None);
     };
     let mut values = fields.get_all(header::AUTHORIZATION).iter();
-    // The function might read a second one, which nobody has verified.
+    // Require a single header, because the function might read a second, unverified one.
     let only = values.next().filter(|_| values.next().is_none());
     let error = match only.and_then(|value| bearer(value.as_bytes())) {
         None => Error::jwt_required(),
@@ -57,7 +57,7 @@ pub(crate) async fn verify(
         {
             Ok(token) if token.has_scopes(&required.scopes) => return Ok(Some(token)),
             Ok(_) => Error::insufficient_scope(&required.scopes),
-            // The cause may name addresses, which a visitor should not learn.
+            // The cause may contain addresses that the client should not see.
             Err(oidc::Error::Unavailable(_)) => {
                 oidc::Error::Unavailable("the node's log has the cause".to_owned()).into()
             }
@@ -74,8 +74,8 @@ pub(crate) async fn verify(
     ])))
 }
 
-/// Answers a preflight to a domain, which has no token and so must not reach the function. Any page may send a token that it has,
-/// but no cookies; the function's response decides whether the page may read it.
+/// Responds to a preflight for a domain. Preflights carry no token, so they must not reach the function. Any origin may
+/// send a token, but no cookies. The function's response decides whether the page may read it.
 pub(crate) fn preflight(fields: &HeaderMap) -> Response<AnswerBody> {
     let mut response = response::empty(StatusCode::NO_CONTENT);
     let allowed = response.headers_mut();

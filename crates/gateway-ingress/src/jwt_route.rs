@@ -13,7 +13,7 @@ use crate::jwt::{AdmittedRoute, verify};
 use crate::target::Target;
 use crate::{cors, http_event, precedence};
 
-/// A route whose token stands in for a credential of the cluster.
+/// A route that accepts a JWT instead of a cluster credential.
 #[derive(Debug)]
 pub struct JwtRoute(Arc<Subscription>);
 
@@ -45,10 +45,10 @@ impl JwtRoute {
         &self.0.space
     }
 
-    /// Verifies the token of a request before its body is read.
+    /// Verifies a request's token before the body is read.
     ///
     /// # Errors
-    /// When it is missing or invalid, or lacks a scope.
+    /// Fails if the token is missing or invalid, or lacks a scope.
     pub async fn admit(self, shared: &GatewayState, parts: &mut Parts) -> Result<(), Error> {
         let token = verify(shared, self.0.jwt.as_deref(), &parts.headers)
             .await?

@@ -1,8 +1,19 @@
-//! The events API on port 4000: custom events, CloudEvents, `http` events and `invoke` events.
+//! Routes incoming traffic to functions: the events API (port 4000), custom domains and function URLs.
 //!
-//! Every request is read completely before it is routed, so that an unreadable body is refused whatever the route. There is no
-//! router: the headers decide what kind of event a request is, unless a route takes precedence, and the subscriptions which
-//! functions get it.
+//! - `request` is the entry point of the events API: custom events, CloudEvents, `http` events and `invoke` events. The
+//!   headers determine the kind of event, unless a route takes precedence, and subscriptions select the functions.
+//!   `custom` passes emitted events to `background` for queueing.
+//! - `domain` looks up host and path, chooses the version, calls the authorizer and invokes the function (ADR 0068).
+//!   `proxy` streams uploads and WebSockets instead of buffering them (ADR 0070).
+//! - `function_url` finds a function URL by its host, and invokes the function once `gateway` has admitted the request.
+//! - `jwt` verifies identity providers' tokens for routes and domains (ADR 0084).
+//!
+//! # Invariants
+//!
+//! - The events API reads the whole body before routing, so that an unreadable body is rejected regardless of the
+//!   route.
+//! - There is no router or middleware, because these are warm paths.
+//! - This crate knows neither the listeners nor the other APIs, so that they can change independently.
 
 mod arrival;
 mod call;

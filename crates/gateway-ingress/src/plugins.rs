@@ -1,5 +1,5 @@
-//! Runs the plugins for requests. They may change the headers and the body of a request that is an event itself, as if the client
-//! had sent it so.
+//! Runs plugins for requests. When a request is itself the event, plugins may change its headers and body, as if the
+//! client had sent the changed request.
 
 use std::collections::BTreeMap;
 
@@ -35,10 +35,10 @@ pub(crate) struct InvokingOutcome {
 }
 
 impl Arrival {
-    /// Runs the plugins for the received events of this request. They may change the data of the events.
+    /// Runs the plugins for this request's received events. Plugins may change the event data.
     ///
     /// # Errors
-    /// When a plugin refuses an event.
+    /// Fails if a plugin rejects an event.
     pub(crate) async fn run_received_plugins(
         &self,
         shared: &GatewayState,
@@ -68,7 +68,7 @@ impl Arrival {
 /// Runs the plugins for a received request, which they may change.
 ///
 /// # Errors
-/// When a plugin refuses the request.
+/// Fails if a plugin rejects the request.
 pub(crate) async fn run_received_plugins(
     shared: &GatewayState,
     id: &InvocationId,
@@ -91,7 +91,7 @@ pub(crate) async fn run_received_plugins(
         about,
     };
     plugins.run_sync(Stage::Received, &mut subject).await?;
-    // A body that a plugin was allowed to set can be parsed.
+    // A body set by a plugin was already validated, so it parses.
     if let Ok(changed) = arrival.payload() {
         *payload = changed;
     }
@@ -166,7 +166,7 @@ impl Subject for RequestSubject<'_> {
             fields.insert(header::CONTENT_LENGTH, bytes.len().into());
             members.insert("body".to_owned(), new_body.to_owned());
             self.arrival.body = bytes;
-            // A body that the plugin got decompressed comes back decompressed.
+            // A plugin that received a decompressed body also returns an uncompressed one.
             if self
                 .arrival
                 .compressed
@@ -188,7 +188,7 @@ impl Subject for RequestSubject<'_> {
 }
 
 impl RequestSubject<'_> {
-    /// The headers of the request, where the plugin's replace those that it got.
+    /// Applies a plugin's changes to the request headers. Headers that the plugin could not see are kept.
     fn fields(&self, new: &RawValue) -> Result<HeaderMap, String> {
         let new: BTreeMap<String, String> = serde_json::from_str(new.get())
             .map_err(|_| "headers must be an object of strings".to_owned())?;
@@ -237,7 +237,7 @@ impl RequestSubject<'_> {
                 .map_err(|why| format!("body: {why}"))?,
             None => sent.clone(),
         };
-        // Malformed JSON has come this far only for a function that decides about it.
+        // The original body can be malformed JSON only if the function is meant to handle that itself.
         if Payload::parse(content_type, bytes.clone()).is_err() && self.arrival.payload().is_ok() {
             return Err("body: the media type is JSON, but the body is not".to_owned());
         }

@@ -1,7 +1,8 @@
 //! Decides between an event and a route, for a request that could be either.
 //!
-//! A function that takes requests as they were sent gets those of its route whatever their headers, since senders of webhooks use
-//! CloudEvents and headers named `Event` too. Events win on the path `/`, and where a subscription to the event has the path.
+//! A function that receives requests unchanged is sent all requests on its route, because webhook senders also use
+//! CloudEvents and `Event` headers. Events take precedence on the path `/`, and on paths with a subscription to that
+//! event.
 
 use catalog::Registry;
 use gateway_core::GatewayState;
@@ -61,7 +62,7 @@ fn kind_on_route(shared: &GatewayState, parts: &Parts, declared: Option<&Kind>) 
         return None;
     }
     let is_event = match declared {
-        // Their types may be in the body.
+        // The event types may be in the body, which has not been read yet.
         Some(Kind::CloudEvents(mode)) => return Some(Kind::HttpOrCloudEvents(*mode)),
         Some(Kind::Custom(name)) => {
             parts.method == Method::POST && is_subscribed(&registry, space, name, &target)

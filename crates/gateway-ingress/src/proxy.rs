@@ -26,7 +26,7 @@ mod upload;
 mod visitor;
 mod websocket;
 
-/// Bodies of a known length up to this are read before the call: they arrive soon, and the call can be repeated.
+/// Bodies with a known length up to this size are buffered, because they arrive quickly and buffering allows retries.
 const BUFFERED_BYTES_MAX: u64 = 64 * 1024;
 
 /// The function that gets a request.
@@ -54,7 +54,7 @@ struct ProxyRequest<'a> {
     target: &'a ProxyTarget<'a>,
 }
 
-/// Sends a request to a function as the client sent it. Takes the in-flight permit, and discards the body if it refuses.
+/// Proxies a request to a function. Acquires the in-flight permit, and discards the body if none is free.
 pub(crate) async fn forward(
     shared: &Arc<GatewayState>,
     id: &InvocationId,
@@ -105,7 +105,7 @@ impl ProxyRequest<'_> {
         Some(Arc::clone(&registered.function))
     }
 
-    /// The node's own headers. Those of rate limits go into `fields`.
+    /// Returns the headers that the node adds. Rate limit headers go into `fields` instead.
     fn description(&self, fields: &mut HeaderMap, completed: &CompletedInvocation) -> FieldLines {
         (self.shared).description_for_visitor(fields, completed, self.target.has_debug_headers)
     }
@@ -120,7 +120,7 @@ impl ProxyRequest<'_> {
         self.function().filter(|function| takes_streams(function))
     }
 
-    /// A function that gets no headers gets the body decompressed.
+    /// Decompresses the body for functions that receive no headers.
     fn decompressed(&self, payload: Bytes) -> Result<Bytes, Error> {
         let fields = &self.parts.headers;
         let is_kept = payload.is_empty()

@@ -22,7 +22,7 @@ pub(crate) async fn queue(
     let emitter = &shared.emitter;
     let fields = &arrival.parts.headers;
     let path = arrival.target.event_path();
-    // An event that is queued for nobody leaves no key, which would suppress it once it has a subscriber.
+    // Store no key for an event without subscribers. The key would suppress a retry after a subscriber is added.
     let is_keyed = fields.contains_key(IDEMPOTENCY_KEY)
         && emitter.has_queued_subscribers(emissions, space, &path);
     let text = if is_keyed {
@@ -34,7 +34,7 @@ pub(crate) async fn queue(
         let emitted = emitter.emit(emissions, space, &path).await;
         return emitted.map_err(|error| arrival.not_emitted(error));
     };
-    // The same body can be compressed to other bytes.
+    // Compare decompressed bodies, since the same body can compress to different bytes.
     let body = arrival.plain_body().unwrap_or(&arrival.body);
     let key = EventKey {
         text: &text,

@@ -18,7 +18,7 @@ use crate::target::Target;
 use crate::typed::{self, TypedRequest};
 use crate::{cors, custom, http_event, precedence, response};
 
-/// Answers a request. `is_trusted` says whether its credential was checked, which is not so for a preflight.
+/// Handles a request to the events API. `is_trusted` is false if no credential was checked, as for a preflight.
 pub async fn answer(
     shared: &Arc<GatewayState>,
     id: &InvocationId,
@@ -26,7 +26,7 @@ pub async fn answer(
     mut body: Incoming,
     is_trusted: bool,
 ) -> Response<AnswerBody> {
-    // Only a preflight is answered without a credential, since it runs no function.
+    // Only a preflight is served without a credential, since it runs no function.
     if !is_trusted && cors::preflight_method(&parts.method, &parts.headers).is_none() {
         body::discard(&parts.headers, &mut body).await;
         return Error::unauthorized().answer(ErrorFormat::EventGateway, id, shared.node.name());
@@ -115,7 +115,8 @@ async fn read_and_answer(
     }
 }
 
-/// Answers a request with an event whose method only typed subscriptions accept. Without such a subscription it is a plain request.
+/// Handles an event whose method only typed subscriptions accept. Without such a subscription, treats it as a plain
+/// request.
 async fn answer_typed(
     shared: &GatewayState,
     id: &InvocationId,
@@ -139,7 +140,7 @@ async fn answer_typed(
     }
 }
 
-/// Answers CloudEvents that were sent to the path of a route. Without a subscription to one of them it is a plain request.
+/// Handles CloudEvents sent to a route's path. If none of them has a subscriber, treats the request as a plain one.
 async fn answer_on_route(
     shared: &GatewayState,
     id: &InvocationId,
@@ -160,7 +161,7 @@ async fn answer_on_route(
     Ok(answer)
 }
 
-/// Refuses a request by its head alone, if possible.
+/// Runs the checks that need no body.
 fn check_head(parts: &Parts, kind: &Kind) -> Result<Target, Error> {
     if let Kind::Custom(_) = kind {
         custom::check_method(&parts.method)?;

@@ -26,7 +26,7 @@ pub(crate) fn with_canonical_names(headers: Joined<'_>) -> Vec<(String, String)>
         .collect()
 }
 
-/// The headers in the data of an event: all except `host` and those of the connection, with repeated ones joined.
+/// The headers for an event's data. Omits `host` and hop-by-hop headers, and joins repeated ones.
 pub(crate) fn joined_headers<'a>(fields: &'a HeaderMap) -> Joined<'a> {
     let dropped = connection_options(fields);
     let mut headers = Joined::with_capacity(fields.keys_len());
@@ -46,7 +46,7 @@ pub(crate) fn joined_headers<'a>(fields: &'a HeaderMap) -> Joined<'a> {
     headers
 }
 
-/// Whether the data of an event includes this header. `dropped` are the headers of the connection.
+/// Whether an event's data includes this header. `dropped` holds the names listed in `Connection`.
 pub(crate) fn is_event_header(name: &HeaderName, dropped: &[String]) -> bool {
     *name != header::HOST
         && !is_hop_by_hop(name.as_str())
@@ -84,7 +84,7 @@ pub(crate) fn connection_options(fields: &HeaderMap) -> Vec<String> {
     values
         .flat_map(|value| value.split(','))
         .map(str::trim)
-        // Most name only this one, which is dropped anyway.
+        // Most clients list only `keep-alive`, which is dropped anyway.
         .filter(|option| !option.eq_ignore_ascii_case("keep-alive"))
         .map(str::to_ascii_lowercase)
         .filter(|option| !names_client(option))

@@ -21,10 +21,10 @@ use crate::sniff;
 /// Why a function's response cannot be sent to the client.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Malformed {
-    /// It is no response object of Event Gateway, or its status is invalid.
+    /// The response is not an Event Gateway response object, or its status is invalid.
     #[error("HTTP response object malformed")]
     Object,
-    /// AWS would not accept it.
+    /// AWS would reject the response.
     #[error(transparent)]
     OfLambda(#[from] lambda_proxy::MalformedResponse),
 }
@@ -66,7 +66,8 @@ impl AnswerFormat {
     }
 }
 
-/// Makes the response of the events API from a function's reply: with a media type, and only the node's timings.
+/// Converts a function's reply to an events API response. Guesses a missing media type, and keeps only the node's
+/// `server-timing`.
 pub(crate) fn from_reply(
     format: AnswerFormat,
     reply: Reply,
@@ -84,7 +85,8 @@ pub(crate) fn from_reply(
     Ok(response)
 }
 
-/// Makes the response of a domain from a function's reply, and guesses nothing. Headers of the function replace those in `fields`.
+/// Converts a function's reply to a domain's response, without guessing a media type. The function's headers replace
+/// those in `fields`.
 pub(crate) fn for_visitor(
     format: AnswerFormat,
     reply: Reply,
@@ -140,7 +142,8 @@ fn from_object(body: &[u8], fields: HeaderMap) -> Result<Response<AnswerBody>, M
     Ok(response)
 }
 
-/// Makes the response from a function's HTTP response. `is_of_head` means that it answers HEAD, with a length and no body.
+/// Converts a function's HTTP response. With `is_of_head`, the response is to a HEAD request and has a length but no
+/// body.
 fn buffered(
     reply: Reply,
     fields: HeaderMap,
@@ -161,7 +164,7 @@ fn buffered(
     Ok(response)
 }
 
-/// Makes the response from that of a Lambda function.
+/// Converts a Lambda function's response.
 pub(crate) fn from_answer(
     answer: Answer,
     fields: HeaderMap,
@@ -207,7 +210,7 @@ pub(crate) fn bare(body: Bytes, fields: HeaderMap) -> Response<AnswerBody> {
     response
 }
 
-/// Makes a response. Refuses statuses below 200, which do not end a request.
+/// Builds a response. Rejects statuses below 200, which are not final.
 fn with_status(
     status: u16,
     body: AnswerBody,
@@ -298,7 +301,7 @@ impl<'de> Visitor<'de> for Members {
             match name.0.to_ascii_lowercase().as_str() {
                 "statuscode" => {
                     if let Some(status) = members.next_value::<Option<i64>>()? {
-                        // An impossible status is refused when the response is made.
+                        // An out-of-range status is rejected when the response is built.
                         object.status = Some(u16::try_from(status).unwrap_or(0));
                     }
                 }

@@ -1,7 +1,7 @@
-//! Guesses the media type of a body, as Go's `DetectContentType` does, for answers whose function named none.
+//! Guesses the media type of a response that declares none, like Go's `DetectContentType`.
 //!
-//! Known are HTML, XML, PDF, PostScript, byte order marks, the images of the web, archives (zip, gzip, rar), the common
-//! audio and video containers, fonts and WebAssembly; other text is `text/plain`, and the rest `application/octet-stream`.
+//! Recognizes HTML, XML, PDF, PostScript, byte order marks, web images, archives (zip, gzip, rar), common audio and
+//! video containers, fonts and WebAssembly. Other text is `text/plain`, and the rest is `application/octet-stream`.
 
 /// How many bytes are inspected.
 const INSPECTED_BYTES: usize = 512;
@@ -78,7 +78,7 @@ const EXACT: [(&[u8], &str); 26] = [
     (b"\x00asm", "application/wasm"),
 ];
 
-/// Whether a text begins with a tag, in any case, which a space or `>` follows.
+/// Whether `text` starts with the tag, ignoring case, followed by a space or `>`.
 fn is_tag(text: &[u8], tag: &[u8]) -> bool {
     text.split_at_checked(tag.len())
         .is_some_and(|(start, rest)| {

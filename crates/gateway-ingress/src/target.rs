@@ -23,7 +23,7 @@ pub struct Target {
     pub(crate) label: Option<String>,
 }
 
-/// A path with a `%` that two hexadecimal digits do not follow.
+/// A path contains a `%` that is not followed by two hexadecimal digits.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct BadEscape;
 
@@ -71,7 +71,7 @@ impl Target {
     }
 }
 
-/// The path as it was sent; that of `OPTIONS *` is `*`, and of `http://host` it is `/`.
+/// The path as it was sent: `*` for `OPTIONS *`, and `/` for `http://host`.
 fn path_of(uri: &Uri) -> &str {
     match uri.path() {
         "" => "/",

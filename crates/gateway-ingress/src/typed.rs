@@ -1,6 +1,6 @@
-//! Events of typed subscriptions, as in Event Gateway's last versions: one subscription may answer, any number get the event
-//! queued, and both only when the authorizer of the event type allows it. For plain requests, a subscription of either dialect
-//! may have an authorizer of its own.
+//! Typed subscriptions, as in Event Gateway's last versions. An event can have one synchronous subscriber and any
+//! number of asynchronous ones, and the event type's authorizer guards them all. For plain requests, typed and untyped
+//! subscriptions can also have their own authorizer.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -39,10 +39,10 @@ pub(crate) struct TypedRequest<'a> {
     /// The verified token, if the route requires one.
     pub(crate) token: Option<Arc<oidc::VerifiedToken>>,
     authorizers: Authorizers,
-    /// When the request was read, and the deadline of its authorizers. The function has the time that they leave.
+    /// When the request was read. Time spent in authorizers counts against the function's deadline.
     begun: Instant,
     until: Option<Instant>,
-    /// What answers the request, once it is selected.
+    /// The function version that responds, once selected.
     callee: Option<Callee<'a>>,
 }
 
@@ -76,7 +76,7 @@ impl<'a> TypedRequest<'a> {
         }
     }
 
-    /// Limits the authorizers to the deadline of the request, which is that of the function that answers it.
+    /// Sets the authorizers' deadline from the timeouts of the function that responds.
     pub(crate) fn limit(&mut self, subscription: &Subscription) {
         if self.has_authorizer(subscription)
             && let Ok(callee) = self.select(subscription)
@@ -87,7 +87,7 @@ impl<'a> TypedRequest<'a> {
         }
     }
 
-    /// Selects the version that answers the request, once.
+    /// Selects the version that responds. Later calls return the same version.
     fn select(&mut self, subscription: &Subscription) -> Result<Callee<'a>, Error> {
         if let Some(callee) = self.callee {
             return Ok(callee);
@@ -113,7 +113,7 @@ impl<'a> TypedRequest<'a> {
         Ok(callee)
     }
 
-    /// Answers an emitted event: queues it for its subscribers, and then calls the function that answers it, if there is one.
+    /// Queues an emitted event for its subscribers, and then calls its synchronous subscriber, if any.
     pub(crate) async fn emitted(mut self, event: &Event) -> Result<Response<AnswerBody>, Error> {
         let answering = self.answering(event);
         if let Some(subscription) = &answering {
@@ -167,7 +167,7 @@ impl<'a> TypedRequest<'a> {
         ))
     }
 
-    /// Whether a function answers an emitted event.
+    /// Whether an emitted event has a synchronous subscriber.
     pub(crate) fn is_answered(&self, event: &Event) -> bool {
         self.answering(event).is_some()
     }
@@ -189,7 +189,7 @@ impl<'a> TypedRequest<'a> {
     /// Queues a plain request for its subscribers.
     ///
     /// # Errors
-    /// When the queue has no room.
+    /// Fails if the queue is full.
     pub(crate) async fn queue_request(
         &mut self,
         subscribers: Vec<Arc<Subscription>>,
@@ -207,7 +207,7 @@ impl<'a> TypedRequest<'a> {
         emitted.map_err(|error| self.arrival.not_emitted(error))
     }
 
-    /// Answers a plain request with the function of its subscription, of either dialect.
+    /// Handles a plain request by calling the function of a typed or untyped subscription.
     pub(crate) async fn answer_request(
         &mut self,
         subscription: &Subscription,
@@ -215,7 +215,8 @@ impl<'a> TypedRequest<'a> {
         body: Payload,
         fields: HeaderMap,
     ) -> Result<Response<AnswerBody>, Error> {
-        // Authorizers get the same event for both dialects, so that one authorizer works for both.
+        // Authorizers receive the same event for typed and untyped subscriptions, so that one authorizer works for
+        // both.
         let needs_other_event = !subscription.is_typed() && subscription.authorizer_id.is_some();
         let authorizer_event = needs_other_event
             .then(|| Box::new(self.with_claims(self.request_event(&body, params.clone()))));
@@ -292,7 +293,7 @@ impl<'a> TypedRequest<'a> {
 
     /// The decision of the event type's authorizer on an event, for the subscriptions of a space.
     async fn verdict(&mut self, subscription: &Subscription, event: &Event) -> Verdict {
-        // Taken out, so that the question can borrow `self`. Only one task handles a request.
+        // Move the cache out, so that the call can borrow `self`. Only one task handles a request.
         let mut authorizers = std::mem::take(&mut self.authorizers);
         let verdict = authorizers
             .authorize(&self.question(event), &subscription.space)
@@ -327,7 +328,7 @@ impl<'a> TypedRequest<'a> {
         registered.record.authorizer_id.as_ref()
     }
 
-    /// Calls the authorizers of a subscription: that of its event type, and then its own, which gets the result of the first one.
+    /// Calls the event type's authorizer, and then the subscription's, which receives the first one's result.
     async fn admitted(
         &mut self,
         subscription: &Subscription,
@@ -358,8 +359,8 @@ impl<'a> TypedRequest<'a> {
         ))
     }
 
-    /// The response of a subscription's function, if the authorizers allow the call. They get `authorizer_event`, or `event`
-    /// without one.
+    /// Calls a subscription's function if the authorizers allow it. They receive `authorizer_event`, which defaults to
+    /// `event`.
     async fn answer(
         &mut self,
         subscription: &Subscription,

@@ -1,4 +1,4 @@
-//! The limits and the usage of a space, which stands for an AWS account.
+//! Reports the limits and usage of a space, which corresponds to an AWS account.
 
 use accounts::Scope;
 use axum::Json;

@@ -1,4 +1,4 @@
-//! Aliases of functions, whose weights are AWS's routing configuration.
+//! Function aliases. AWS's routing configuration maps to an alias's weights.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +25,7 @@ use crate::sent::{Sent, mismatch, refuse};
 
 const VERSIONS: &str = "the number of a version, or $LATEST";
 
-/// The values of an alias that a client requests.
+/// The alias fields in a request.
 #[derive(Debug)]
 struct RequestedAlias {
     /// The inner `None` is `$LATEST`.
@@ -63,7 +63,7 @@ impl RequestedAlias {
         })
     }
 
-    /// The target of the alias, which keeps what the client did not send.
+    /// Builds the alias's target, keeping the current values of omitted fields.
     fn target(&self, current: Option<&Target>) -> Result<Option<Target>, Error> {
         let weights = self.weights.as_ref();
         let weights = weights.or_else(|| current.map(|target| &target.weights));
@@ -262,7 +262,7 @@ pub(crate) async fn get(
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct AliasFilter {
-    /// Only aliases that stand for this version.
+    /// Only aliases that point to this version.
     #[serde(default, rename = "FunctionVersion")]
     function_version: Option<String>,
 }

@@ -15,7 +15,8 @@ use protocol::package::Archive;
 use crate::context::Context;
 use crate::sent::{Sent, refuse};
 
-/// Room in a request for all but its archive. With the default of `packages.upload_max`, the sum is AWS's limit.
+/// The allowance for the rest of a request besides its archive. With the default `packages.upload_max`, the sum equals
+/// AWS's limit.
 const OTHER_MEMBERS_BYTES: u64 = 256 << 10;
 
 /// Code that was checked, and is not stored yet.
@@ -33,10 +34,10 @@ pub(crate) enum CodeReference {
 }
 
 impl Code {
-    /// Takes the members that give the code; `within` is their path in messages.
+    /// Takes the members that specify the code. `within` prefixes their names in error messages.
     ///
     /// # Errors
-    /// Unless they give exactly one source, or when its archive is refused.
+    /// Fails unless they specify exactly one source, or if the archive is invalid.
     pub(crate) async fn take(
         context: &Context,
         sent: &mut Sent,
@@ -90,10 +91,10 @@ impl Code {
         }
     }
 
-    /// Stores an archive. Call it when all else about the request is checked.
+    /// Stores the archive, if any. Call this after validating the rest of the request.
     ///
     /// # Errors
-    /// When the space is full, or the archive is not stored durably.
+    /// Fails if the space is full, or the archive cannot be stored durably.
     pub(crate) async fn store(self, context: &Context) -> Result<(), Error> {
         if let Self::Zip(checked) = self {
             context

@@ -16,7 +16,7 @@ use crate::provisioned::check_reserved;
 use crate::record::{Image, change, read};
 use crate::sent::{Sent, mismatch};
 
-/// The valid limits. With 0, all calls are refused.
+/// The range of valid limits. A limit of 0 rejects all calls.
 const RANGE: (u32, u32) = (0, 1_000_000);
 
 /// Set the concurrency limit of a function (AWS Lambda's `PutFunctionConcurrency`).

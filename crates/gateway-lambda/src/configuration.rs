@@ -34,7 +34,7 @@ pub(crate) const TAGS_MAX: usize = 50;
 /// Lambda's default timeout, in seconds.
 const TIMEOUT_SECONDS: u32 = 3;
 
-/// The least `MemorySize`, and its default, in MiB.
+/// The minimum and default `MemorySize`, in MiB.
 const MEMORY_MB_MIN: u32 = 128;
 
 /// The longest description, in characters.
@@ -63,10 +63,10 @@ struct ImageConfig {
 }
 
 impl Changes {
-    /// Takes these members from a request body.
+    /// Takes the configuration members from a request body.
     ///
     /// # Errors
-    /// When a member is invalid, which the error names.
+    /// Names the first invalid member.
     pub(crate) async fn take(context: &Context, sent: &mut Sent) -> Result<Self, Error> {
         let env = match sent.object("Environment")? {
             None => None,
@@ -118,7 +118,7 @@ impl Changes {
         }
     }
 
-    /// Whether they name a runtime, whose base image must be resolved.
+    /// Whether the changes set a runtime, whose base image must be resolved.
     pub(crate) fn has_runtime(&self) -> bool {
         self.package.runtime.is_some()
     }
@@ -135,7 +135,7 @@ impl Changes {
     /// Applies the changes to a function.
     ///
     /// # Errors
-    /// When functions of its type have no such setting.
+    /// Fails if the function's type does not support a setting.
     pub(crate) fn apply(&self, function: &mut Function) -> Result<(), Error> {
         if let Some(seconds) = self.timeout_seconds {
             function.limits.get_or_insert_default().timeout_ms = Some(seconds.saturating_mul(1000));
@@ -226,7 +226,7 @@ fn unsupported_setting(function: &Function, member: &str) -> Error {
     )
 }
 
-/// Stores a text in the metadata. An empty one removes the entry.
+/// Sets a metadata entry. An empty string removes it, and `None` leaves it unchanged.
 fn set_metadata(function: &mut Function, name: &str, text: Option<&str>) {
     let Some(text) = text else { return };
     let metadata = function.metadata.get_or_insert_default();
@@ -237,12 +237,12 @@ fn set_metadata(function: &mut Function, name: &str, text: Option<&str>) {
     }
 }
 
-/// Stores the current time as that of the function's last change.
+/// Updates the function's modification time.
 pub(crate) fn note_change(function: &mut Function) {
     set_metadata(function, MODIFIED, Some(&time(support::clock::now())));
 }
 
-/// Stores the current time as that of the last change to a function's event invoke configuration, or removes it.
+/// Updates or removes the modification time of the event invoke configuration.
 pub(crate) fn note_delivery(function: &mut Function, is_set: bool) {
     let now = is_set.then(|| time(support::clock::now()));
     set_metadata(function, DELIVERY_MODIFIED, Some(&now.unwrap_or_default()));
@@ -261,7 +261,7 @@ pub(crate) fn time(moment: SystemTime) -> String {
     text.replace('Z', "+0000")
 }
 
-/// The node's architecture by AWS's name; images must have the same.
+/// AWS's name for the node's architecture, which images must match.
 pub(crate) fn architecture() -> &'static str {
     match std::env::consts::ARCH {
         "aarch64" => "arm64",

@@ -1,4 +1,4 @@
-//! The caller of an operation, and what follows from it: space, region and account.
+//! The request context of an operation: caller, space, region and account.
 
 use std::sync::Arc;
 
@@ -17,11 +17,12 @@ pub struct LambdaCaller {
     pub region: Option<String>,
     /// The function of the instance that sent the request to the inner listener.
     pub sender: Option<FunctionId>,
-    /// Counts the request until its operation has ended. Checkpoints are not counted: callers that are would wait for them.
+    /// Counts the request until its operation finishes. Checkpoints are exempt, because callers that hold permits wait
+    /// for them.
     pub in_flight: Option<InFlight>,
 }
 
-/// What every operation needs of its request.
+/// The request context that every operation needs.
 #[derive(Debug, Clone)]
 pub(crate) struct Context {
     pub(crate) shared: Arc<GatewayState>,
@@ -33,7 +34,7 @@ pub(crate) struct Context {
     pub(crate) account_id: Arc<str>,
     /// The function of the instance that sent the request to the inner listener.
     pub(crate) sender: Option<FunctionId>,
-    /// Given back when the last clone of the context is dropped.
+    /// Released when the last clone of the context is dropped.
     _in_flight: Option<Arc<InFlight>>,
 }
 
@@ -66,7 +67,7 @@ impl Context {
         self.shared.catalog()
     }
 
-    /// The most items on a page of a list.
+    /// The maximum number of items on a page.
     pub(crate) fn page_len_max(&self) -> usize {
         self.shared.lambda.page_len_max
     }

@@ -1,4 +1,5 @@
-//! Controls of AWS that deploy tools ask for: loop detection, and code signing and runtime updates, which Hearth does not have.
+//! AWS settings that deploy tools query: loop detection, code signing and runtime updates. Only loop detection has an
+//! effect.
 
 use accounts::Scope;
 use axum::Json;
@@ -21,9 +22,9 @@ struct Choice {
     member: &'static str,
     default: &'static str,
     other: &'static str,
-    /// Whether a function has the other value.
+    /// Whether a function has the non-default value.
     is_other: fn(&Function, Option<&Qualifier>) -> bool,
-    /// Stores the other value, or with `None` the default.
+    /// Stores the non-default value, or restores the default with `None`.
     set: fn(&mut Function, Option<&Qualifier>, Option<String>),
 }
 
@@ -170,7 +171,7 @@ pub(crate) async fn get_runtime_updates(function: FunctionRequest) -> Result<Jso
 
 /// Change the setting for runtime updates (AWS Lambda's `PutRuntimeManagementConfig`).
 ///
-/// It is stored and has no effect.
+/// The setting is stored but has no effect.
 #[utoipa::path(
     put,
     path = "/2021-07-20/functions/{name}/runtime-management-config",

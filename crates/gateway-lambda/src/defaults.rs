@@ -1,18 +1,19 @@
-//! AWS's defaults for functions that are created through this API. They are written into the record, so stored functions keep theirs.
+//! AWS's defaults for functions created through this API. They are written into new records, so existing functions are
+//! unaffected.
 
 use protocol::function::LAMBDA_USER;
 use protocol::{Feature, Function};
 
 use crate::context::Context;
 
-/// The metadata entry of a function that got the defaults.
+/// The metadata entry that marks a function as created with these defaults.
 const MARK: &str = "aws:defaults";
 
 /// These values are from <https://docs.aws.amazon.com/lambda/latest/dg/gettingstarted-limits.html>.
 const MEMORY_MB_PER_CPU: f64 = 1769.0;
 const THREADS: u32 = 1024;
 
-/// AWS repeats a failed asynchronous call twice.
+/// AWS retries a failed asynchronous call twice.
 const ATTEMPTS: u32 = 3;
 
 /// Writes the defaults into a new function, unless `lambda.aws_defaults` is off.
@@ -24,7 +25,7 @@ pub(crate) fn apply(context: &Context, function: &mut Function) {
     }
 }
 
-/// Sets the memory. The processors follow it, if the function got the defaults and its owner has not chosen their number.
+/// Sets the memory limit. The CPU limit scales with it, if the function has AWS's defaults and no explicit CPU limit.
 pub(crate) fn set_memory(function: &mut Function, memory_mb: u32) {
     let before = function.limits();
     let follows = has_defaults(function) && (before.cpus - cpus(before.memory_mb)).abs() < 1e-6;
@@ -45,7 +46,8 @@ fn has_defaults(function: &Function) -> bool {
     metadata.is_some_and(|metadata| metadata.contains_key(MARK))
 }
 
-/// The client did not ask for a default, so one that some node lacks is left out rather than refused.
+/// Writes the defaults. One that some node does not support is skipped rather than rejected, since the client did not
+/// ask for it.
 fn write(function: &mut Function, is_supported: impl Fn(Feature) -> bool) {
     let memory_mb = function.limits().memory_mb;
     let limits = function.limits.get_or_insert_default();
@@ -62,7 +64,8 @@ fn write(function: &mut Function, is_supported: impl Fn(Feature) -> bool) {
     metadata.insert(MARK.to_owned(), "1".to_owned());
 }
 
-/// In hundredths, which JSON keeps exactly. Small functions get a whole processor, unlike on AWS.
+/// The CPU limit for a memory size, rounded to hundredths so that JSON preserves it. Unlike on AWS, the minimum is one
+/// CPU.
 fn cpus(memory_mb: u32) -> f64 {
     let hundredths = (f64::from(memory_mb) * 100.0 / MEMORY_MB_PER_CPU).round();
     (hundredths / 100.0).clamp(1.0, 1024.0)

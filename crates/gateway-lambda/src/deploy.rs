@@ -82,7 +82,7 @@ pub(crate) async fn update_code(function: FunctionRequest, body: Bytes) -> Resul
     let code = Code::take(&context, &mut sent, "").await?;
     sent.finish("")?;
     let reference = code.reference();
-    // Tried first, so that a refused change stores no archive.
+    // Validate the change first, so that a rejected one stores no archive.
     let mut stored = read(&context, &named).await?;
     if revision_id
         .as_ref()

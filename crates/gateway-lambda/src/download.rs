@@ -45,7 +45,7 @@ impl Endpoint {
 impl FromRequestParts<Arc<GatewayState>> for Endpoint {
     type Rejection = Error;
 
-    /// The headers need no trust: the URL only goes back to their sender.
+    /// Untrusted headers are safe here, because the URL is returned only to their sender.
     async fn from_request_parts(
         parts: &mut Parts,
         shared: &Arc<GatewayState>,
@@ -66,7 +66,8 @@ impl FromRequestParts<Arc<GatewayState>> for Endpoint {
 
 /// Download the archive of a function or layer.
 ///
-/// This is the `Location` in the answers of `GetFunction` and `GetLayerVersion`. Its token is the only credential.
+/// `GetFunction` and `GetLayerVersion` return this URL as `Location`. The token in the path is the only credential
+/// needed.
 #[utoipa::path(
     get,
     path = "/2015-03-31/code/{token}",

@@ -29,7 +29,7 @@ mod executions;
 const EXECUTION_NAME: HeaderName = HeaderName::from_static("x-amz-durable-execution-name");
 const EXECUTION_ARN: HeaderName = HeaderName::from_static("x-amz-durable-execution-arn");
 
-/// The beginning of the paths of these operations.
+/// The path prefix of the durable execution operations.
 const PREFIX: &str = "/2025-12-01/";
 
 /// The default and the maximum number of items on a page.
@@ -50,16 +50,16 @@ pub(crate) fn routes() -> OpenApiRouter<Arc<GatewayState>> {
         .routes(routes!(executions::list))
 }
 
-/// What a request for durable executions does, as far as that decides about its admission.
+/// The kinds of durable execution requests that admission distinguishes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DurableOperation {
     /// A running invocation stores or reads its state.
     Checkpoint,
-    /// It completes or extends a callback.
+    /// Completes or extends a callback.
     Callback,
-    /// It reads or stops executions.
+    /// Reads or stops executions.
     Other,
-    /// The management operation with this name, which is refused.
+    /// An unsupported management operation, with its name.
     Unsupported(&'static str),
 }
 
@@ -89,10 +89,10 @@ impl DurableOperation {
         Some(Self::Unsupported(refused))
     }
 
-    /// Refuses the management operations by their names.
+    /// Rejects unsupported management operations.
     ///
     /// # Errors
-    /// For one of them.
+    /// Names the unsupported operation.
     pub fn check(method: &http::Method, path: &str) -> Result<(), Error> {
         match Self::of(method, path) {
             Some(Self::Unsupported(name)) => Err(Error::aws(
@@ -106,7 +106,7 @@ impl DurableOperation {
     }
 }
 
-/// Starts an execution for `Invoke`, and waits for its end unless the call is asynchronous.
+/// Starts an execution for `Invoke`, and waits for it to finish unless the call is asynchronous.
 pub(crate) async fn invoke(
     context: &Context,
     (request, qualifier): (Request, Option<Qualifier>),
@@ -160,7 +160,7 @@ pub(crate) async fn invoke(
     Ok(response)
 }
 
-/// Refuses the name of an execution for a function that is not durable: the call would not be idempotent.
+/// Rejects an execution name for a function that is not durable, because the call would not be idempotent.
 pub(crate) fn require_no_name(fields: &HeaderMap) -> Result<(), Error> {
     if fields.contains_key(EXECUTION_NAME) {
         return Err(crate::sent::refuse(
@@ -202,9 +202,9 @@ async fn checkpoint(
 struct StateQuery {
     /// The token of the next checkpoint.
     checkpoint_token: String,
-    /// `NextMarker` of the page before.
+    /// The `NextMarker` of the previous page.
     marker: Option<String>,
-    /// The largest number of operations; 100 if it is omitted or 0.
+    /// The maximum number of operations; 100 if omitted or 0.
     #[param(maximum = 1000)]
     max_items: Option<usize>,
 }

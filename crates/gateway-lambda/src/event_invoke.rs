@@ -68,7 +68,7 @@ impl RequestedConfig {
     }
 }
 
-/// Removes all that these operations set.
+/// Clears all fields that these operations can set.
 fn clear(delivery: &mut DeliverySpec) {
     delivery.attempts = None;
     delivery.max_age_seconds = None;
@@ -157,7 +157,7 @@ async fn set(
             edit(delivery);
             delivery.attempts = delivery.attempts.or(default_attempts);
             if delivery.attempts != before {
-                // AWS does not repeat the call of a workflow.
+                // AWS does not retry calls made by a workflow.
                 delivery.retry_in_workflows = delivery.attempts.map(|_| false);
             }
             configuration::note_delivery(function, is_set);

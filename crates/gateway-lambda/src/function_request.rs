@@ -1,4 +1,4 @@
-//! Extracts the function that the path of a request names, which a handler gets only by naming the scope that it needs.
+//! Extracts the function name from a request's path. A handler can obtain the name only by checking a scope.
 
 use accounts::Scope;
 use axum::extract::FromRequestParts;
@@ -15,7 +15,7 @@ use crate::name::Named;
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct Qualified {
-    /// A version or an alias. Without it, the function as it is now.
+    /// A version or an alias. Defaults to `$LATEST`.
     #[serde(default, rename = "Qualifier")]
     pub(crate) qualifier: Option<String>,
 }
@@ -34,7 +34,7 @@ impl FunctionRequest {
         Ok((self.context, Named::read(&self.name, None)?))
     }
 
-    /// As [`Self::authorize`], with the `Qualifier` of the query.
+    /// Like [`Self::authorize`], but also reads the `Qualifier` query parameter.
     pub(crate) fn authorize_qualified(self, scope: Scope) -> Result<(Context, Named), Error> {
         let query = axum::extract::Query::<Qualified>::try_from_uri(&self.uri);
         let query = query.map_err(|error| Error::invalid(error.body_text()))?;

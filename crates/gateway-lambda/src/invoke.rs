@@ -30,16 +30,16 @@ use crate::name::{Named, invalid};
 
 /// How the call is made: `RequestResponse`, `Event` or `DryRun`.
 const INVOCATION_TYPE: HeaderName = HeaderName::from_static("x-amz-invocation-type");
-/// JSON in base64, passed to a function of Lambda's contract.
+/// Base64-encoded JSON, passed to functions with the `lambda` contract.
 const CLIENT_CONTEXT: HeaderName = HeaderName::from_static("x-amz-client-context");
 
 /// The longest client context, in bytes of base64.
 const CLIENT_CONTEXT_LEN_MAX: usize = 3583;
 
-/// The ARN that a client called, passed to a function of Lambda's contract if it is not the function's own.
+/// The ARN that the client called, passed to a `lambda` function if it differs from the function's own.
 const INVOKED_ARN: &str = "lambda-runtime-invoked-function-arn";
 
-/// The caller's trace in the form of X-Ray, passed to a function of Lambda's contract.
+/// The caller's X-Ray trace header, passed to `lambda` functions.
 const TRACE_ID: &str = "x-amzn-trace-id";
 
 /// The error of a function that failed without reporting an error itself.
@@ -74,7 +74,7 @@ impl Kind {
 /// Whether a streaming call is a dry run.
 ///
 /// # Errors
-/// For an asynchronous call, which has no answer to stream.
+/// Rejects an asynchronous call, which has no response to stream.
 pub(crate) fn is_dry_stream(fields: &HeaderMap) -> Result<bool, Error> {
     match Kind::read(fields)? {
         Kind::RequestResponse => Ok(false),
@@ -163,7 +163,7 @@ pub(crate) async fn invoke(
 #[derive(Debug)]
 pub(crate) struct Called {
     function: Arc<Function>,
-    /// `None` is the function as it is now.
+    /// `None` stands for `$LATEST`.
     version: Option<Version>,
 }
 
@@ -209,7 +209,7 @@ impl Context {
     }
 }
 
-/// Whether a path is that of `Invoke`, which does not stream its answer.
+/// Whether a path belongs to the non-streaming `Invoke`.
 pub(crate) fn is_path(path: &str) -> bool {
     path.ends_with("/invocations")
 }
@@ -245,7 +245,7 @@ fn check_event_size(payload: &Bytes, bytes_max: u64) -> Result<(), Error> {
     }
 }
 
-/// The call of a function. As with AWS, an empty payload becomes an empty object.
+/// Builds the request for the invoker. As on AWS, an empty payload becomes an empty object.
 pub(crate) fn request(
     context: &Context,
     (called, named): (&Called, &Named),
@@ -315,8 +315,8 @@ fn invoked_by_alias(shared: &GatewayState, named: &Named) -> Option<(String, Byt
     Some((INVOKED_ARN.to_owned(), arn.into()))
 }
 
-/// The client context, under the header name by which functions of Lambda's contract get it. It is JSON in base64, with AWS's
-/// limit of length.
+/// Validates the client context (base64-encoded JSON within AWS's length limit), and returns it as a header for
+/// `lambda` functions.
 fn client_context(fields: &HeaderMap) -> Result<Option<(String, Bytes)>, Error> {
     let Some(value) = fields.get(CLIENT_CONTEXT) else {
         return Ok(None);
@@ -364,13 +364,13 @@ async fn run(
     }
 }
 
-/// The largest answer that is not streamed: the lower of AWS's limit and this node's.
+/// The maximum size of a buffered response: the lower of AWS's limit and this node's.
 fn answer_bytes_max(shared: &GatewayState) -> usize {
     let max = shared.lambda.answer_max.min(shared.limits.answer_max);
     usize::try_from(max.as_u64()).unwrap_or(usize::MAX)
 }
 
-/// AWS's error for a function whose answer is too large.
+/// AWS's error for an oversized response.
 fn answer_too_large(shared: &GatewayState) -> serde_json::Value {
     let bytes_max = answer_bytes_max(shared);
     json!({
@@ -402,7 +402,8 @@ fn succeeded(shared: &GatewayState, completed: CompletedInvocation) -> Response 
     )
 }
 
-/// Answers a failed call. If the function itself failed, AWS's call succeeds; other failures are errors of the service.
+/// Responds to a failed call. As on AWS, a failure of the function itself returns 200; other failures are service
+/// errors.
 fn failure(
     context: &Context,
     failed: FailedInvocation,
@@ -429,7 +430,7 @@ fn failure(
     Ok(unhandled(fields, error))
 }
 
-/// The answer for a function that failed without reporting an error itself.
+/// The response for a function that failed without reporting an error itself.
 fn unhandled(mut fields: HeaderMap, error: String) -> Response {
     fields.insert(FUNCTION_ERROR, UNHANDLED);
     answer(fields, headers::JSON, Body::from(error))
@@ -442,7 +443,7 @@ pub(crate) fn is_of_function(failure: &Failure) -> bool {
         && (failure.effect == Effect::Finished || is_late && failure.effect != Effect::Refused)
 }
 
-/// The error type of a function whose answer is too large.
+/// The error type for an oversized response.
 const ANSWER_TOO_LARGE: &str = "Function.ResponseSizeTooLarge";
 
 /// The error type of a failed function: AWS's own name, if it has one.
@@ -450,7 +451,7 @@ pub(crate) fn error_type(failure: &Failure) -> &'static str {
     match failure.code {
         ErrorCode::DeadlineExceeded => "Sandbox.Timedout",
         ErrorCode::PayloadTooLarge => ANSWER_TOO_LARGE,
-        // The code covers every answer that cannot be passed on.
+        // `MalformedAnswer` covers every unusable response, so only the message identifies an oversized one.
         ErrorCode::MalformedAnswer if failure.message.contains("answer is larger than") => {
             ANSWER_TOO_LARGE
         }
@@ -466,7 +467,7 @@ fn answer(mut fields: HeaderMap, content_type: HeaderValue, body: Body) -> Respo
     response
 }
 
-/// The answer to a successful dry run.
+/// The response to a successful dry run.
 pub(crate) fn dry_run_answer() -> Response {
     empty(StatusCode::NO_CONTENT)
 }

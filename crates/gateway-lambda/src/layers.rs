@@ -111,7 +111,7 @@ async fn get(
 
 /// Delete a version of a layer (AWS Lambda's `DeleteLayerVersion`).
 ///
-/// Functions that have it keep it.
+/// Functions that already use the version keep it.
 #[utoipa::path(
     delete,
     path = "/2018-10-31/layers/{name}/versions/{version}",
@@ -181,7 +181,7 @@ async fn read_stored(
     })
 }
 
-/// A version as lists have it.
+/// Formats a layer version as a list item.
 fn summary(context: &Context, layer: &LayerVersion) -> Value {
     json!({
         "LayerVersionArn": format!("{}:{}", context.layer_arn(&layer.name), layer.version),

@@ -1,8 +1,14 @@
-//! AWS Lambda's API, served by the functions listener at AWS's own paths, so that AWS's clients only need another endpoint
-//! address.
+//! The AWS Lambda API, and `FilterLogEvents` of CloudWatch Logs. The functions listener serves them at AWS's paths, so
+//! AWS clients only need a different endpoint URL. Start with `routes.rs` and `log_events.rs`.
 //!
-//! It creates and changes Hearth's own function records. AWS values that have no field there are stored in the record's metadata,
-//! under names that begin with `aws:`; no AWS tag may begin with that.
+//! # Invariants
+//!
+//! - Operations work on ordinary Hearth function records, so that all APIs see the same functions.
+//! - AWS values without a matching field are stored in the record's metadata, under names that begin with `aws:`. They
+//!   cannot collide with tags, because AWS forbids that prefix there.
+//! - Create and update operations reject unknown members that are not empty, because the client would assume that they
+//!   took effect.
+//! - This crate knows neither the listeners nor the other APIs. `gateway` verifies signatures before a handler runs.
 
 mod account;
 mod aliases;

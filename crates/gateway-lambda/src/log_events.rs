@@ -1,5 +1,5 @@
-//! `FilterLogEvents` of CloudWatch Logs, which `aws logs tail` calls. Its protocol names the operation in a header, so it passes no
-//! router.
+//! `FilterLogEvents` of CloudWatch Logs, which `aws logs tail` calls. The protocol names the operation in a header, so
+//! it bypasses the router.
 
 use std::sync::Arc;
 
@@ -26,8 +26,8 @@ use pattern::Pattern;
 const TARGET: &str = "Logs_20140328.FilterLogEvents";
 const EVENTS_MAX: usize = 10_000;
 const STREAM_NAMES_MAX: usize = 100;
-/// Younger lines are held back. A follower goes on from the newest line that it got, so it would miss an older one that another
-/// node stores a moment later.
+/// Lines newer than this are withheld. A client that follows the log resumes from the newest line it received, and
+/// would miss an older line that another node stores a moment later.
 const SETTLE_MS: u64 = 500;
 
 #[derive(Debug, Deserialize)]
@@ -55,10 +55,10 @@ pub fn is_logs_call(parts: &Parts) -> bool {
             .is_some_and(|target| target == TARGET)
 }
 
-/// Answers `FilterLogEvents` with a page of a function's lines.
+/// Handles `FilterLogEvents`, returning a page of a function's log lines.
 ///
 /// # Errors
-/// When the request is invalid, the caller's space has no such function, or a node that is up gives no complete answer.
+/// Fails if the request is invalid, the caller's space has no such function, or a live node returns incomplete results.
 #[boxed_async]
 pub async fn filter_log_events(
     shared: &Arc<GatewayState>,

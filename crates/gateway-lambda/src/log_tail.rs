@@ -1,4 +1,4 @@
-//! The end of what a function logged during one request, for `X-Amz-Log-Result`.
+//! Collects the tail of one invocation's log, for `X-Amz-Log-Result`.
 
 use std::borrow::Cow;
 
@@ -22,7 +22,7 @@ pub(crate) const LOG_RESULT: HeaderName = HeaderName::from_static("x-amz-log-res
 /// The length of the log that AWS returns.
 const BYTES_MAX: usize = 4 * 1024;
 
-/// A function that keeps writing is waited for at most this many times `lambda.log_wait`.
+/// Caps the total wait, in multiples of `lambda.log_wait`, for a function that keeps logging.
 const WAITS_MAX: u32 = 10;
 
 /// The lines of one request.
@@ -60,8 +60,8 @@ pub(crate) fn is_wanted(fields: &HeaderMap) -> Result<bool, Error> {
     }
 }
 
-/// The end of what a function logged for this request, in base64. Its last lines may arrive shortly after its answer, so each
-/// further line is waited for up to `lambda.log_wait`.
+/// Returns the tail of this request's log in base64. Lines can arrive shortly after the response, so this waits up to
+/// `lambda.log_wait` for each further line.
 pub(crate) async fn read(context: &Context, function: &FunctionId) -> String {
     let wait = context.shared.lambda.log_wait;
     let lines = context.shared.node.output(&context.space, function, true);

@@ -202,7 +202,7 @@ pub(crate) async fn read(
     Ok(context.catalog().get(context.space.as_str(), uuid).await?)
 }
 
-/// Edits a mapping, again if another change came first.
+/// Edits a mapping, retrying on conflict.
 pub(crate) async fn change(
     context: &Context,
     uuid: &str,
@@ -216,7 +216,7 @@ pub(crate) async fn change(
         let mut mapping = EventSourceMapping::clone(&before);
         edit(&mut mapping)?;
         fields::check(&mapping)?;
-        // Other changes need no queue: a mapping can be disabled while SQS is down.
+        // Other changes skip the queue check, so that a mapping can be disabled while SQS is down.
         if mapping.function_id != before.function_id
             || mapping.qualifier != before.qualifier
             || (mapping.enabled && !before.enabled)
@@ -230,7 +230,7 @@ pub(crate) async fn change(
     })
 }
 
-/// Checks that both exist, and that the queue hides a message for as long as the function may run.
+/// Checks that the function and the queue exist, and that the visibility timeout covers the function's timeout.
 async fn check_function_and_queue(
     context: &Context,
     mapping: &EventSourceMapping,

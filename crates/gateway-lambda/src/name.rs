@@ -7,7 +7,7 @@ use protocol::{FunctionId, Qualifier};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Named {
     pub(crate) id: FunctionId,
-    /// A version or an alias. `None` is the function as it is now.
+    /// A version or an alias. `None` stands for `$LATEST`.
     pub(crate) qualifier: Option<Qualifier>,
     /// Whether the client wrote `$LATEST`, which ARNs in the response repeat.
     pub(crate) names_latest: bool,

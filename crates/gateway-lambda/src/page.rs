@@ -10,10 +10,10 @@ use crate::name::invalid;
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct Page {
-    /// `NextMarker` of the page before.
+    /// The `NextMarker` of the previous page.
     #[serde(default, rename = "Marker")]
     pub(crate) marker: Option<String>,
-    /// The largest number of items, from 1 to 10000.
+    /// The maximum number of items, from 1 to 10000.
     #[serde(default, rename = "MaxItems")]
     #[param(value_type = Option<u32>, minimum = 1, maximum = 10_000)]
     pub(crate) max_items: Option<String>,

@@ -19,7 +19,7 @@ use crate::{attached, configuration};
 
 /// AWS's limit for one policy.
 const POLICY_BYTES_MAX: usize = 20_480;
-/// The limit for the metadata of a function with the policies of all its versions and aliases, which one record holds.
+/// The size limit for a function's metadata, which holds the policies of all its versions and aliases.
 const METADATA_BYTES_MAX: usize = 256 * 1024;
 
 /// The members that become conditions, each with its operator and key.

@@ -167,7 +167,7 @@ pub(crate) async fn delete(function: FunctionRequest) -> Result<StatusCode, Erro
         AttachedSetting::Provisioned.set(function, Some(qualifier), None);
         Ok(())
     };
-    // Also for a version or an alias that another API has deleted.
+    // Skip the qualifier lookup, so that this also works for a version or alias that another API has deleted.
     attached::change(&context, &named.unqualified(), None, edit).await?;
     Ok(StatusCode::NO_CONTENT)
 }
@@ -217,7 +217,7 @@ fn versions_of(context: &Context, named: &Named, qualifier: &Qualifier) -> Vec<V
     }
 }
 
-/// The status follows from the instances that run on all nodes. Failed starts are repeated, so it is never `FAILED`.
+/// Derives the status from the instances on all nodes. Failed starts are retried, so the status is never `FAILED`.
 fn describe(
     provisioned: &ProvisionedConcurrency,
     versions: &[Version],

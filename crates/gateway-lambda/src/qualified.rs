@@ -1,4 +1,4 @@
-//! Finds a function as it is now, a version of it, or the version that an alias stands for.
+//! Resolves a qualified function name to `$LATEST` or a published version.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -14,14 +14,14 @@ use crate::context::Context;
 use crate::name::Named;
 use crate::record::read;
 
-/// A function as it is now, or a version of it.
+/// A function's `$LATEST` record or a published version.
 pub(crate) struct QualifiedFunction {
     pub(crate) stored: Versioned<Function>,
     /// The description of the version.
     description: Option<String>,
-    /// The qualifier that it was found by.
+    /// The qualifier that the client used.
     qualifier: Option<String>,
-    /// When it was published.
+    /// When the version was published.
     published_at: Option<SystemTime>,
 }
 

@@ -25,7 +25,7 @@ pub(crate) enum Image {
 /// Reads a function from the store.
 ///
 /// # Errors
-/// When there is none.
+/// Fails if the function does not exist, or the name has a qualifier.
 pub(crate) async fn read(context: &Context, named: &Named) -> Result<Versioned<Function>, Error> {
     if named.qualifier.is_some() {
         return Err(context.not_found(named));
@@ -40,11 +40,10 @@ pub(crate) async fn read(context: &Context, named: &Named) -> Result<Versioned<F
     }
 }
 
-/// Reads a function, changes it and stores it, and tries again if others changed it meanwhile. With `expected_id`, the function
-/// must have that revision id.
+/// Reads, edits and stores a function, retrying on conflict. With `expected_id`, the function must be at that revision.
 ///
 /// # Errors
-/// When there is no such function, or the change is refused.
+/// Fails if the function does not exist, or the change is rejected.
 pub(crate) async fn change(
     context: &Context,
     named: &Named,

@@ -36,7 +36,7 @@ pub fn is_invocation(method: &Method, path: &str) -> bool {
     is_call && method == Method::POST
 }
 
-/// Whether a path is that of a download, whose handler checks the token in it.
+/// Whether a path is a download URL, whose handler checks the token in the path.
 pub fn is_download(path: &str) -> bool {
     path.starts_with(download::PATH_PREFIX)
 }
@@ -63,7 +63,7 @@ pub async fn read_body(
     })
 }
 
-/// The request as the handlers of operations expect it.
+/// Prepares a request for the operations' router.
 pub fn prepare(
     shared: &Arc<GatewayState>,
     id: &InvocationId,
@@ -76,7 +76,7 @@ pub fn prepare(
     Request::from_parts(parts, body.into())
 }
 
-/// Adds the request id to a response: that of its execution if it has one, else `id`.
+/// Adds the AWS request ID to a response: the execution's ID if there is one, else `id`.
 pub fn add_request_id(fields: &mut HeaderMap, id: &InvocationId) {
     let request_id = fields.get(headers::INVOCATION).cloned();
     let request_id = request_id.unwrap_or_else(|| headers::text(id.as_str()));

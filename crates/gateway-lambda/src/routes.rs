@@ -24,9 +24,9 @@ pub struct ErrorBody {
     /// `User` or `Service`, if the type has this field.
     #[schema(rename = "Type")]
     kind: Option<String>,
-    /// What is wrong. Some types have it in `Message` instead.
+    /// The error message. Some types use `Message` instead.
     message: Option<String>,
-    /// What is wrong, for the types that use this name.
+    /// The error message, for the types that capitalize this field.
     #[schema(rename = "Message")]
     other_message: Option<String>,
     /// Which limit was exceeded.

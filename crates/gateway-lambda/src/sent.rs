@@ -1,4 +1,4 @@
-//! Reads the members of AWS's request bodies. Each takes effect, is stored, or is refused by its name.
+//! Parses AWS request bodies. Each member takes effect, is stored, or is rejected by name.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use serde_json::{Map, Value};
 
 use crate::name::invalid;
 
-/// The members of a body that were not taken yet.
+/// The members of a request body that have not been consumed yet.
 #[derive(Debug)]
 pub(crate) struct Sent(Map<String, Value>);
 
@@ -55,10 +55,7 @@ impl Sent {
         self.0.remove(name).filter(|value| !value.is_null())
     }
 
-    /// Takes a string.
-    ///
-    /// # Errors
-    /// When it is something else.
+    /// Takes a string, and rejects other types.
     pub(crate) fn text(&mut self, name: &str) -> Result<Option<String>, Error> {
         match self.take(name) {
             None => Ok(None),
@@ -67,10 +64,7 @@ impl Sent {
         }
     }
 
-    /// Takes a string of a limited number of characters.
-    ///
-    /// # Errors
-    /// When it is something else, or longer.
+    /// Takes a string of at most `len_max` characters, and rejects other values.
     pub(crate) fn short_text(
         &mut self,
         name: &str,
@@ -86,10 +80,7 @@ impl Sent {
         }
     }
 
-    /// Takes a boolean; an absent one is false.
-    ///
-    /// # Errors
-    /// When it is something else.
+    /// Takes a boolean that defaults to false, and rejects other types.
     pub(crate) fn flag(&mut self, name: &str) -> Result<bool, Error> {
         match self.take(name) {
             None => Ok(false),
@@ -98,10 +89,7 @@ impl Sent {
         }
     }
 
-    /// Takes a whole number.
-    ///
-    /// # Errors
-    /// When it is something else, or out of range.
+    /// Takes an integer in an inclusive range, and rejects other values.
     pub(crate) fn number(
         &mut self,
         name: &str,
@@ -117,10 +105,7 @@ impl Sent {
         }
     }
 
-    /// Takes an object of strings.
-    ///
-    /// # Errors
-    /// When it is something else.
+    /// Takes an object of strings, and rejects other types.
     pub(crate) fn texts(&mut self, name: &str) -> Result<Option<BTreeMap<String, String>>, Error> {
         let Some(value) = self.take(name) else {
             return Ok(None);
@@ -130,10 +115,7 @@ impl Sent {
         texts.map(Some)
     }
 
-    /// Takes a list of strings.
-    ///
-    /// # Errors
-    /// When it is something else.
+    /// Takes a list of strings, and rejects other types.
     pub(crate) fn list(&mut self, name: &str) -> Result<Option<Vec<String>>, Error> {
         let Some(value) = self.take(name) else {
             return Ok(None);
@@ -143,10 +125,7 @@ impl Sent {
         texts.map(Some)
     }
 
-    /// Takes an object with members of its own.
-    ///
-    /// # Errors
-    /// When it is something else.
+    /// Takes a nested object, and rejects other types.
     pub(crate) fn object(&mut self, name: &str) -> Result<Option<Self>, Error> {
         match self.take(name) {
             None => Ok(None),
@@ -155,10 +134,10 @@ impl Sent {
         }
     }
 
-    /// Checks that no member with a meaning is left: the client would think that it took effect.
+    /// Rejects leftover members with non-default values, because the client would assume that they took effect.
     ///
     /// # Errors
-    /// Naming the first such member.
+    /// Names the first such member.
     pub(crate) fn finish(self, within: &str) -> Result<(), Error> {
         let mut left = self.0.iter();
         match left.find(|(name, value)| !is_default(name, value)) {

@@ -1,4 +1,4 @@
-//! `InvokeWithResponseStream`: streams the answer in frames of `application/vnd.amazon.eventstream`.
+//! `InvokeWithResponseStream`: streams the response in frames of `application/vnd.amazon.eventstream`.
 //!
 //! ```text
 //! frame:  length u32 | length of headers u32 | CRC-32 of both u32 | headers | payload | CRC-32 of all before u32
@@ -33,7 +33,7 @@ use crate::name::Named;
 
 const EVENT_STREAM: HeaderValue = HeaderValue::from_static("application/vnd.amazon.eventstream");
 
-/// The headers of frames with a piece of the answer, and of the last frame.
+/// The headers of payload frames and of the final frame.
 const CHUNK: [(&str, &str); 3] = [
     (":event-type", "PayloadChunk"),
     (":content-type", "application/octet-stream"),
@@ -45,7 +45,7 @@ const COMPLETE: [(&str, &str); 3] = [
     (":message-type", "event"),
 ];
 
-/// Longer pieces are split into several frames, because a client buffers a whole one.
+/// Larger chunks are split, because clients buffer a whole frame.
 const CHUNK_BYTES_MAX: usize = 1024 * 1024;
 
 /// Invoke a function and stream its response (AWS Lambda's `InvokeWithResponseStream`).
@@ -88,7 +88,8 @@ pub(crate) async fn invoke(
     request.call = Some(Arc::new(Call {
         answer: AnswerRule::Whole,
         may_stream: true,
-        // The client sent a payload, not an HTTP request that it could repeat at another address itself.
+        // The node follows redirects, because the client sent only a payload and cannot resend the HTTP request
+        // itself.
         redirects: Some(RedirectRule::Repeat),
         ..call.unwrap_or_default()
     }));
@@ -110,7 +111,7 @@ pub(crate) async fn invoke(
             let reply = completed.reply;
             let is_error = reply.headers.get(FUNCTION_ERROR.as_str()).is_some();
             match (is_error, reply.body) {
-                // The whole answer is the error.
+                // The whole body is the error object.
                 (true, ReplyBody::Whole(error)) => {
                     let error = String::from_utf8_lossy(&error).into_owned();
                     frames(ReplyBody::default(), Some(parse_error_object(error)), end)
@@ -177,7 +178,7 @@ fn error_type_and_message(failure: &Failure, end: &End) -> (String, String) {
     (kind, failure.message.clone())
 }
 
-/// What the last frame needs. The request counts as in flight until this is dropped.
+/// Builds the final frame. The request counts as in flight until this is dropped.
 struct End {
     context: Context,
     named: Named,
@@ -213,7 +214,7 @@ enum Rest {
     Nothing,
 }
 
-/// Streams an answer as frames. `failed` is the type and message of its error, if one is already known.
+/// Streams a response as frames. `failed` is the type and message of its error, if one is already known.
 fn frames(body: ReplyBody, failed: Option<(String, String)>, end: End) -> Body {
     let state = (Rest::Pieces(body, failed), end);
     Body::from_stream(stream::unfold(state, |(rest, end)| async move {
@@ -237,7 +238,7 @@ fn frames(body: ReplyBody, failed: Option<(String, String)>, end: End) -> Body {
     }))
 }
 
-/// A piece of an answer in frames.
+/// Encodes a chunk of the response as frames.
 fn chunks(piece: &[u8]) -> Bytes {
     let frames: Vec<_> = piece
         .chunks(CHUNK_BYTES_MAX)

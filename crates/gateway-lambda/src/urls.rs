@@ -1,4 +1,4 @@
-//! The configurations of function URLs. `events/function_url.rs` serves them.
+//! Manages function URL configurations. `gateway-ingress` serves the URLs.
 
 use accounts::Scope;
 use axum::Json;
@@ -83,7 +83,7 @@ pub(crate) async fn get(function: FunctionRequest) -> Result<Json<Value>, Error>
     Ok(Json(to_json(&context, &stored.record)))
 }
 
-/// Change the configuration of a URL (AWS Lambda's `UpdateFunctionUrlConfig`). Its address stays.
+/// Change the configuration of a URL (AWS Lambda's `UpdateFunctionUrlConfig`). The address does not change.
 #[utoipa::path(
     put,
     path = "/2021-10-31/functions/{name}/url",

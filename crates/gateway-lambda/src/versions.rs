@@ -22,10 +22,10 @@ use crate::record::{changed_meanwhile, read};
 use crate::sent::Sent;
 use crate::{attached, configuration};
 
-/// Publishes the current record of a function, if `check` accepts it. Each record that is read is checked.
+/// Publishes a function's current record if `check` accepts it. The check runs again on each retry.
 ///
 /// # Errors
-/// When there is no such function, `check` refuses it, or it has too many versions.
+/// Fails if the function does not exist, `check` rejects it, or it has too many versions.
 pub(crate) async fn publish_if(
     context: &Context,
     named: &Named,
@@ -127,7 +127,7 @@ pub(crate) async fn list(
     Ok(Json(json!({"Versions": versions, "NextMarker": next})))
 }
 
-/// A text that sorts versions by their number, after the function as it is now.
+/// A key that sorts `$LATEST` first, and then versions by number.
 pub(crate) fn sort_key(function: &Function) -> String {
     match function.version {
         None => LATEST.to_owned(),

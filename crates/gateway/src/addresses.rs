@@ -1,4 +1,4 @@
-//! Limits the connections of each address.
+//! Limits the number of connections per client address.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -7,7 +7,7 @@ use std::sync::Arc;
 use gateway_core::client::counted_address;
 use parking_lot::Mutex;
 
-/// How many connections of a listener each address has.
+/// Counts a listener's connections per address.
 #[derive(Debug, Clone)]
 pub(crate) struct Addresses {
     open: Arc<Mutex<HashMap<IpAddr, usize>>>,

@@ -49,7 +49,7 @@ use instances::InnerApi;
 pub use instances::{Callers, CallingInstance, UnknownCaller};
 use required_access::RequiredAccess;
 
-/// Who may call a node.
+/// The credentials and identity providers that a node authenticates callers with.
 #[derive(Debug)]
 pub struct Access {
     /// The administrator's token, if there is one.
@@ -62,7 +62,7 @@ pub struct Access {
     pub sign_in: Option<oidc::SignIn>,
 }
 
-/// Where a request has arrived, which decides how it is authenticated.
+/// Where a request arrived, which determines how it is authenticated.
 pub(crate) enum Entrance<'a> {
     /// `POST /invoke` on the functions listener.
     Invoke,
@@ -70,20 +70,20 @@ pub(crate) enum Entrance<'a> {
     Client(Listener),
     /// The inner listener, from this address.
     Instance(&'a dyn Callers, IpAddr, InnerApi),
-    /// The endpoint for Lambda's API that an instance of a durable function has on the inner listener.
+    /// A durable instance's Lambda API endpoint on the inner listener.
     InstanceEndpoint(&'a dyn Callers, IpAddr),
     /// An operation of AWS Lambda's API.
     Lambda,
     /// `FilterLogEvents` of CloudWatch Logs, with the checks of Lambda's API.
     Logs,
-    /// A download of Lambda's API, whose path has its only credential.
+    /// A Lambda code download, authenticated only by the token in its path.
     Download,
     FunctionUrl(Box<UrlLookup>),
     /// The host of a domain, or any host on a listener for domains only.
     Domain(Listener, Option<DomainLookup>),
 }
 
-/// The handler of an admitted request, and what it must know of the caller.
+/// The handler for an admitted request, with the caller details that it needs.
 pub(crate) enum Destination<'a> {
     /// The preflight of an allowed origin.
     Preflight,
@@ -100,11 +100,11 @@ pub(crate) enum Destination<'a> {
     UrlPreflight,
     FunctionUrl(Box<UrlCall<'a>>),
     Domain(Arc<Domain>),
-    /// The node's own answer for the host of a domain.
+    /// A response that the node generates for a domain: an ACME challenge or a redirect.
     Answered(Box<Response<AnswerBody>>),
 }
 
-/// What the response must keep or show of the checks, also if a later check has failed.
+/// The permits and headers that the checks produce. They apply to the response even if a later check fails.
 #[derive(Default)]
 pub(crate) struct Admission {
     /// The allowed origin of the page that sent the request.
@@ -113,7 +113,7 @@ pub(crate) struct Admission {
     pub(crate) share: SharePermit,
     /// The access that a streamed response needs.
     pub(crate) grant: Option<Grant>,
-    /// Whether the body was consumed, as it is for a signature.
+    /// Whether the body was already consumed, for example to verify a signature.
     pub(crate) is_body_read: bool,
 }
 
@@ -157,10 +157,10 @@ impl<'a> Entrance<'a> {
 }
 
 impl Guard {
-    /// Authenticates and authorizes a request, and counts it against the limits of its caller.
+    /// Authenticates and authorizes a request, and counts it against its caller's limits.
     ///
     /// # Errors
-    /// That of the first check that fails.
+    /// Returns the error of the first failed check.
     pub(crate) async fn admit(
         &self,
         entrance: &Entrance<'_>,
@@ -221,7 +221,7 @@ impl Guard {
         admission.origin = self.origin(listener, &parts.headers)?.cloned();
         let is_preflight = (admission.origin.is_some() || is_event)
             && headers::is_preflight(&parts.method, &parts.headers)
-            // A public application may answer its own.
+            // A public application may handle its own preflights.
             && !(is_event && self.shared.requires_token && self.is_public_preflight(&parts.headers));
         // Browsers send no credentials with a preflight, and it runs no function.
         let caller = if is_preflight {
@@ -371,7 +371,7 @@ impl Guard {
             admission.quota = self.count(&verified).await?;
             caller = Some(identity);
         }
-        // Only now, so that a refused request has no share while its body is discarded.
+        // Set last, so that a rejected request holds no share while its body is discarded.
         admission.share = share;
         let call = UrlCall {
             url,

@@ -39,7 +39,7 @@ static FILES: LazyLock<BTreeMap<&str, File>> = LazyLock::new(|| {
         .collect()
 });
 
-/// The routes of the console, which the functions and the config API have.
+/// The console's routes, served on the functions and config listeners.
 pub(crate) fn routes() -> OpenApiRouter<Arc<GatewayState>> {
     OpenApiRouter::new()
         .routes(routes!(page))
@@ -60,9 +60,9 @@ async fn page() -> Redirect {
     Redirect::to("/console/")
 }
 
-/// The page, which may call the three APIs of this node, and run nothing but its own files.
+/// Serves the page, with a content security policy that allows only its own files and this node's three APIs.
 async fn index(State(shared): State<Arc<GatewayState>>, fields: HeaderMap) -> Response {
-    // An authority may have characters that mean something in HTML or in a policy. No host name has them.
+    // The `Host` header may contain characters that are special in HTML or in a policy. Real host names do not.
     let is_plain = |letter: &char| letter.is_ascii_alphanumeric() || " .-_:/[]".contains(*letter);
     let apis: String = shared
         .origins(&fields)

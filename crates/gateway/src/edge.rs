@@ -1,4 +1,5 @@
-//! A node's listeners. Those of clients are bound, served and drained together; that of instances is drained last.
+//! A node's listeners. The client listeners are bound, served and drained together. The inner listener, for instances,
+//! is drained last.
 
 use std::fmt;
 use std::io;
@@ -40,7 +41,7 @@ pub use inner::InnerListener;
 /// Connections that the kernel queues while a listener does not accept.
 const BACKLOG: u32 = 1024;
 
-/// The client listeners, bound. Clients can connect from then on, and wait until the edge is served.
+/// The bound client listeners. Clients can already connect, and wait until the edge starts serving.
 #[derive(Debug)]
 pub struct Listeners {
     functions: TcpListener,
@@ -114,7 +115,7 @@ pub struct BindError {
     pub source: io::Error,
 }
 
-/// The edge while it is served.
+/// A handle to the running listeners.
 #[derive(Debug)]
 #[must_use = "dropping it abandons the connections; finish() and end() wait for them"]
 pub struct RunningEdge {
@@ -131,14 +132,14 @@ struct Connections {
 }
 
 impl Listeners {
-    /// Binds them, and reads their certificates.
+    /// Binds the listeners and loads their certificates.
     ///
     /// # Errors
-    /// [`ListenError`] for the first certificate that cannot be used, or address that cannot be bound. A managed machine goes
-    /// without a listener for domains that it cannot bind.
+    /// Returns [`ListenError`] for the first unusable certificate or address. A managed machine skips a domain listener
+    /// that it cannot bind.
     ///
     /// # Panics
-    /// Outside a tokio runtime.
+    /// Panics outside a tokio runtime.
     pub fn bind(settings: &Settings) -> Result<Self, ListenError> {
         let certificates = Certificates::load(settings)?;
         let (functions, functions_address) =
@@ -183,7 +184,7 @@ impl Listeners {
         Self { files_max, ..self }
     }
 
-    /// Where they listen.
+    /// The bound addresses.
     pub fn addresses(&self) -> Addresses {
         self.addresses
     }
@@ -389,14 +390,14 @@ impl Edge {
         self
     }
 
-    /// Where it listens.
+    /// The bound addresses.
     pub fn addresses(&self) -> Addresses {
         self.addresses
     }
 
-    /// Starts to accept connections, in tasks of `tracker`. When `shutdown` is cancelled, the edge stops accepting clients,
-    /// closes idle connections shortly after, and closes each busy one after its current answer. [`RunningEdge::finish`] waits for
-    /// this, up to a deadline. Instances are served until [`RunningEdge::end`].
+    /// Starts accepting connections, in tasks of `tracker`. When `shutdown` is cancelled, the edge stops accepting
+    /// clients, closes idle connections shortly after, and closes busy ones after their current response.
+    /// [`RunningEdge::finish`] waits for this, up to a deadline. Instances are served until [`RunningEdge::end`].
     pub fn serve(self, shutdown: CancellationToken, tracker: &TaskTracker) -> RunningEdge {
         let clients = Connections {
             tasks: self.shared.tasks.clone(),
@@ -454,13 +455,13 @@ impl fmt::Debug for Edge {
 }
 
 impl RunningEdge {
-    /// After `shutdown` was cancelled, waits until all client connections have ended, and closes those that remain at the
-    /// deadline. Returns whether all ended by themselves. Instances are still served.
+    /// After `shutdown` is cancelled, waits for client connections to close, and aborts the rest at the deadline.
+    /// Returns whether all closed in time. Instances are still served.
     pub async fn finish(&self, deadline: Instant) -> bool {
         self.clients.finish(deadline).await
     }
 
-    /// Stops serving instances, and waits for their connections as [`RunningEdge::finish`] does for those of clients.
+    /// Stops serving instances, and waits for their connections like [`RunningEdge::finish`].
     pub async fn end(self, deadline: Instant) -> bool {
         self.instances_closing.cancel();
         self.instances.finish(deadline).await
@@ -511,7 +512,8 @@ impl Connections {
     }
 }
 
-/// Leaves out an address, which no domain can have, so that most nodes compare nothing for a request.
+/// The hosts reserved for the APIs. An advertised IP address cannot be a domain, so it is omitted, which leaves most
+/// nodes with nothing to compare per request.
 fn reserved_hosts(settings: &Settings) -> Vec<String> {
     let own = settings.node.advertise.iter();
     let own = own.filter(|host| host.parse::<IpAddr>().is_err());

@@ -1,7 +1,24 @@
-//! The HTTP edge of a node: listeners, TLS, authentication, the dispatch to the APIs, their description and the console.
+//! A node's HTTP edge: listeners, TLS, authentication, dispatch to the APIs, the OpenAPI document and the console's
+//! files.
 //!
-//! Invariants: only `auth.rs` admits a request to a handler; `POST /invoke` and the events API pass no router and no layer. Every
-//! response has the `x-hearth-*` headers, except those with which `http1` or the HTTP/2 library refuses a head.
+//! `edge.rs` accepts connections. `surface.rs` handles each request: it calls `auth.rs`, and then dispatches to
+//! `gateway-core`, `gateway-ingress`, `gateway-admin` or `gateway-lambda`.
+//!
+//! # Invariants
+//!
+//! - `Guard::admit` in `auth.rs` checks every request before a handler sees it, so that no route can forget to.
+//! - `Surface::route` audits changes and hides credentials from viewers for all routes, so that new routes are covered
+//!   by default. A read-only `POST` must be listed in `auth/required_access.rs`. Handlers add to their audit entry with
+//!   `AuditNote`.
+//! - A streamed response keeps its request's `Grant` (`auth/grant.rs`), which is rechecked every second, so that
+//!   revoking access also stops open streams.
+//! - `POST /invoke` and the events API bypass routers and middleware, because they are the warm paths.
+//! - Every route is in the OpenAPI document. The routers are built from the descriptions, so that the two cannot
+//!   diverge (ADR 0035).
+//! - Every response has `x-hearth-*` headers, so that it can be matched with the logs. The exception is a request head
+//!   that `http1` or the HTTP/2 library rejects.
+//! - The modules of each gateway crate have no import cycles, so that they can be read one at a time
+//!   (`tests/edge/imports.rs`).
 
 mod addresses;
 mod auth;

@@ -6,16 +6,16 @@ pub(crate) enum Listener {
     Functions,
     Events,
     Config,
-    /// For domains only, without TLS.
+    /// Serves only domains, without TLS.
     Http,
-    /// For domains only, with TLS.
+    /// Serves only domains, with TLS.
     Https,
-    /// For instances of the node's functions.
+    /// Serves the instances of the node's functions.
     Inner,
 }
 
 impl Listener {
-    /// The setting of its address.
+    /// The setting that configures the listener's address.
     pub(crate) fn key(self) -> &'static str {
         match self {
             Self::Functions => "listen.functions",
@@ -27,7 +27,7 @@ impl Listener {
         }
     }
 
-    /// Its name in metrics and in `x-hearth-api`.
+    /// The listener's name in metrics and in `x-hearth-api`.
     pub(crate) fn label(self) -> &'static str {
         match self {
             Self::Functions => "functions",

@@ -1,7 +1,7 @@
-//! Reserves open files: clients get connections only while enough files are left for calls, readiness checks and the node itself.
+//! Reserves file descriptors for calls, readiness checks and the node itself, by limiting client connections.
 //!
-//! The system gives a new file the lowest free descriptor number, so the number of an accepted connection is a lower bound of how
-//! many files are open. Only WebSockets are counted, and all files of the process are included.
+//! The kernel assigns the lowest free descriptor, so an accepted connection's descriptor is a lower bound on the number
+//! of open files. This covers all of the process's files, and only WebSockets need explicit counting.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -26,16 +26,18 @@ const RESERVE_MAX: usize = 16_384;
 /// One in this many idle connections is closed at once, so that not every further client causes a new search.
 const CLOSED_SHARE: usize = 16;
 
-/// The fewest connections that are closed at once, since clients seldom come alone.
+/// The minimum number of connections to close at once, since clients tend to arrive in bursts.
 const CLOSED_MIN: usize = 4;
 
-/// How long a client waits for these connections to end before it is refused; further clients wait in the kernel's queue.
+/// How long a new client waits for idle connections to close before it is rejected. Further clients wait in the
+/// kernel's queue.
 const ROOM_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// How long a client may be connected before its first request without counting as idle.
 const FIRST_REQUEST_DELAY: Duration = Duration::from_secs(1);
 
-/// How long a connection must be idle to be replaced at a limit. One in steady use would be closed under its next request.
+/// How long a connection must be idle before a new one can replace it. Closing one in steady use would race with its
+/// next request.
 const REPLACED_IDLE_MIN: Duration = Duration::from_secs(1);
 
 /// How many files the process may open, and the connections that can be closed to free some.
@@ -47,9 +49,9 @@ pub(crate) struct OpenFiles {
 #[derive(Debug)]
 struct Shared {
     files_max: usize,
-    /// Notified when a connection has ended that was closed to free a file.
+    /// Notified when an evicted connection has closed.
     closed: Notify,
-    /// Permits for clients whose requests are answered with a refusal.
+    /// Limits the connections that are kept only to respond with 503.
     refused: Arc<Semaphore>,
     connections: Mutex<Connections>,
 }
@@ -58,8 +60,8 @@ struct Shared {
 struct Connections {
     next_id: u64,
     open: HashMap<u64, Connection>,
-    /// Connections that were asked to close and have not ended yet, and when this was last done. One whose next request was
-    /// already on its way answers that first.
+    /// The number of connections that were asked to close but are still open. A connection first serves a request that
+    /// was already in transit.
     closing: usize,
     last_close_at: Option<Instant>,
 }
@@ -74,20 +76,20 @@ struct Connection {
 
 /// Reports how long a connection has been idle.
 pub(crate) trait Idle: Send + Sync {
-    /// Since when it waits for a request, and whether it had one before. `None` while it has one.
+    /// When the connection became idle, and whether it has served a request. `None` during a request.
     fn idle_since(&self) -> Option<(Instant, bool)>;
 }
 
 /// The decision about a new connection.
 #[derive(Debug)]
 pub(crate) enum Admission {
-    /// It is served.
+    /// Serve the connection.
     Served(TcpStream),
-    /// It is served, after idle connections were closed.
+    /// Serve the connection, for which idle ones were closed.
     MadeRoom(TcpStream),
-    /// Its request is answered with 503.
+    /// Respond with 503.
     Refused(TcpStream, OwnedSemaphorePermit),
-    /// Its connection is closed.
+    /// The connection was closed without a response.
     Closed,
 }
 
@@ -99,7 +101,7 @@ pub(crate) struct Entry {
 }
 
 impl OpenFiles {
-    /// For a process that may open `files_max` files.
+    /// Creates the tracker for a process that may open `files_max` files.
     pub(crate) fn new(files_max: usize) -> Self {
         let reserve = reserve(files_max, 0);
         let shared = Shared {
@@ -118,7 +120,7 @@ impl OpenFiles {
         self.shared.files_max
     }
 
-    /// Decides about an accepted connection. If few files are left, closes idle ones to serve it.
+    /// Admits or rejects an accepted connection. If descriptors are scarce, closes idle connections first.
     pub(crate) async fn admit(
         &self,
         listener: Listener,
@@ -164,7 +166,7 @@ impl OpenFiles {
         files_max - reserve + more
     }
 
-    /// Registers a connection. Cancelling `close` must end it, once it is idle or its answer is sent.
+    /// Registers a connection. Cancelling `close` must close it as soon as it is idle.
     pub(crate) fn enter(
         &self,
         (listener, from): (Listener, IpAddr),

@@ -1,8 +1,9 @@
-//! The description of all three APIs (OpenAPI 3.1), made from the handlers and the types of bodies, and the page that shows it.
+//! Generates the OpenAPI 3.1 document for all three APIs from the handlers and body types, and serves the page that
+//! shows it.
 //!
-//! A route is described beside its handler, by `#[utoipa::path(..)]`, and is routed by that description: what is not described is not
-//! routed. `POST /invoke` and the events API pass no router; they are described in `openapi/unrouted.rs`. What all routes have in
-//! common, such as the errors of authentication, is added here.
+//! Each handler's `#[utoipa::path(..)]` attribute both describes and routes it, so an undocumented handler is
+//! unreachable. `POST /invoke` and the events API bypass the router, and are described in `openapi/unrouted.rs`. This
+//! module adds what all routes share, such as authentication errors.
 
 use std::sync::{Arc, LazyLock};
 
@@ -69,7 +70,7 @@ enum Api {
 impl Api {
     const ALL: [Self; 3] = [Self::Functions, Self::Events, Self::Config];
 
-    /// Its name, as in the labels of metrics.
+    /// The API's name, as in metric labels.
     fn name(self) -> &'static str {
         match self {
             Self::Functions => "functions",
@@ -78,7 +79,7 @@ impl Api {
         }
     }
 
-    /// Its default port.
+    /// The API's default port.
     fn port(self) -> u16 {
         match self {
             Self::Functions => 3000,
@@ -102,11 +103,11 @@ impl Api {
 enum ErrorFormat {
     Functions,
     Config,
-    /// Of routes on both listeners: each listener has its own format.
+    /// Routes on both listeners use the format of the listener that was called.
     Both,
-    /// Of the spaceless API: a format of its own, and that of the config API for errors of authentication.
+    /// The spaceless API has its own format, but uses the config API's for authentication errors.
     Spaceless,
-    /// As AWS Lambda.
+    /// AWS Lambda's format.
     Aws,
 }
 
@@ -305,7 +306,7 @@ fn pages() -> OpenApiRouter<Arc<GatewayState>> {
 
 /// Describe all three APIs.
 ///
-/// The servers are those of the node that answers.
+/// The server URLs point to the node that responds.
 #[utoipa::path(
     get,
     path = "/openapi.json",
@@ -356,7 +357,7 @@ async fn named(
     file(&shared, &fields, &name)
 }
 
-/// A file of the page, which may call the three APIs of this node, and load nothing from elsewhere.
+/// Serves a file of the documentation page, with a content security policy that allows only this node's files and APIs.
 fn file(shared: &GatewayState, fields: &HeaderMap, name: &str) -> Answer {
     static CONFIG: LazyLock<Arc<Config<'static>>> = LazyLock::new(|| {
         let url = Url::new("Hearth", "/openapi.json");

@@ -11,7 +11,7 @@ use http::{HeaderMap, Method, Uri, header};
 
 use crate::{console, openapi};
 
-/// The router of the functions listener and of the inner one. `POST /invoke` and its batches do not pass it.
+/// The router for the functions and inner listeners. `POST /invoke` and its batches bypass it.
 pub(crate) fn functions() -> Router<Arc<GatewayState>> {
     let (router, _) = openapi::functions_routes().split_for_parts();
     router

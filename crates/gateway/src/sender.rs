@@ -28,7 +28,7 @@ pub(crate) struct Sender {
     address: IpAddr,
     is_https: bool,
     trust: Trust,
-    /// The route of its first forwarded request, and the headers of that. Most later ones have the same.
+    /// Caches the first forwarded request's route and headers, which most later requests share.
     first: OnceLock<Box<(Route, RouteHeaders)>>,
 }
 
@@ -42,14 +42,14 @@ struct RouteHeaders {
     forwarded: HeaderValue,
 }
 
-/// Which clients a sender may name.
+/// How far a sender's forwarding headers are trusted.
 #[derive(Debug, Clone)]
 enum Trust {
-    /// None: it is the client.
+    /// The headers are ignored, and the sender is the client.
     Nobody,
-    /// The address that connected to it, and so on as long as that one is listed too.
+    /// Each hop is trusted as long as it is a listed proxy.
     Proxies(Arc<[Network]>),
-    /// Any: an instance of this node passes on what the node told it.
+    /// All hops are trusted, because a local instance passes on the headers that the node gave it.
     Anybody,
 }
 
@@ -112,7 +112,7 @@ impl Sender {
         parts.extensions.insert(client);
     }
 
-    /// Does the same for a request whose headers functions get, and replaces those that name a client.
+    /// Like [`Self::name_client`], for a request whose headers reach functions. Also rewrites the forwarding headers.
     pub(crate) fn forward_client(&self, parts: &mut Parts) {
         let route = self.route(&parts.uri, &parts.headers);
         self.write_headers(&route, &mut parts.headers);
@@ -138,7 +138,7 @@ impl Sender {
         }
         let claims = Claims::read(fields);
         let client = &mut route.client;
-        // From the nearest to the farthest, while the one that names the next address is trusted.
+        // Walk from the nearest hop outwards, until a hop is not trusted.
         let mut hops = 0;
         for named in claims.addresses() {
             let Some(named) = named.filter(|_| self.trust.covers(client.address)) else {

@@ -1,4 +1,4 @@
-//! One API on one listener: from a request's head to the complete response.
+//! Handles a listener's requests: admission, dispatch to an API, and the common response headers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,10 +40,10 @@ use audit::PendingEntry;
 use meters::ListenerMeters;
 use upgrade::unserved_upgrade;
 
-/// Keeps browsers from taking a function's result for a page or a script.
+/// Prevents browsers from interpreting a function's result as a page or script.
 const NOSNIFF: HeaderValue = HeaderValue::from_static("nosniff");
 
-/// One API on one listener.
+/// The request handler of one listener.
 #[derive(Clone)]
 pub(crate) struct Surface {
     pub(crate) listener: Listener,
@@ -90,7 +90,7 @@ impl Surface {
         }
     }
 
-    /// With an acceptor, accepts TLS only, and tells browsers to use nothing else for the time `hsts`.
+    /// Requires TLS if `tls` is set. `hsts` is then the `max-age` of `Strict-Transport-Security`.
     pub(crate) fn with_tls(self, tls: Option<Acceptor>, hsts: Option<Duration>) -> Self {
         let hsts = hsts.filter(|_| tls.is_some());
         Self {
@@ -100,7 +100,7 @@ impl Surface {
         }
     }
 
-    /// The surface of the inner listener, with the router of this one. It is closed after those of clients.
+    /// Creates the inner listener's handler, which shares this one's router but closes after the client listeners.
     pub(crate) fn inner(&self, callers: Arc<dyn Callers>) -> Self {
         Self {
             listener: Listener::Inner,
@@ -113,8 +113,8 @@ impl Surface {
         }
     }
 
-    /// Answers one request. Handlers find the client in the request's extensions, except that of `POST /invoke`, which forwards
-    /// no headers. Futures beside the warm paths are boxed, to keep this one small.
+    /// Handles one request. Handlers find the client in the request's extensions, except for `POST /invoke`, which
+    /// forwards no headers. Futures off the warm paths are boxed, to keep this one small.
     pub(crate) async fn answer(
         &self,
         request: Request<Incoming>,
@@ -176,7 +176,7 @@ impl Surface {
             Ok(Destination::FunctionUrl(call)) => {
                 let answered = Box::pin(call.answer(shared, &id, parts)).await;
                 answered.unwrap_or_else(|error| {
-                    // The error shows no rate limit but its own.
+                    // Report only the error's own rate limit.
                     admission = Admission::default();
                     error.answer(ErrorFormat::Aws, &id, shared.node.name())
                 })
@@ -249,8 +249,8 @@ impl Surface {
         self.complete(response, &id, admission.origin, is_domain)
     }
 
-    /// Answers requests that need neither a credential nor a body: calls for other services of AWS, upgrades, and webhook
-    /// handshakes of senders of events.
+    /// Handles requests that need neither a credential nor a body: calls for other AWS services, upgrades, and webhook
+    /// handshakes.
     fn answer_head(&self, parts: &Parts, id: &InvocationId) -> Option<Response<AnswerBody>> {
         let fields = &parts.headers;
         let path = parts.uri.path();
@@ -265,7 +265,7 @@ impl Surface {
             Some(protocol) => Err(Error::upgrade(protocol)),
             None if self.listener != Listener::Events => return None,
             None if !webhook::is_handshake(&parts.method, fields) => return None,
-            // A function that is subscribed to the request answers the handshake itself.
+            // A function that is subscribed to the request handles the handshake itself.
             None if self.is_subscribed(parts) => return None,
             None => webhook::answer(&self.shared.webhook_origins, fields),
         };
@@ -285,7 +285,7 @@ impl Surface {
             || gateway_ingress::route_path(parts).is_some_and(|path| has_route(&path))
     }
 
-    /// Answers a request with an error, and closes its connection.
+    /// Responds with an error, and closes the connection.
     pub(crate) async fn refuse(
         &self,
         request: Request<Incoming>,
@@ -324,7 +324,7 @@ impl Surface {
                 .headers_mut()
                 .remove(header::X_CONTENT_TYPE_OPTIONS);
         }
-        // A response with lines is that of an invocation with this id, and they name its node.
+        // `FieldLines` mark the response of an invocation with this ID, and already name its node where required.
         if let Some(lines) = response.extensions_mut().get_mut::<FieldLines>() {
             lines.push_with(&headers::INVOCATION, |value| {
                 value.extend_from_slice(id.as_str().as_bytes());
@@ -360,8 +360,8 @@ impl Surface {
         if let Some(origin) = origin {
             cors::allow(fields, origin);
         }
-        // A draining node still answers, but asks its clients to send the next request elsewhere, so that no connection is in
-        // use when it closes them.
+        // A draining node still responds, but asks clients to reconnect elsewhere, so that no connection is in use
+        // when it closes them.
         let is_ending = self.closing.is_cancelled()
             || matches!(
                 shared.node.readiness(),
@@ -376,7 +376,8 @@ impl Surface {
         response
     }
 
-    /// Sends a request through the router, as all but the warm path need. Client and caller are in the request's extensions.
+    /// Sends a request through the router, with auditing and redaction for viewers. The client and caller must be in
+    /// the request's extensions.
     async fn route(&self, id: &InvocationId, request: Request<Body>) -> Response<AnswerBody> {
         let (mut parts, body) = request.into_parts();
         let shape = self.shape(parts.uri.path());
@@ -443,7 +444,7 @@ impl Surface {
         answer
     }
 
-    /// Records a change that the guard has refused to a caller that it knows.
+    /// Audits a change that the guard denied to an authenticated caller.
     fn audit_refusal(&self, parts: &mut Parts, sender: &Sender, response: &Response<AnswerBody>) {
         if parts.extensions.get::<Caller>().is_some() {
             sender.name_client(parts);

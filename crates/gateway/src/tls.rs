@@ -40,16 +40,16 @@ pub struct CertificateError {
     pub setting: &'static str,
     /// The file.
     pub file: PathBuf,
-    /// What is wrong with it, and what was expected.
+    /// What is wrong with the file, and what was expected.
     pub why: String,
 }
 
-/// The TLS of a listener.
+/// Performs a listener's TLS handshakes.
 #[derive(Debug, Clone)]
 pub(crate) enum Acceptor {
-    /// With the node's own certificate.
+    /// The listener has its own certificate.
     Own(Arc<Certificate>),
-    /// Without one, and with this time limit: the handshake fails unless the host has a certificate.
+    /// The handshake fails unless the requested domain has a certificate. Also holds the handshake timeout.
     DomainsOnly(Arc<ServerConfig>, Duration),
 }
 
@@ -93,15 +93,15 @@ struct Contents {
 struct Loaded {
     contents: Contents,
     config: Arc<ServerConfig>,
-    /// When it expires, in seconds since 1970.
+    /// When the certificate expires, in seconds since 1970.
     ends_at: i64,
 }
 
 /// How a client began its connection.
 pub(crate) enum HandshakeOutcome<S> {
-    /// With a TLS handshake, which is complete.
+    /// The client completed a TLS handshake.
     Secure(Box<TlsStream<S>>),
-    /// With something else, such as a request of plain HTTP.
+    /// The client sent something else, such as plain HTTP.
     Plain(S),
 }
 
@@ -134,8 +134,8 @@ impl Certificate {
         }))
     }
 
-    /// Checks the files periodically, until the node stops accepting. A pair that cannot be used changes nothing: the certificate
-    /// before it stays in use.
+    /// Reloads the files periodically, until the node stops accepting. If a new pair is invalid, the previous
+    /// certificate stays in use.
     pub(crate) async fn reload_periodically(
         self: Arc<Self>,
         interval: Duration,
@@ -265,7 +265,7 @@ impl Resolver {
             .with_no_client_auth()
             .with_cert_resolver(Arc::new(self));
         config.alpn_protocols = vec![HTTP_2.to_vec(), HTTP_1.to_vec()];
-        // A returning client saves a round trip, whichever worker serves it.
+        // Session tickets save a returning client a round trip, whichever worker serves it.
         config.ticketer = Ticketer::new()?;
         Ok(Arc::new(config))
     }

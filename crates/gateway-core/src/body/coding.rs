@@ -34,10 +34,10 @@ pub fn decompress(
     Ok(room.hold(plain))
 }
 
-/// The body as JSON or text, decompressed if necessary.
+/// Decompresses the body if it has a `Content-Encoding`.
 ///
 /// # Errors
-/// As [`decompress`].
+/// See [`decompress`].
 pub fn plain(fields: &HeaderMap, body: Bytes, limits: &EdgeLimits) -> Result<Bytes, Error> {
     match coding(fields) {
         None => Ok(body),

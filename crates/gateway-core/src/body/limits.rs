@@ -1,4 +1,4 @@
-//! Limits the memory that the bodies of requests take.
+//! Limits the memory used by request bodies.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ const STEP_BYTES: usize = 1024;
 /// Bodies up to this size need no permits: `limits.in_flight_max` bounds their number.
 const SMALL_BYTES_MAX: usize = 64 * 1024;
 
-/// The limits of the edge, and the permits for bodies that all requests share.
+/// The gateway's limits, and the memory budget that all request bodies share.
 #[derive(Debug)]
 pub struct EdgeLimits {
     settings: LimitsSettings,
@@ -42,7 +42,7 @@ impl EdgeLimits {
         }
     }
 
-    /// The same permits, with another size and time limit for a body that has an archive.
+    /// Overrides the size limit and timeout for an archive upload. The memory budget stays shared.
     pub fn for_upload(&self, bytes_max: u64, timeout: std::time::Duration) -> Self {
         let mut settings = self.settings.clone();
         (settings.body_max.0, settings.body_timeout) = (bytes_max, timeout);

@@ -39,7 +39,7 @@ impl Error {
         Self::refused(StatusCode::FORBIDDEN, ErrorCode::Forbidden, message)
     }
 
-    /// Clients use all the files that are not reserved.
+    /// Client connections use all unreserved file descriptors.
     pub fn few_files() -> Self {
         let message =
             "this node has as many connections as its limit of open files allows (ulimit -n)";
@@ -62,7 +62,8 @@ impl Error {
         Self::refused(StatusCode::FORBIDDEN, ErrorCode::Forbidden, message)
     }
 
-    /// The call is about a user's own account, and the caller is not a user, or sent a key where that is not enough.
+    /// The call concerns a user's own account, but the caller is not a user, or sent an API key where a session is
+    /// required.
     pub fn no_account() -> Self {
         let message = "this needs the token of a user: log in with POST /api/v1/users/login";
         Self::refused(StatusCode::FORBIDDEN, ErrorCode::Forbidden, message)

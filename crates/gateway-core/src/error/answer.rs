@@ -8,7 +8,7 @@ use crate::answer_body::AnswerBody;
 use crate::headers;
 
 impl Error {
-    /// Builds the answer.
+    /// Builds the error response.
     pub fn answer(
         &self,
         shape: ErrorFormat,

@@ -1,4 +1,4 @@
-//! Errors by AWS Lambda's model: type, status and body, which its clients turn into exceptions.
+//! Errors in AWS Lambda's format. AWS clients turn their type, status and body into exceptions.
 
 use http::{HeaderName, HeaderValue, Response, StatusCode, header};
 use protocol::{Component, Effect, ErrorCode, Failure, InvocationId};
@@ -99,7 +99,8 @@ impl Kind {
         }
     }
 
-    /// The error's body. AWS's model names the message `Message` for some types, and AWS's front end for two without `Type`.
+    /// Builds the error body. AWS's model capitalizes `Message` for some types. So does AWS's front end, for two types
+    /// that have no `Type`.
     fn body(self, message: &str, reason: Option<&str>) -> serde_json::Value {
         match self {
             Self::CallbackTimeout
@@ -149,7 +150,7 @@ impl Error {
         Self::aws(Kind::UnknownOperation, message)
     }
 
-    /// Builds the answer as CloudWatch Logs does, whose clients read the type from the body.
+    /// Builds the response in the format of CloudWatch Logs, whose clients read the error type from the body.
     pub fn answer_cloudwatch(&self, id: &InvocationId, node: &str) -> Response<AnswerBody> {
         let mut response = self.answer(ErrorFormat::Aws, id, node);
         let name = match self.aws_kind() {
@@ -184,7 +185,8 @@ impl Error {
                 Kind::RequestEntityTooLarge
             }
             (_, ErrorCode::FunctionBusy | ErrorCode::RateLimited) => Kind::TooManyRequests,
-            // With 404, a record was to be stored; if the image of a call is missing, that is the service's fault.
+            // 404 means that the client tried to store a record with a missing image. During a call, that is a service
+            // error.
             (_, ErrorCode::ImageNotFound) if self.status == StatusCode::NOT_FOUND => {
                 Kind::InvalidParameterValue
             }
@@ -192,7 +194,7 @@ impl Error {
         }
     }
 
-    /// The status of the type. Errors of the service keep their own, which tells clients whether a retry may help.
+    /// The status for the error type. Service errors keep their original status, which tells clients whether to retry.
     fn aws_status(&self) -> StatusCode {
         let kind = self.aws_kind();
         let (_, status) = kind.name_and_status();
@@ -202,7 +204,7 @@ impl Error {
         }
     }
 
-    /// Sets the type and its status on an answer.
+    /// Sets the AWS error type and status on a response.
     pub(super) fn set_aws_error_headers(&self, response: &mut Response<AnswerBody>) {
         let (name, _) = self.aws_kind().name_and_status();
         *response.status_mut() = self.aws_status();

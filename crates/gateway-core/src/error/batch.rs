@@ -8,7 +8,7 @@ use protocol::{Effect, ErrorCode, api};
 use super::Error;
 
 impl Error {
-    /// Names the item of a batch, if the error is a fault of that item.
+    /// Prefixes the message with the item's index, if that item caused the error.
     pub(crate) fn in_item(mut self, index: usize) -> Self {
         if matches!(
             self.failure.code,
@@ -24,7 +24,7 @@ impl Error {
         self.status == StatusCode::TOO_MANY_REQUESTS || self.status.is_server_error()
     }
 
-    /// The error of the items that follow the one with this error in its group.
+    /// The error for the later items in the group of the item that failed.
     pub(crate) fn for_rest_of_group(&self, index: usize) -> Self {
         let mut error = self.clone();
         error.failure.effect = Effect::Refused;
@@ -33,7 +33,7 @@ impl Error {
         error
     }
 
-    /// The time of a batch ended before the turn of an item.
+    /// The batch timed out before this item was submitted.
     pub(crate) fn batch_timed_out(timeout: Duration) -> Self {
         Self::refused(
             StatusCode::SERVICE_UNAVAILABLE,
@@ -42,7 +42,7 @@ impl Error {
         )
     }
 
-    /// The error as the result of an item shows it.
+    /// Formats the error for an item's result.
     pub(crate) fn item_body(&self) -> api::BatchError {
         api::BatchError {
             status: self.status.as_u16(),

@@ -6,7 +6,7 @@ use protocol::Failure;
 use super::{AwsKind, CALL_FAILED, Error};
 
 impl Error {
-    /// A function URL does not exist, or the caller may not use it. The answer does not tell which.
+    /// A function URL does not exist, or the caller may not use it. The response does not reveal which.
     pub fn url_forbidden() -> Self {
         Self::aws(AwsKind::AccessDenied, "Forbidden")
     }

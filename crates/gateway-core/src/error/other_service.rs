@@ -1,4 +1,5 @@
-//! Refuses calls for AWS services other than Lambda, each in the protocol of its service: a client cannot parse another one.
+//! Rejects requests for AWS services other than Lambda. The error uses the service's protocol, since its clients cannot
+//! parse any other.
 
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use protocol::InvocationId;
@@ -16,7 +17,7 @@ const SMITHY_PROTOCOL: &str = "smithy-protocol";
 /// A request that was signed for another service than Lambda.
 #[derive(Debug)]
 pub struct OtherService<'a> {
-    /// Its name in signatures, which needs no escapes.
+    /// The service name from the signature. Contains no characters that need escaping.
     name: &'a str,
     fields: &'a HeaderMap,
 }
@@ -38,7 +39,7 @@ impl<'a> OtherService<'a> {
         matches!(self.name, "cloudfront" | "route53")
     }
 
-    /// Builds the error, which says what to do.
+    /// Builds the error response, with advice for the user.
     pub fn answer(&self, id: &InvocationId) -> Response<AnswerBody> {
         let (content_type, body) = self.body(id);
         let mut response = Response::new(AnswerBody::full(body));
@@ -109,7 +110,7 @@ impl<'a> OtherService<'a> {
     }
 }
 
-/// A map of two pairs of texts, each with a length of 16 bits: RFC 8949, section 3.
+/// Encodes a CBOR map of two string pairs, with 16-bit lengths (RFC 8949, section 3).
 fn cbor_error(message: &str) -> Vec<u8> {
     let mut bytes = vec![0xa2];
     for text in ["__type", CODE, "message", message] {

@@ -42,7 +42,7 @@ impl Error {
 impl From<executions::Error> for Error {
     fn from(error: executions::Error) -> Self {
         match error {
-            // The status is that of draft-ietf-httpapi-idempotency-key-header.
+            // draft-ietf-httpapi-idempotency-key-header specifies this status.
             executions::Error::KeyReused(_) => Self::refused(
                 StatusCode::UNPROCESSABLE_ENTITY,
                 error.code(),
@@ -101,7 +101,7 @@ fn store_error(error: &config::store::Error) -> Error {
     failure.into()
 }
 
-/// The status of a failed operation on a record; Event Gateway's own, if it has one.
+/// Maps a failed archive or image operation to a status.
 impl From<blob_store::Error> for Error {
     fn from(error: blob_store::Error) -> Self {
         match &error {
@@ -119,7 +119,8 @@ impl From<catalog::Error> for Error {
         let code = error.code();
         let message = error.to_string();
         let status = match error {
-            // Only the last versions of Event Gateway had a status of their own for records that exist.
+            // Statuses follow Event Gateway where it defines one. Only its last versions had a separate status for
+            // duplicates.
             catalog::Error::Exists { noun, .. } if noun == Function::NOUN => {
                 StatusCode::BAD_REQUEST
             }

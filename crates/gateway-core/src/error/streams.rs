@@ -29,7 +29,7 @@ impl Error {
         )
     }
 
-    /// The node has as many WebSockets as it may.
+    /// The node has reached its WebSocket limit.
     pub(crate) fn too_many_websockets(websockets_max: usize) -> Self {
         let message = format!(
             "{websockets_max} WebSockets are open on this node (limits.websockets_max, limits.connections_max)"

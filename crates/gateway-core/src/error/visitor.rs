@@ -1,4 +1,4 @@
-//! Errors as the visitors of a domain see them: a status and its name, as from any reverse proxy.
+//! Errors for the clients of a domain: only a status code and reason phrase, as from any reverse proxy.
 
 use http::{HeaderValue, Response, StatusCode, header};
 use protocol::{ErrorCode, InvocationId};
@@ -8,7 +8,7 @@ use crate::answer_body::AnswerBody;
 use crate::headers;
 
 impl Error {
-    /// Builds the answer for a visitor, who learns neither cause nor component. These are logged.
+    /// Builds the response for a domain's client. The cause and component are logged, but not revealed.
     pub fn answer_visitor(&self, id: &InvocationId) -> Response<AnswerBody> {
         let status = match (self.status, self.failure.code) {
             (status, ErrorCode::Internal) => {

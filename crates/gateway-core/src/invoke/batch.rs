@@ -46,12 +46,12 @@ struct CheckedBatch {
 /// The part of a batch that the rate limit of its user allows.
 #[derive(Default)]
 struct RateAdmission {
-    /// The outcomes of the items beyond the limit, which are the last ones.
+    /// The outcomes of the trailing items that exceed the limit.
     refused: Vec<Outcome>,
     status: Option<RateLimitStatus>,
 }
 
-/// Answers `POST /invoke/batch`.
+/// Handles `POST /invoke/batch`.
 pub async fn answer(
     shared: &GatewayState,
     id: &InvocationId,
@@ -79,7 +79,7 @@ pub async fn answer(
     warnings::attach(response, ignored)
 }
 
-/// Reads a batch, and checks all that does not depend on the state of store and queue.
+/// Parses a batch, and runs all checks that do not depend on the store or the queue.
 fn check(
     shared: &GatewayState,
     id: &InvocationId,
@@ -188,7 +188,7 @@ async fn submit(
     response
 }
 
-/// Counts the items against the rate limit of their user, up to the first that it refuses. The request has counted for one.
+/// Counts items against the user's rate limit until one is rejected. The request itself already counted as one.
 async fn count_items(
     shared: &GatewayState,
     caller: &CallerIdentity,

@@ -1,5 +1,5 @@
-//! Requests with a compressed body. Functions that learn its coding get the body as it was sent; where JSON or text is needed, it
-//! is decompressed.
+//! Requests with a compressed body. Functions that can see the content encoding receive the original bytes. The body is
+//! decompressed where JSON or text is needed.
 
 use background::emit;
 use bytes::Bytes;
@@ -40,7 +40,7 @@ impl Compressed {
         Some(Self { coding, plain })
     }
 
-    /// Whether it could be decompressed.
+    /// Whether decompression succeeded.
     pub(crate) fn is_readable(&self) -> bool {
         self.plain.is_ok()
     }
@@ -78,10 +78,10 @@ impl Arrival {
         }
     }
 
-    /// The body as the data of an event. What cannot be decompressed stays as bytes.
+    /// Converts the body to event data. A body that cannot be decompressed stays as bytes.
     ///
     /// # Errors
-    /// When the media type is JSON, but the body is not.
+    /// Fails if the media type is JSON, but the body is not.
     pub(crate) fn payload(&self) -> Result<Payload, Error> {
         let Ok(body) = self.plain_body() else {
             return Ok(Payload::Bytes(self.body.clone()));
@@ -90,7 +90,8 @@ impl Arrival {
         payload.map_err(|error| Error::invalid(error.to_string()))
     }
 
-    /// The headers in the data of an event. If the body was decompressed, they have no coding, and the new length.
+    /// The headers for an event's data. For a decompressed body, `content-encoding` is removed and `content-length` is
+    /// updated.
     pub(crate) fn joined_headers(&self) -> Joined<'_> {
         let mut headers = joined_headers(&self.parts.headers);
         if let Some(Compressed {
@@ -108,12 +109,12 @@ impl Arrival {
         headers
     }
 
-    /// The same by canonical name.
+    /// Like [`Self::joined_headers`], with canonical names.
     pub(crate) fn event_headers(&self) -> Vec<(String, String)> {
         with_canonical_names(self.joined_headers())
     }
 
-    /// The event with the body as it was sent, if that is compressed.
+    /// If the body is compressed, makes its original bytes the event's data.
     pub(crate) fn with_sent_data(&self, mut event: Event) -> Event {
         if let Some(Compressed { coding, plain }) = &self.compressed {
             event.data = Payload::Bytes(self.body.clone());

@@ -16,7 +16,7 @@ use tracing::Span;
 
 use super::FunctionCall;
 
-/// Lets a streamed response keep its permit for an invocation in flight until it ends.
+/// Holds the in-flight permit until a streamed response finishes.
 pub(crate) fn hold(
     body: AnswerBody,
     shared: &Arc<GatewayState>,
@@ -29,7 +29,7 @@ pub(crate) fn hold(
     AnswerBody::Stream(stream.on_end(move |_| drop(in_flight)))
 }
 
-/// Reports the outcome of a streamed response when it ends. That of other responses is reported when they arrive.
+/// Reports a streamed response's outcome when it finishes. Buffered responses are reported when they arrive.
 pub(super) fn report_stream_end(
     completed: &mut CompletedInvocation,
     call: &FunctionCall<'_>,
@@ -49,7 +49,7 @@ pub(super) fn report_stream_end(
     };
 }
 
-/// All that is needed to report how a response ended.
+/// Reports the outcome of a streamed response, at the latest when dropped.
 struct Ending {
     emitter: Arc<Emitter>,
     event: Option<Event>,

@@ -1,4 +1,4 @@
-//! Calls the function of a domain that takes a request as an event, for which the body is read whole.
+//! Serves a domain whose function receives requests as events, which requires buffering the body.
 
 use std::sync::Arc;
 
@@ -56,7 +56,7 @@ async fn run(
     callee: &Callee<'_>,
     mut arrival: Arrival,
 ) -> Result<Response<AnswerBody>, Error> {
-    // The function decides about malformed JSON.
+    // Leave malformed JSON for the function to handle.
     let mut payload = arrival
         .payload()
         .unwrap_or_else(|_| Payload::Bytes(arrival.body.clone()));

@@ -1,4 +1,4 @@
-//! Calls the function of a URL, and makes the response from its complete or streamed answer.
+//! Calls the function behind a URL, and converts its buffered or streamed result to a response.
 
 use actors::invoker::CompletedInvocation;
 use bytes::Bytes;
@@ -24,14 +24,14 @@ pub(super) async fn run(
     mut arrival: Arrival,
     caller: Option<&IamCaller>,
 ) -> Result<Response<AnswerBody>, Error> {
-    // A public URL passes on even a credential of the node, but to its function alone.
+    // A public URL forwards even a Hearth credential, but only to its function, not to plugins or subscribers.
     let mut withheld = Vec::new();
     if shared.requires_token {
         let fields = &mut arrival.parts.headers;
         withheld.extend(fields.get_all(header::AUTHORIZATION).iter().cloned());
         fields.remove(header::AUTHORIZATION);
     }
-    // The function decides about malformed JSON.
+    // Leave malformed JSON for the function to handle.
     let mut payload = arrival
         .payload()
         .unwrap_or_else(|_| Payload::Bytes(arrival.body.clone()));
@@ -136,7 +136,7 @@ async fn respond(
         let component = Component::Function;
         call.refused(Failure::new(code, component, Effect::Finished, why).at_node(node))
     };
-    // A call that may stream gets the runtime's error as its answer, whose stack trace is not for the client.
+    // A call that may stream returns a runtime error as its response. The client must not see the stack trace.
     if reply.status >= 300 {
         return Err(failed(format!("{:.512}", String::from_utf8_lossy(&body))));
     }
@@ -163,7 +163,7 @@ async fn respond_with_stream(
     let (mut head, content_type) = match HeadReader::for_type(content_type) {
         Some(reader) => (read_head(reader, &mut chunks, node).await?, None),
         None => {
-            // Waits for the first chunk, so that a function that fails before it gets the status of an error.
+            // Wait for the first chunk, so that an earlier failure can still produce an error status.
             let first = chunks.try_next().await.map_err(Error::stream_failed)?;
             let headers = Vec::new();
             let body = first.unwrap_or_default();
@@ -178,7 +178,7 @@ async fn respond_with_stream(
         }
     };
     if matches!(head.status, 204 | 205 | 304) {
-        // These have no body, but dropping the stream before its end would stop the instance.
+        // These statuses have no body, but dropping the stream early would stop the instance.
         while let Some(Ok(_)) = chunks.next().await {}
         return to_response(head, node);
     }

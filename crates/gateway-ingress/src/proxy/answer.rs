@@ -1,4 +1,4 @@
-//! Makes the client's response from a function's reply.
+//! Converts a function's reply to the client's response.
 
 use actors::invoker::CompletedInvocation;
 use gateway_core::{AnswerBody, Error};
@@ -12,12 +12,13 @@ use super::ProxyRequest;
 use crate::call::streamed::count;
 use crate::response::{AnswerFormat, for_visitor, may_set};
 
-/// Counts a streamed response as left by its client, unless it has ended.
+/// Counts a streamed response's outcome on drop. The outcome is `left` (the client disconnected) unless the stream
+/// finished or failed.
 struct Ending {
     outcome: &'static str,
 }
 
-/// The response as the function made it. Usual ones need no map of headers.
+/// Passes the function's response through. The common case avoids building a header map.
 pub(super) fn response(
     request: &ProxyRequest<'_>,
     mut completed: CompletedInvocation,
@@ -71,7 +72,7 @@ fn usual_status(reply: &Reply) -> Option<StatusCode> {
     StatusCode::from_u16(reply.status).ok().filter(|_| is_usual)
 }
 
-/// Counts how a streamed response ends, and logs why it was cut.
+/// Counts a streamed response's outcome, and logs the cause if it was aborted.
 fn report_end(request: &ProxyRequest<'_>, stream: BodyStream) -> BodyStream {
     let target = request.target;
     let invocation = request.id.clone();

@@ -1,4 +1,4 @@
-//! Tells the client of a WebSocket that its server goes away. See RFC 6455, sections 5.2 and 7.4.1.
+//! Tells a WebSocket client that its server is going away. See RFC 6455, sections 5.2 and 7.4.1.
 
 use bytes::Bytes;
 use futures_util::{TryStreamExt, stream};
@@ -9,7 +9,7 @@ const CLOSE_OPCODE: u8 = 8;
 /// A close frame with the code 1001.
 const GOING_AWAY: &[u8] = &[0x88, 2, 0x03, 0xe9];
 
-/// Follows the boundaries of a server's frames, which have no mask.
+/// Tracks the boundaries of a server's frames, which are unmasked.
 #[derive(Default)]
 struct Frames {
     /// The bytes of an incomplete header.
@@ -18,7 +18,7 @@ struct Frames {
     has_close_frame: bool,
 }
 
-/// Appends a close frame to a function's bytes, if they end between two frames and have none.
+/// Appends a close frame if the function's stream stops at a frame boundary without having sent one.
 pub(super) fn end_with_close_frame(body: BodyStream) -> BodyStream {
     let deadline = body.deadline();
     let pieces = stream::try_unfold(Some((body, Frames::default())), |state| async move {

@@ -17,20 +17,20 @@ use super::{ProxyRequest, answer, visitor};
 /// Each byte gives its sender this much more time, so an upload with 1 kB/s is never too slow.
 const TIME_PER_BYTE: Duration = Duration::from_millis(1);
 
-/// How long a body that no function took is read, so that its sender gets to read the refusal.
+/// How long an unused body is drained, so that the client can read the error response.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The most bytes of a body, and the name of that limit.
+/// The maximum body size in bytes, and the name of the setting.
 #[derive(Clone, Copy)]
 struct SizeLimit(u64, &'static str);
 
-/// A body under its limits.
+/// A request body with a size limit and an idle timeout.
 struct Upload {
     body: Incoming,
     size_limit: SizeLimit,
     idle_timeout: Duration,
     read_bytes: u64,
-    /// How long the client may take for its next piece. Waiting for the function costs it nothing.
+    /// The time left for the client to send its next chunk. Time spent waiting for the function does not count.
     time_left: Duration,
 }
 
@@ -69,7 +69,7 @@ pub(super) async fn forward(
             }
             return Ok(response.map(|body| share.hold(body)));
         }
-        // The call only knows that the body broke off.
+        // Prefer the upload's error, because the call knows only that the body was interrupted.
         Err(error) => refusal.get().cloned().unwrap_or(error),
     };
     // A client that waits for `100 Continue` has sent nothing.

@@ -1,4 +1,5 @@
-//! Keeps one client address from holding all slots of a function with uploads and WebSockets, which last as long as it likes.
+//! Prevents one client address from occupying all of a function's slots with uploads and WebSockets, which it can keep
+//! open indefinitely.
 
 use gateway_core::Error;
 use gateway_core::client::Client;
@@ -7,7 +8,8 @@ use protocol::Function;
 
 use super::ProxyRequest;
 
-/// Counts a request for its client. This node takes at most `node_max` requests of its kind, whatever slots the function has.
+/// Counts a request against its client's share. `node_max` is this node's limit for such requests, regardless of the
+/// function's slots.
 pub(super) fn enter(
     request: &ProxyRequest<'_>,
     function: &Function,

@@ -1,4 +1,4 @@
-//! Passes a WebSocket through as bytes. The function makes the handshake.
+//! Proxies a WebSocket as raw bytes. The function performs the handshake.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -30,7 +30,7 @@ struct Traffic {
     last_ms: AtomicU64,
 }
 
-/// The version that a WebSocket goes to, and what led there.
+/// The version that a WebSocket is connected to, and the domain and alias that selected it.
 struct Route {
     host: String,
     path: String,
@@ -61,7 +61,7 @@ pub(super) fn is_handshake(parts: &Parts) -> bool {
         && parts.version == http::Version::HTTP_11
 }
 
-/// Returns the response with status 101, or the one with which the function refused.
+/// Returns the 101 response, or the function's rejection.
 pub(super) async fn forward(request: &ProxyRequest<'_>) -> Result<Response<AnswerBody>, Error> {
     let shared = request.shared;
     let limits = &request.shared.limits;
@@ -170,7 +170,7 @@ impl Route {
         }
     }
 
-    /// Whether the domain is gone or leads elsewhere, or its alias has left the version.
+    /// Whether the domain was deleted or retargeted, or its alias no longer routes to the version.
     fn has_moved(&self, registry: &Registry) -> bool {
         let domains = registry.domains.host(&self.host);
         let Some(domain) = domains.and_then(|domains| domains.find(&self.path)) else {
@@ -189,7 +189,7 @@ impl Route {
     }
 }
 
-/// Whether an alias sends any calls to a version; `None` is the record that can still be changed.
+/// Whether an alias sends any calls to a version. `None` stands for `$LATEST`.
 fn leads_to(alias: &Alias, version: Option<Version>) -> bool {
     match (&alias.target, version) {
         (Some(target), Some(version)) => {

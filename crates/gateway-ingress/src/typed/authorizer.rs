@@ -1,5 +1,5 @@
-//! Calls authorizers: that of an event type decides whether an event may be delivered, that of a subscription whether a request
-//! may reach its function.
+//! Calls authorizers. An event type's authorizer decides whether an event may be delivered, and a subscription's
+//! decides whether a request may reach its function.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -27,7 +27,7 @@ use crate::call::{Cause, FunctionCall};
 /// The header with the result of an authorizer, for functions whose event format has no field for it.
 const AUTHORIZATION: &str = "x-hearth-authorization";
 
-/// The longest authorization. Servers of functions limit header lines; many allow 8 KiB for all headers of a request.
+/// The maximum size of an authorizer's result. Many web servers allow only 8 KiB for all request headers.
 const AUTHORIZATION_BYTES_MAX: usize = 4096;
 
 /// The decision of an authorizer.
@@ -63,7 +63,7 @@ pub(crate) struct Admitted {
     pub(crate) token: Option<Arc<VerifiedToken>>,
 }
 
-/// The results of the authorizers for a request's event, by space. Each is called once.
+/// Caches the authorizer's result for each space, so that it is called once per request.
 #[derive(Default)]
 pub(super) struct Authorizers(BTreeMap<Space, Option<Arc<Value>>>);
 
@@ -132,14 +132,14 @@ impl Admitted {
         }
     }
 
-    /// What the function learns of the caller.
+    /// The caller's identity, as passed to the function.
     pub(crate) fn authorization(&self) -> Option<&Value> {
         self.said
             .as_deref()
             .or_else(|| Some(self.token.as_ref()?.authorization()))
     }
 
-    /// The same as the value of a header.
+    /// [`Self::authorization`] as JSON for a header value.
     pub(crate) fn json(&self) -> Option<Cow<'_, str>> {
         match &self.said {
             Some(said) => Some(escape_non_ascii(&said.to_string()).into()),
@@ -161,7 +161,7 @@ impl Question<'_> {
         registered.record.authorizer_id.clone()
     }
 
-    /// Calls an authorizer and returns its result; `None` if it refuses or cannot be called. The reason is logged, and not sent
+    /// Calls an authorizer. Returns `None` if it denies access or cannot be called. The reason is logged, but not sent
     /// to the client.
     pub(crate) async fn put(&self, space: &Space, authorizer: &FunctionId) -> Option<Arc<Value>> {
         let result = self.call(space, authorizer).await.inspect_err(|why| {
@@ -175,7 +175,7 @@ impl Question<'_> {
     async fn call(&self, space: &Space, authorizer: &FunctionId) -> Result<Value, String> {
         let call = FunctionCall {
             shared: self.shared,
-            // An invocation of its own: the request's id belongs to the function that answers.
+            // Use a new invocation ID, because the request's ID belongs to the function that responds.
             id: &InvocationId::random(),
             fields: &self.arrival.parts.headers,
             cause: Cause::Event(self.event),
@@ -222,7 +222,7 @@ impl Question<'_> {
         }
     }
 
-    /// `{"event","request"}`, the request with its body as a function of `http.request` would get it.
+    /// Encodes `{"event","request"}`. The request includes its body, as in an `http.request` event.
     fn encoded(&self) -> serde_json::Result<EncodedEvent> {
         let arrival = self.arrival;
         let body = arrival.payload();

@@ -1,4 +1,4 @@
-//! Calls the function of a subscription, and makes the client's response from its answer.
+//! Calls a subscription's function, and converts its reply to the client's response.
 
 use actors::invoker::CompletedInvocation;
 use gateway_core::{AnswerBody, Error, GatewayState};
@@ -74,7 +74,7 @@ pub(super) async fn run(
     Ok((completed.map_err(|error| answers.failed(error))?, answers))
 }
 
-/// Makes the client's response from that of the function.
+/// Converts the function's reply to the client's response.
 pub(super) fn client_response(
     shared: &GatewayState,
     mut completed: CompletedInvocation,

@@ -19,7 +19,7 @@ impl TypedRequest<'_> {
             || self.has_authorizer(route)
     }
 
-    /// Answers a request that [needs no event](Self::needs_event).
+    /// Handles a request that [needs no event](Self::needs_event).
     pub(crate) async fn answer_raw(
         &mut self,
         route: &Subscription,

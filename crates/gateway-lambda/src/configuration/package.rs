@@ -104,7 +104,7 @@ impl PackageChanges {
 }
 
 impl NamedLayer {
-    /// A function can keep a version that was deleted.
+    /// Finds the layer's content. A function can keep using a version that was deleted.
     fn resolve(&self, package: &Package) -> Result<LayerUse, Error> {
         let name = self.name.clone();
         let version = self.version;

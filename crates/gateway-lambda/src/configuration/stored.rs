@@ -98,7 +98,7 @@ impl StoredMembers {
             if *member == DEAD_LETTERS {
                 let arn = value["TargetArn"].as_str().unwrap_or_default();
                 let target = arn.parse::<MessageArn>().ok();
-                // Released versions accepted any text, so it is not refused.
+                // Released versions accepted any string here, so an invalid ARN is only logged.
                 if target.is_none() && !arn.is_empty() {
                     let space = &function.space;
                     let id = &function.function_id;
@@ -193,7 +193,7 @@ pub(super) fn log_variables(function: &Function) -> BTreeMap<String, String> {
         .collect()
 }
 
-/// Logs in JSON have both levels, and others have none.
+/// Fills in both log levels for the JSON format, and rejects them for other formats.
 fn complete_log_levels(fields: &mut Map<String, Value>) -> Result<(), Error> {
     let is_json = fields
         .get("LogFormat")

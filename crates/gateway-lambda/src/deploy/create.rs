@@ -20,7 +20,7 @@ use crate::sent::{Sent, mismatch, refuse};
 
 /// Create a function (AWS Lambda's `CreateFunction`).
 ///
-/// Its code is a zip archive, in the request or in S3, or a container image.
+/// The code is a container image, or a zip archive in the request or in S3.
 #[utoipa::path(
     post,
     path = "/2015-03-31/functions",

@@ -18,7 +18,7 @@ use crate::context::Context;
 use crate::function_request::{FunctionRequest, Qualified};
 use crate::name::{Named, invalid};
 
-/// Statuses of AWS that no execution has here.
+/// AWS statuses that Hearth never uses.
 const UNUSED_STATUSES: [&str; 3] = ["PAUSING", "PAUSED", "DELETING"];
 
 #[derive(Debug, Deserialize, IntoParams)]
@@ -35,9 +35,9 @@ pub(super) struct WithData {
 pub(super) struct Paging {
     /// Whether events come newest first, and executions oldest first.
     reverse_order: Option<bool>,
-    /// `NextMarker` of the page before.
+    /// The `NextMarker` of the previous page.
     marker: Option<String>,
-    /// The largest number of items; 100 if it is omitted or 0.
+    /// The maximum number of items; 100 if omitted or 0.
     #[param(maximum = 1000)]
     max_items: Option<usize>,
 }

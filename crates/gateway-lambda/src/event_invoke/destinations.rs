@@ -1,4 +1,4 @@
-//! Destinations of asynchronous invocations: AWS's ARNs, and what they stand for in Hearth.
+//! Converts between AWS ARNs and Hearth's destinations for asynchronous invocations.
 
 use catalog::Registry;
 use gateway_core::{AwsKind, Error};
@@ -130,7 +130,7 @@ impl SentConfig {
                     _ => false,
                 };
                 let mut functions = functions.into_iter().map(|stored| stored.record);
-                // Such a function may have credentials that the node lacks.
+                // Prefer a function that sends to this queue, since it may have credentials that the node lacks.
                 match functions.find(|function| is_target(&function.provider)) {
                     Some(function) => Ok(Destination::Function(function.function_id.clone(), None)),
                     None => direct(),

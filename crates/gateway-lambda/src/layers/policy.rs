@@ -136,7 +136,7 @@ fn statements(layer: &LayerVersion) -> Vec<Value> {
         .collect()
 }
 
-/// Edits the statements, again if another change came first. Returns the new `RevisionId`.
+/// Edits the statements, retrying on conflict. Returns the new `RevisionId`.
 async fn change(
     context: &Context,
     (name, version): (&str, u32),

@@ -10,7 +10,7 @@ use crate::name::invalid;
 
 /// A page ends once its messages have this size.
 const PAGE_BYTES: usize = 4 << 20;
-/// The most lines of one millisecond that pages reach.
+/// The maximum number of lines within one millisecond that pagination can reach.
 const SKIP_MAX: usize = 100_000;
 
 /// Where a page begins: after `skip` lines of this millisecond.
@@ -37,7 +37,7 @@ impl Cursor {
     }
 }
 
-/// Builds the response from the lines since the cursor's millisecond. `is_wanted` gets the stream's name and the text of each.
+/// Builds a page from the lines since the cursor's millisecond. `is_wanted` receives each line's stream name and text.
 pub(super) fn page(
     found: &OldestLines,
     from: Cursor,
@@ -76,7 +76,8 @@ pub(super) fn page(
             }));
         }
     }
-    // A millisecond may have more than a node returns at once. Its rest is left out, or the pages would never end.
+    // One millisecond may have more lines than a node returns at once. Skip the rest, or pagination would never
+    // advance.
     if (next.at_ms == from.at_ms && next.skip <= from.skip) || next.skip > SKIP_MAX {
         next = Cursor::at(next.at_ms.saturating_add(1));
     }

@@ -9,7 +9,7 @@ const PATTERN_BYTES_MAX: usize = 1024;
 
 const SYNTAX: &str = "terms or \"quoted phrases\" that a line must have, with - before those that it must not have, or with ? before each if one is enough; JSON, [field] and %regex% patterns are not supported";
 
-/// Selects lines by the terms in them, whose case matters.
+/// Selects lines by case-sensitive terms.
 #[derive(Debug, Default)]
 pub(super) struct Pattern {
     required: Vec<String>,
@@ -26,7 +26,7 @@ impl Pattern {
         Self::read(text).ok_or_else(|| invalid("filterPattern", text, SYNTAX))
     }
 
-    /// A text that each matching line has, for the nodes to search.
+    /// A term that every matching line contains, so that nodes can prefilter.
     pub(super) fn required_term(&self) -> Option<&str> {
         self.required
             .iter()

@@ -12,7 +12,7 @@ use crate::sent::{Sent, mismatch};
 
 const REPORT_FAILURES: &str = "ReportBatchItemFailures";
 
-/// The most filters of a mapping: AWS's quota is 5, and can be raised to this.
+/// The maximum number of filters. AWS's default quota is 5, and can be raised to this.
 const FILTERS_MAX: usize = 10;
 
 const PATTERN_CHARS_MAX: usize = 4096;

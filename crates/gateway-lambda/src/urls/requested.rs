@@ -42,7 +42,7 @@ impl RequestedUrl {
         Ok(requested)
     }
 
-    /// Checks that it says who may call the URL.
+    /// Checks that the request sets `AuthType`.
     pub(super) fn require_auth_type(&self) -> Result<(), Error> {
         match self.auth_type {
             Some(_) => Ok(()),

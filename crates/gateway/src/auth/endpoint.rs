@@ -1,6 +1,6 @@
-//! Admits requests to the endpoint that an instance of a durable function has in `AWS_ENDPOINT_URL_LAMBDA`.
+//! Admits requests to the endpoint that a durable function's instance receives in `AWS_ENDPOINT_URL_LAMBDA`.
 //!
-//! Its path has the credential, and signatures are ignored: a function may sign with its own credentials for AWS.
+//! The credential is in the path. Signatures are ignored, because a function may sign with its own AWS credentials.
 
 use std::net::IpAddr;
 
@@ -14,7 +14,7 @@ use protocol::function::ENDPOINT_PREFIX;
 
 use super::{Admission, Callers, Destination, Guard, instances};
 
-/// Splits a path or a request's target into the key of an endpoint, and the part of Lambda's API.
+/// Splits a path or request target into the endpoint's key and the Lambda API path.
 pub(super) fn split(target: &str) -> Option<(&str, &str)> {
     let (key, rest) = target.strip_prefix(ENDPOINT_PREFIX)?.split_at_checked(64)?;
     gateway_lambda::is_path(rest).then_some((key, rest))
@@ -54,7 +54,7 @@ impl Guard {
         admission.is_body_read = true;
         let body = gateway_lambda::read_body(shared, parts, body).await?;
         let caller = Caller::instance(space);
-        // For the audit log.
+        // The audit log reads the caller from the extensions.
         parts.extensions.insert(caller.clone());
         let caller = LambdaCaller {
             caller,

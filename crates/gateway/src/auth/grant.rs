@@ -1,4 +1,4 @@
-//! The access with which a request was admitted, and which its caller needs for as long as the response streams.
+//! Rechecks a caller's access for as long as its response streams.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use http::{HeaderMap, HeaderValue, Response, header};
 use super::guard::{Guard, check};
 use super::required_access::RequiredAccess;
 
-/// Making one allocates nothing, since most responses do not stream.
+/// The access that admitted a request. Creating a grant does not allocate, since most responses do not stream.
 pub(crate) struct Grant {
     caller: Caller,
     access: RequiredAccess,
@@ -19,7 +19,7 @@ pub(crate) struct Grant {
 }
 
 impl Guard {
-    /// `None` without auth.
+    /// Creates a request's grant. Returns `None` if authentication is off.
     pub(super) fn grant(
         &self,
         caller: &Caller,
@@ -37,7 +37,7 @@ impl Guard {
         })
     }
 
-    /// Makes a streamed response end when its request would no longer be admitted.
+    /// Aborts a streamed response once its request would no longer be admitted.
     pub(crate) fn watch(
         self: &Arc<Self>,
         grant: Grant,

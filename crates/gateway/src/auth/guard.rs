@@ -35,8 +35,8 @@ pub(crate) struct Guard {
 }
 
 impl Guard {
-    /// Makes the rules; with auth required and neither token nor accounts, every caller is refused. `page_servers` are the
-    /// schemes and addresses of the listeners that serve the node's own web pages.
+    /// Creates the guard. If authentication is required but there is neither a token nor accounts, it rejects every
+    /// caller. `page_servers` are the schemes and addresses of the listeners that serve the node's own web pages.
     pub(crate) fn new(
         shared: &Arc<GatewayState>,
         settings: &AuthSettings,
@@ -100,7 +100,7 @@ impl Guard {
         parts: &mut Parts,
         grant: Option<&mut Option<Grant>>,
     ) -> Result<Option<Caller>, Error> {
-        // The inner listener has rules of its own, and these admit nobody there.
+        // The inner listener has its own rules, so reject its requests here.
         if listener == Listener::Inner {
             return Err(Error::unknown_instance());
         }
@@ -123,7 +123,7 @@ impl Guard {
         }
         let caller = self.caller(&parts.headers).await?;
         if let Err(error) = check(&access, &caller) {
-            // For the audit log.
+            // The audit log reads the caller from the extensions.
             parts.extensions.insert(caller);
             return Err(error);
         }
@@ -155,8 +155,8 @@ impl Guard {
         accounts.is_some_and(|accounts| accounts.events_are_open(space))
     }
 
-    /// Whether a preflight on the events listener is for a request that needs no credential. That is unknown if the request will
-    /// name its space.
+    /// Whether a preflight on the events listener is for a request that needs no credential. Returns false if the
+    /// request will send a `Space` header, whose value is not known yet.
     pub(super) fn is_public_preflight(&self, fields: &HeaderMap) -> bool {
         let lists = fields
             .get_all(header::ACCESS_CONTROL_REQUEST_HEADERS)
@@ -169,7 +169,8 @@ impl Guard {
             .is_ok_and(|named| self.is_open(&named.unwrap_or_else(Space::default_space)))
     }
 
-    /// Removes `Authorization` if it has a credential for the node, which no function may see. Any other one is the application's.
+    /// Removes `Authorization` if it contains a Hearth credential, which functions must not see. Other values belong to
+    /// the application.
     pub(super) fn remove_credential(&self, fields: &mut HeaderMap) {
         let is_own = |token: &[u8]| self.is_admin_token(token) || has_form_of_credential(token);
         let mut values = fields.get_all(header::AUTHORIZATION).iter();
@@ -241,7 +242,8 @@ pub(super) fn token(headers: &HeaderMap) -> Option<&[u8]> {
     bearer(value.as_bytes())
 }
 
-/// Whether a value of `Authorization` has a token under any scheme or none, in quotes, or as the name or password of `Basic`.
+/// Whether an `Authorization` value contains a matching token: under any scheme or none, in quotes, or as the `Basic`
+/// user or password.
 fn has_token(value: &[u8], is_match: impl Fn(&[u8]) -> bool) -> bool {
     let has_match =
         |text: &[u8]| is_match(text) || text.split(|byte| b"\"':".contains(byte)).any(&is_match);

@@ -1,4 +1,4 @@
-//! Hosts and origins, which show that a request comes from this machine, or from a page of this node.
+//! Checks from `Host` and `Origin` that a request comes from this machine or from one of this node's pages.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -27,7 +27,7 @@ pub(super) fn own_origins(scheme: &str, address: SocketAddr) -> Vec<String> {
         .collect()
 }
 
-/// Whether an origin is that of one of the node's pages, at the host name that the request itself was sent to.
+/// Whether an origin belongs to one of the node's pages, at the host name that the request was sent to.
 pub(super) fn is_own_by_name(origin: &str, headers: &HeaderMap, pages: &[(&str, u16)]) -> bool {
     let host = headers.get(header::HOST).map(|host| host.as_bytes());
     let Some(Ok(authority)) = host.map(Authority::try_from) else {
@@ -75,7 +75,7 @@ fn is_loopback(host: &str) -> bool {
         return false;
     }
     if name.starts_with(|first: char| first.is_ascii_digit()) {
-        // Nearly every client sends this one; parsing an address costs more than the rest of the check.
+        // Nearly every client sends 127.0.0.1, and parsing an address costs more than the rest of the check.
         return name == "127.0.0.1"
             || name
                 .parse()

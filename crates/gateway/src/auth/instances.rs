@@ -19,10 +19,11 @@ use super::guard::token;
 /// Authenticates the instances of this node.
 #[boxed_async]
 pub trait Callers: Send + Sync + fmt::Debug + 'static {
-    /// Finds the instance that has this token and this address, and attributes a request with this `traceparent` to its calls.
+    /// Finds the instance with this token and address, and uses `traceparent` to attribute the request to its running
+    /// calls.
     ///
     /// # Errors
-    /// When there is none.
+    /// Fails if no instance matches.
     async fn identify(
         &self,
         token: &[u8],
@@ -30,10 +31,10 @@ pub trait Callers: Send + Sync + fmt::Debug + 'static {
         traceparent: Option<&str>,
     ) -> Result<CallingInstance, UnknownCaller>;
 
-    /// Finds the function of the durable instance that has this key in its endpoint for Lambda's API, and this address.
+    /// Finds the function of the durable instance with this endpoint key and address.
     ///
     /// # Errors
-    /// When there is none.
+    /// Fails if no instance matches.
     async fn identify_endpoint(
         &self,
         _key: &str,
@@ -51,18 +52,18 @@ pub trait Callers: Send + Sync + fmt::Debug + 'static {
 /// The instance that sent a request.
 #[derive(Debug)]
 pub struct CallingInstance {
-    /// The space of its function.
+    /// The function's space.
     pub space: Space,
-    /// Its function.
+    /// The function that the instance runs.
     pub function_id: FunctionId,
-    /// Its version.
+    /// The version that the instance runs.
     pub version: Option<Version>,
-    /// What led to the request; `None` if the instance runs no invocation.
+    /// The chain of calls and events behind the request; `None` if the instance is running no invocation.
     pub chain: Option<Chain>,
 }
 
 impl CallingInstance {
-    /// What led to the request, with the release whose code sends it.
+    /// The request's chain, tagged with the release that the instance belongs to.
     pub(super) fn into_chain(self, registry: &Registry) -> Option<Chain> {
         let id = &self.function_id;
         let mut chain = self.chain;
@@ -76,7 +77,7 @@ impl CallingInstance {
     }
 }
 
-/// A caller that is no instance of this node.
+/// Why a caller was not recognized as an instance of this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum UnknownCaller {
     /// No running instance has this token.
@@ -93,8 +94,8 @@ pub(crate) enum InnerApi {
 }
 
 impl InnerApi {
-    /// The functions API has `POST /invoke` and its batches unless they are events, executions, and all below `/api/v1/`; the
-    /// events API has the rest.
+    /// Assigns executions, `/api/v1/`, and `POST /invoke` and its batches (unless they are events) to the functions
+    /// API. Everything else goes to the events API.
     pub(super) fn of(method: &Method, path: &str, fields: &HeaderMap) -> Self {
         let is_invoke = matches!(path, invoke::PATH | invoke::batch::PATH)
             && method == Method::POST

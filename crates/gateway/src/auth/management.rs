@@ -1,4 +1,4 @@
-//! What a request to the management APIs concerns, by its method and path alone.
+//! Classifies management API requests by method and path.
 
 use accounts::Caller;
 use gateway_lambda::DurableOperation;
@@ -46,7 +46,8 @@ pub(crate) fn is_change(listener: Listener, method: &Method, path: &str) -> bool
     }
 }
 
-/// Whether a request asks for a dry run, of a route that has them. Others would ignore the parameter, and change something.
+/// Whether a request is a dry run on a route that supports them. The parameter alone must not exempt other routes from
+/// auditing.
 pub(crate) fn is_dry_run(method: &Method, uri: &Uri) -> bool {
     let mut parameters = uri.query().unwrap_or_default().split('&');
     *method == Method::POST

@@ -16,7 +16,7 @@ pub(super) const QUERIES: [&str; 1] = ["events/match"];
 /// The access that a caller must have.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum RequiredAccess {
-    /// Nothing.
+    /// No credential is needed.
     Nothing,
     /// Any valid credential; the handler shows only what the caller may see.
     Credential,
@@ -46,7 +46,7 @@ impl RequiredAccess {
         match listener {
             Listener::Functions => functions_api_access(method, path),
             Listener::Config => config_api_access(method, path),
-            // These have rules of their own.
+            // These listeners have their own rules.
             Listener::Events | Listener::Http | Listener::Https | Listener::Inner => Self::Admin,
         }
     }
@@ -69,7 +69,7 @@ fn functions_api_access(method: &Method, path: &str) -> RequiredAccess {
     }
 }
 
-/// For AWS's API, whose space is that of the access key.
+/// The access required by the Lambda API, where the access key determines the space.
 fn aws_access(method: &Method, path: &str) -> RequiredAccess {
     let is_call = path.ends_with("/invocations")
         || path.ends_with("/response-streaming-invocations")
@@ -90,7 +90,7 @@ fn is_progress(method: &Method, path: &str) -> bool {
     )
 }
 
-/// For the paths under `/api/v1`.
+/// The access required by paths under `/api/v1`.
 fn user_api_access(method: &Method, path: &str) -> RequiredAccess {
     let is_run = path.starts_with("/functions/") && *method == Method::POST;
     match path {
@@ -117,12 +117,12 @@ fn config_api_access(method: &Method, path: &str) -> RequiredAccess {
         "/docs" | "/openapi.json" => RequiredAccess::Nothing,
         _ if path.starts_with("/docs/") => RequiredAccess::Nothing,
         _ if is_under(path, console::PAGE) => RequiredAccess::Nothing,
-        // It only points to the console.
+        // The root only points to the console.
         "/" if is_read(method) => RequiredAccess::Nothing,
         "/v1/spaces" | "/v1/access" | "/v1/capabilities" => RequiredAccess::Credential,
         // A client needs the address of the functions API to log in.
         "/v1/addresses" => RequiredAccess::Nothing,
-        // A client that knows only its hash fetches it before it trusts the node with a token.
+        // A client that knows only the CA's hash fetches the CA before it trusts the node with a token.
         "/v1/cluster/authority" => RequiredAccess::Nothing,
         "/v1/cluster/addresses" => RequiredAccess::Credential,
         // The paths from before there were spaces.
@@ -133,7 +133,7 @@ fn config_api_access(method: &Method, path: &str) -> RequiredAccess {
     }
 }
 
-/// For the paths of a space. Members can only read the settings of the space itself, such as limits.
+/// The access required by a space's paths. Members can read, but not change, the space's own settings such as limits.
 fn space_access(method: &Method, path: &str) -> Option<RequiredAccess> {
     let rest = path.strip_prefix("/v1/spaces/")?;
     let (space, below) = match rest.split_once('/') {

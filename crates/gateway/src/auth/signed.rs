@@ -102,7 +102,7 @@ impl Guard {
     ) -> Result<(Caller, Option<String>), Error> {
         unverified.check_signature(parts, body).await?;
         let UnverifiedCaller { caller, region, .. } = unverified;
-        // For the audit log, also of a refusal, and for the filter of responses to viewers.
+        // The audit log needs the caller even after a rejection, and so does the redaction for viewers.
         parts.extensions.insert(caller.clone());
         if self.shared.requires_token {
             let access = if gateway_lambda::is_logs_call(parts) {
@@ -111,7 +111,7 @@ impl Guard {
                 RequiredAccess::of(Listener::Functions, &parts.method, parts.uri.path())
             };
             check(&access, &caller)?;
-            // Also for an operation whose handler checks too little.
+            // Keep viewers read-only even if a handler's own check is too weak.
             let space = caller.home_space();
             if caller.is_viewer(&space) && access != RequiredAccess::Any(Scope::Read) {
                 return Err(Error::viewer(&space));

@@ -27,14 +27,14 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// How often a full listener looks for an idle connection while a client waits.
 const REPLACE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// What serving the connections of a listener needs.
+/// The state of a listener's accept loop.
 struct Accepting {
     surface: Arc<Surface>,
     addresses: Addresses,
     cut: CancellationToken,
     tracker: TaskTracker,
     connections: TaskTracker,
-    /// Throttle the warnings about addresses with too many connections, and about few files.
+    /// Throttles for the warnings about the per-address and open file limits.
     address_log: FailureLog,
     few_files_log: FailureLog,
 }
@@ -117,7 +117,7 @@ pub(super) async fn accept(
     }
 }
 
-/// Takes a permit for a connection, and closes idle ones while there is none.
+/// Acquires a connection permit, closing idle connections until one is free.
 async fn make_room(surface: &Surface, permits: &Arc<Semaphore>) -> OwnedSemaphorePermit {
     loop {
         if let Ok(permit) = Arc::clone(permits).try_acquire_owned() {
@@ -132,7 +132,7 @@ async fn make_room(surface: &Surface, permits: &Arc<Semaphore>) -> OwnedSemaphor
 }
 
 impl Accepting {
-    /// Serves a client, refuses its requests, or closes its connection, as the limits require.
+    /// Serves a client, rejects its requests, or closes its connection, as the limits require.
     async fn admit(&mut self, stream: TcpStream, from: IpAddr, permit: OwnedSemaphorePermit) {
         let surface = Arc::clone(&self.surface);
         let key = surface.listener.key();

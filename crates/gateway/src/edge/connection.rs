@@ -23,7 +23,7 @@ use crate::sender::Sender;
 use crate::surface::Surface;
 use crate::tls::{Acceptor, HTTP_2, HandshakeOutcome};
 
-/// How long an idle connection stays open after its listener closed, so that a request already on its way is answered.
+/// How long an idle connection stays open after its listener closes, so that a request in transit is still served.
 pub(super) const CLOSE_DELAY: Duration = Duration::from_millis(100);
 
 /// An accepted connection: its sender, whether its requests are served, and its permits.
@@ -40,7 +40,7 @@ pub(super) struct Permits {
     pub(super) _refusal: Option<OwnedSemaphorePermit>,
 }
 
-/// Whether a connection's requests are served, or refused with an error.
+/// Whether a connection's requests are served, or rejected with an error.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Welcome {
     Served,
@@ -54,7 +54,7 @@ pub(super) async fn serve_plain(
     surface: Arc<Surface>,
     cut: CancellationToken,
 ) {
-    // Answers are written whole, so waiting for more to send only delays them. This fails only on a closed socket.
+    // Responses are written whole, so Nagle's algorithm would only delay them. This fails only on a closed socket.
     let _ = stream.set_nodelay(true);
     let streaming = Streaming::default();
     let write_timeout = surface.shared.limits.write_timeout;

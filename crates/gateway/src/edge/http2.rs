@@ -1,5 +1,5 @@
-//! Serves one connection of a client that chose HTTP/2 in the TLS handshake. The limits are those of HTTP/1.1: each one that
-//! bounds a connection there bounds a stream or the connection here.
+//! Serves a connection that negotiated HTTP/2 in the TLS handshake. Each HTTP/1.1 connection limit applies here to
+//! either a stream or the connection.
 
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -33,11 +33,11 @@ use pace::Paced;
 use request_body::RequestBody;
 use streams::{Executor, RESETS_MAX, Streams};
 
-/// Bytes that a client may send before they are read: of one request's body, and of all bodies on a connection.
+/// The flow control windows for one request body, and for all bodies on a connection.
 const STREAM_WINDOW_BYTES: u32 = 256 * 1024;
 const CONNECTION_WINDOW_BYTES: u32 = 1024 * 1024;
 
-/// How long a connection without streams may take to end after the node has sent GOAWAY, if the client has all its answers.
+/// How long a connection without streams may stay open after GOAWAY, once the client has received all responses.
 const GOAWAY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Serves one connection until it ends. When the client resets a stream or disconnects, its requests are dropped, and with them

@@ -1,4 +1,4 @@
-//! The inner listener, where functions call their own node. It has the functions and events APIs under one URL.
+//! The inner listener, through which functions call their own node. Serves the functions and events APIs under one URL.
 
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
@@ -8,7 +8,7 @@ use crate::listener::Listener;
 
 mod port;
 
-/// Listeners that may wait to be served.
+/// The capacity of the channel for additional listeners.
 const WAITING_MAX: usize = 8;
 
 /// The inner listener, bound on loopback, and a channel for further ones.
@@ -21,14 +21,14 @@ pub struct InnerListener {
 }
 
 impl InnerListener {
-    /// Binds it on 127.0.0.1 at `port`. If that is 0, the port is derived from the node's id, so that it is the same after a
-    /// restart.
+    /// Binds the listener to `port` on 127.0.0.1. If `port` is 0, derives one from the node ID, so that it is stable
+    /// across restarts.
     ///
     /// # Errors
-    /// When the port cannot be bound.
+    /// Fails if the port cannot be bound.
     ///
     /// # Panics
-    /// Outside a tokio runtime.
+    /// Panics outside a tokio runtime.
     pub fn bind(port: u16, node_id: &protocol::NodeId) -> Result<Self, BindError> {
         let (sender, more) = mpsc::channel(WAITING_MAX);
         let bind = |port| {
@@ -49,7 +49,7 @@ impl InnerListener {
         })
     }
 
-    /// The address where processes reach it.
+    /// The loopback address that process instances connect to.
     pub fn address(&self) -> std::net::SocketAddr {
         self.address
     }

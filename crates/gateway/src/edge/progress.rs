@@ -1,5 +1,5 @@
-//! A client's connection on which writes must make progress: a client that never reads would hold its answer, and a connection,
-//! for ever. While an answer streams, its invocation has a deadline, which a slow reader does not extend.
+//! Write timeouts for client connections. Without them, a client that never reads would hold its response and
+//! connection forever. A slow reader also cannot extend the deadline of a streaming invocation.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -14,24 +14,24 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep, sleep_until};
 
-/// What a connection must know about an answer that streams; clones share it.
+/// The state of a connection's streamed response. Clones share the state.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Streaming(Arc<Mutex<State>>);
 
 #[derive(Debug, Default)]
 struct State {
-    /// The deadline of the invocation that writes the answer.
+    /// The deadline of the invocation that writes the response.
     deadline: Option<Instant>,
-    /// Whether closing the connection now would look like the end of the answer.
+    /// Whether closing the connection now would make a truncated response look complete.
     is_open: bool,
 }
 
-/// An invocation whose deadline applies until this is dropped.
+/// Clears the invocation's deadline on drop.
 struct Run(Streaming);
 
 impl Streaming {
-    /// Applies the deadline of an answer's invocation to the connection, and lets the client notice a cut answer. HTTP/1.0 has no
-    /// chunks: where the answer has no length either, only a reset shows that it is incomplete.
+    /// Applies the invocation's deadline to the connection, and makes a truncated response detectable. HTTP/1.0 has no
+    /// chunked encoding, so without a content length only a TCP reset signals truncation.
     pub(super) fn watch(&self, body: AnswerBody, version: Version) -> AnswerBody {
         let stream = match body {
             AnswerBody::Stream(stream) => stream,
@@ -60,7 +60,7 @@ impl Drop for Run {
     }
 }
 
-/// A connection that fails when the client takes no byte of an answer for too long.
+/// A TCP stream whose writes fail when the client stops reading for too long.
 #[derive(Debug)]
 pub(super) struct Progress {
     stream: TcpStream,
@@ -68,7 +68,7 @@ pub(super) struct Progress {
     streaming: Streaming,
     /// Created when a write first has to wait; most never do.
     write_timer: Option<Pin<Box<Sleep>>>,
-    /// Since when the client has taken nothing.
+    /// When the client stopped reading.
     stalled_at: Option<Instant>,
 }
 
@@ -100,7 +100,8 @@ impl Progress {
             timer.as_mut().reset(deadline);
         }
         ready!(timer.as_mut().poll(context));
-        // Otherwise the kernel would keep offering the bytes that it holds. This fails only on a closed socket.
+        // Reset the connection, or the kernel would keep trying to send its buffer. This fails only on a closed
+        // socket.
         let _ = self.stream.set_zero_linger();
         let why = if deadline == write_deadline {
             format!(

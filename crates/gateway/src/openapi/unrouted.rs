@@ -1,4 +1,4 @@
-//! Describes the operations that pass no router, and are answered elsewhere.
+//! Describes the operations that bypass the router and are handled elsewhere.
 
 use protocol::api::{Accepted, BatchRequest, BatchResults, Errors, InvokeError, InvokeRequest};
 use serde_json::Value;
@@ -25,7 +25,7 @@ struct Invoked {
     message: String,
     /// The function's JSON, or its text as a string, or its bytes in base64.
     result: Value,
-    /// `base64`, where the result is bytes.
+    /// `base64` if the result is binary.
     encoding: Option<String>,
 }
 
@@ -58,7 +58,7 @@ fn invoke() {}
 
 /// Queue up to 1,000 invocations of a function.
 ///
-/// If an item is invalid, the whole batch is refused. Otherwise each item is accepted or refused by itself.
+/// If an item is invalid, the whole batch is rejected. Otherwise each item is accepted or rejected individually.
 #[utoipa::path(
     post,
     path = "/invoke/batch",
@@ -77,8 +77,8 @@ fn invoke_batch() {}
 
 /// Emit an event, or call the function that subscribed to this path.
 ///
-/// The header `Event`, or those of CloudEvents 1.0, name the type of an event. A request without them is answered by the function
-/// that is subscribed to `POST` on this path. Paths other than `/` work as well.
+/// The `Event` header or the CloudEvents 1.0 headers specify the event type. A request without them goes to the
+/// function that is subscribed to `POST` on this path. Paths other than `/` work as well.
 #[utoipa::path(
     post,
     path = "/",

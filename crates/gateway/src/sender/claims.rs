@@ -1,10 +1,10 @@
-//! Reads which hops a request passed, as its headers claim.
+//! Parses the proxy hops that a request's forwarding headers claim.
 
 use std::net::{IpAddr, SocketAddr};
 
 use http::{HeaderMap, HeaderName, header};
 
-/// Hops that are read at most: no deployment has as many proxies, and a client may send any number.
+/// The maximum number of hops to parse. No deployment has this many proxies, but a client can claim any number.
 const HOPS_MAX: usize = 32;
 
 /// The contents of `X-Forwarded-For`, `-Proto` and `-Host` or, without the first of them, of `Forwarded`; the nearest hop first.
@@ -54,7 +54,7 @@ impl Claims {
         self.addresses.iter().copied()
     }
 
-    /// Whether a hop was reached by https, if the headers say so or deny it.
+    /// Whether a hop was reached over HTTPS, or `None` if the headers do not say.
     pub(super) fn is_https(&self, hop: usize) -> Option<bool> {
         match value_at(&self.schemes, hop)? {
             scheme if scheme.eq_ignore_ascii_case("https") => Some(true),
@@ -75,7 +75,7 @@ fn value_at(values: &[String], hop: usize) -> Option<&str> {
     Some(&values[hop.min(last)])
 }
 
-/// The values of a list, which may stand in several lines, from the last to the first.
+/// Reads a comma-separated header, which may span several lines, from the last value to the first.
 fn values_from_end<T>(fields: &HeaderMap, name: &HeaderName, read: impl Fn(&str) -> T) -> Vec<T> {
     let lines = fields.get_all(name).iter().rev();
     let lines = lines.filter_map(|line| line.to_str().ok());
@@ -94,7 +94,7 @@ fn parse_address(text: &str) -> Option<IpAddr> {
     address.map(|address| address.to_canonical())
 }
 
-/// Splits at a separator that does not stand in quotes.
+/// Splits at separators outside quotes.
 fn split(text: &str, separator: char) -> Vec<&str> {
     let mut is_quoted = false;
     let mut is_escaped = false;

@@ -1,9 +1,9 @@
-//! Removes the headers that a function would take for the node's own.
+//! Removes forged headers that a function could mistake for the node's own.
 
 use gateway_core::client::FORWARDED_PREFIX;
 use http::HeaderMap;
 
-/// The beginnings of the names that only the node and trusted proxies set.
+/// The prefixes of headers that only the node and trusted proxies set.
 const RESERVED: [&str; 7] = [
     FORWARDED_PREFIX,
     "x-real-ip",
@@ -14,7 +14,7 @@ const RESERVED: [&str; 7] = [
     "transfer-encoding",
 ];
 
-/// Only a trusted proxy may set `X-Forwarded-*`, and nobody the result of an authorization.
+/// Only a trusted proxy may set `X-Forwarded-*`, and no sender may set `x-hearth-authorization`.
 pub(super) fn remove_forged(fields: &mut HeaderMap, is_proxy: bool) {
     let is_forged = |name: &str| {
         name == "x-hearth-authorization"
@@ -31,7 +31,8 @@ pub(super) fn remove_forged(fields: &mut HeaderMap, is_proxy: bool) {
     }
 }
 
-/// CGI, WSGI and Rack read `_` in a name as `-`, and some servers all punctuation. Other names with it belong to the application.
+/// Whether a server could read this name as a reserved header. CGI, WSGI and Rack treat `_` as `-`, and some servers do
+/// so for all punctuation. Other names with punctuation belong to the application.
 fn is_disguised(name: &str) -> bool {
     let is_other = |byte: u8| byte != b'-' && !byte.is_ascii_alphanumeric();
     name.bytes().any(is_other) && {

@@ -1,4 +1,4 @@
-//! Records the changing requests of all routes in the audit log.
+//! Records the mutating requests of all routes in the audit log.
 
 use accounts::Caller;
 use accounts::audit::{Annotation, AuditLog, AuditOutcome, AuditedRequest, shortened};
@@ -13,7 +13,7 @@ use super::json;
 use crate::auth::management::{is_change, is_dry_run, space_of};
 use crate::listener::Listener;
 
-/// The most bytes of a method, which a client may invent.
+/// The maximum recorded length of a method, which is arbitrary client input.
 const METHOD_BYTES_MAX: usize = 16;
 
 /// The parameters of a query that say what a request changes. Others may be credentials.
@@ -42,7 +42,7 @@ const NAME_FIELDS: [&str; 11] = [
     "userId",
 ];
 
-/// A changing request. It is recorded when it is dropped, so also if its client disconnects.
+/// The audit entry of a request in progress. Recorded on drop, so that it survives a client disconnect.
 pub(super) struct PendingEntry {
     log: AuditLog,
     note: AuditNote,
@@ -50,7 +50,7 @@ pub(super) struct PendingEntry {
 }
 
 impl PendingEntry {
-    /// `None` if the request changes nothing. Client and caller are in its extensions.
+    /// Starts an entry, unless the request changes nothing. The client and caller must be in the request's extensions.
     pub(super) fn begin(
         shared: &GatewayState,
         listener: Listener,
@@ -79,7 +79,7 @@ impl PendingEntry {
         })
     }
 
-    /// Notes how the request ended. Of an error it takes only the code, since the message may quote the body.
+    /// Notes the request's outcome. Only an error's code is kept, since its message may quote the body.
     pub(super) fn note_response(&mut self, response: &Response<AnswerBody>) {
         if let Some(request) = &mut self.request {
             request.status = Some(response.status().as_u16());

@@ -1,9 +1,9 @@
-//! Answers to web pages of allowed origins on the functions and config APIs. Event subscriptions have rules of their own.
+//! CORS for the functions and config APIs. Event subscriptions have their own rules.
 
 use gateway_core::{AnswerBody, headers};
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 
-/// The answer to a preflight of an allowed origin. It needs no credential: browsers send none.
+/// Responds to a preflight from an allowed origin. No credential is required, because browsers send none.
 pub(super) fn preflight() -> Response<AnswerBody> {
     let mut response = Response::new(AnswerBody::full(""));
     *response.status_mut() = StatusCode::NO_CONTENT;
@@ -25,7 +25,7 @@ pub(super) fn preflight() -> Response<AnswerBody> {
     response
 }
 
-/// Lets the page of an allowed origin read the answer.
+/// Lets a page from an allowed origin read the response.
 pub(super) fn allow(fields: &mut HeaderMap, origin: HeaderValue) {
     fields.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
     fields.insert(

@@ -3,18 +3,17 @@
 use http::StatusCode;
 use metrics::{Counter, Gauge};
 
-/// The metrics of one listener.
 #[derive(Clone)]
 pub(crate) struct ListenerMeters {
     label: &'static str,
     ok: Counter,
     /// Connections open now.
     pub(crate) connections: Gauge,
-    /// Connections that were refused because their address had too many.
+    /// Connections rejected by the per-address limit.
     pub(crate) connections_refused: Counter,
-    /// Connections that were served by closing idle ones, because few files could still be opened.
+    /// Connections served after closing idle ones, because file descriptors were scarce.
     pub(crate) files_short_served: Counter,
-    /// Connections that were refused because few files could still be opened.
+    /// Connections rejected because file descriptors were scarce.
     pub(crate) files_short_refused: Counter,
     /// Failed TLS handshakes.
     pub(crate) handshakes_failed: Counter,
@@ -35,7 +34,7 @@ impl ListenerMeters {
         }
     }
 
-    /// Counts an answer.
+    /// Counts a response.
     pub(crate) fn count(&self, status: StatusCode) {
         if status == StatusCode::OK {
             self.ok.increment(1);

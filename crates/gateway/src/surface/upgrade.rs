@@ -1,4 +1,4 @@
-//! Requests to change to another protocol. Only domains serve one, WebSocket.
+//! Protocol upgrades. Only WebSocket is supported, and only on domains.
 
 use http::{HeaderMap, header};
 
@@ -6,8 +6,8 @@ use http::{HeaderMap, header};
 /// on a plain port (Apache's).
 const IGNORED: [&str; 3] = ["h2c", "http", "tls"];
 
-/// The unsupported protocol that a request asks for, such as `websocket`. `None` if the request can be answered without an
-/// upgrade.
+/// The unsupported protocol that a request asks for, such as `websocket`. `None` if the request can be served without
+/// an upgrade.
 pub(super) fn unserved_upgrade(fields: &HeaderMap) -> Option<&str> {
     let upgrade = fields.get(header::UPGRADE)?;
     let is_upgrade = |option: &str| option.trim().eq_ignore_ascii_case("upgrade");

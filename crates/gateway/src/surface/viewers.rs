@@ -1,4 +1,5 @@
-//! Removes credentials from the responses to viewers, who could act with them. It works on the JSON, so it covers every route.
+//! Redacts credentials from responses to viewers, who could otherwise use them. Redaction works on the JSON, so it
+//! covers every route.
 
 use accounts::Caller;
 use axum::body::Body;
@@ -17,7 +18,7 @@ mod visitors;
 /// Stands for a value that a viewer may not read.
 const HIDDEN: &str = "(hidden)";
 
-/// The fields of a provider that viewers read. All others are hidden, also those that are added later.
+/// The provider fields that viewers may read. All others are hidden, including future ones.
 const PROVIDER_FIELDS: [&str; 17] = [
     "type",
     "image",
@@ -38,7 +39,7 @@ const PROVIDER_FIELDS: [&str; 17] = [
     "action",
 ];
 
-/// The fields with URLs, whose user, path or query may be a credential. `Location` is that of code in Lambda's API.
+/// URL fields, whose user, path or query may be a credential. `Location` is the Lambda API's code download URL.
 const URL_FIELDS: [&str; 7] = [
     "url",
     "queueUrl",
@@ -131,7 +132,7 @@ fn redact(value: &mut Value) {
     }
 }
 
-/// Leaves the scheme, host and port of a URL, and an ARN as it is.
+/// Reduces a URL to its scheme, host and port. ARNs are unchanged.
 fn shorten_url(value: &mut Value) {
     if let Value::String(text) = value
         && !text.starts_with("arn:")
@@ -140,7 +141,7 @@ fn shorten_url(value: &mut Value) {
     }
 }
 
-/// Replaces all texts and keeps the names, so that clients can parse the value.
+/// Replaces all strings but keeps the keys, so that clients can still parse the value.
 fn hide(value: &mut Value) {
     match value {
         Value::String(text) => HIDDEN.clone_into(text),
@@ -150,7 +151,7 @@ fn hide(value: &mut Value) {
     }
 }
 
-/// A header of a webhook that is made of a secret has only the secret's name.
+/// Whether a webhook header refers to a secret. Such a header contains only the secret's name.
 fn is_secret_reference(header: &Value) -> bool {
     header.get("secret").is_some()
 }

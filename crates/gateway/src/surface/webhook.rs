@@ -13,11 +13,11 @@ pub(super) fn is_handshake(method: &Method, fields: &HeaderMap) -> bool {
     method == Method::OPTIONS && fields.contains_key(REQUEST_ORIGIN)
 }
 
-/// Accepts a sender that `listen.webhook_origins` lists: at once, so that it needs no callback, and at any rate, since rate limits
-/// belong to callers and functions.
+/// Accepts a sender listed in `listen.webhook_origins`. Approval is immediate, so no callback is needed. Any rate is
+/// allowed, since rate limits belong to callers and functions.
 ///
 /// # Errors
-/// For every other sender.
+/// Rejects all other senders.
 pub(super) fn answer(
     allowed: &[String],
     fields: &HeaderMap,

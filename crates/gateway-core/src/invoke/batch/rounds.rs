@@ -1,5 +1,5 @@
-//! Submits the items of a batch in rounds. Those of a round are submitted concurrently, so that they share commits. Items with
-//! the same group or key are in different rounds, in the order of the request.
+//! Submits the items of a batch in rounds. Items in one round are submitted concurrently, so that they share commits.
+//! Items with the same group or key go into separate rounds, in request order.
 
 use std::collections::HashMap;
 
@@ -11,11 +11,11 @@ use tokio::time::Instant;
 use super::{Outcome, TIMEOUT};
 use crate::error::Error;
 
-/// The most items that are submitted at once, which is about what one commit of the store takes.
+/// The maximum number of concurrent submissions, roughly what fits into one store commit.
 const CONCURRENT_MAX: usize = 120;
 
-/// Submits each item by its index, and returns the outcomes in the order of the items. `in_flight` has the node's permits for
-/// calls, and their number.
+/// Submits each item by its index, and returns the outcomes in item order. `in_flight` is the node's semaphore for
+/// calls, and its capacity.
 pub(super) async fn submit_all<F: Future<Output = Outcome>>(
     items: &[BatchItem],
     in_flight: (&Semaphore, usize),
@@ -79,7 +79,8 @@ fn assign_rounds(items: &[BatchItem]) -> Vec<Vec<usize>> {
     rounds
 }
 
-/// Takes up to `wanted` permits, but none of the last half, so that batches never make the node refuse other calls.
+/// Acquires up to `wanted` permits, but leaves half of the capacity free, so that batches never make the node reject
+/// other calls.
 fn take_spare((permits, max): (&Semaphore, usize), wanted: usize) -> Option<SemaphorePermit<'_>> {
     let spare = permits.available_permits().saturating_sub(max / 2);
     let count = u32::try_from(spare.min(wanted)).ok()?;

@@ -1,4 +1,4 @@
-//! Notices clients that stop reading an answer. In HTTP/2 one stream can stall while its connection goes on.
+//! Detects clients that stop reading a response. In HTTP/2, one stream can stall while its connection stays active.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -12,37 +12,37 @@ use http_body::{Body, Frame, SizeHint};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 
-/// Bytes that are handed over at once: hyper buffers what a client does not take yet.
+/// The maximum chunk size passed to hyper, which buffers whatever the client has not read yet.
 const PIECE_BYTES_MAX: usize = 64 * 1024;
 
 tokio::task_local! {
-    /// The pace of the current task's stream.
+    /// The read progress of the current task's stream.
     pub(super) static PACE: Pace;
 }
 
-/// How fast a client reads the answer of one stream; clones share it.
+/// Tracks how a client reads one stream's response. Clones share the state.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Pace(Arc<Mutex<State>>);
 
 #[derive(Debug, Default, Clone, Copy)]
 struct State {
     is_answered: bool,
-    /// When the client was last handed a piece that it has not taken yet.
+    /// When hyper was given the chunk that the client has not read yet.
     handed_at: Option<Instant>,
-    /// The deadline of the invocation that writes the answer.
+    /// The deadline of the invocation that writes the response.
     deadline: Option<Instant>,
 }
 
 impl Pace {
-    /// Whether the request was answered, and not reset before.
+    /// Whether a response was produced before the stream was reset.
     pub(super) fn is_answered(&self) -> bool {
         self.0.lock().is_answered
     }
 
-    /// Waits until the client has taken nothing for `timeout`, or is still reading at the deadline of the invocation. Must be
+    /// Waits until the client has read nothing for `timeout`, or is still reading at the invocation's deadline. Must be
     /// polled after each poll of the stream.
     pub(super) async fn stalled(&self, timeout: Duration) {
-        // Most streams end with their answer, and so need no timer.
+        // Most streams finish as soon as their response is ready, and so need no timer.
         poll_fn(|_| {
             if self.is_answered() {
                 Poll::Ready(())
@@ -71,7 +71,7 @@ impl Pace {
     }
 }
 
-/// An answer in pieces. Each is made when the client has taken the one before.
+/// A response body that yields each chunk only after the client has accepted the previous one.
 pub(super) struct Paced {
     body: AnswerBody,
     rest: Bytes,
@@ -79,7 +79,7 @@ pub(super) struct Paced {
 }
 
 impl Paced {
-    /// The answer of the current task's stream.
+    /// Wraps the response body of the current task's stream.
     pub(super) fn new(body: AnswerBody) -> Self {
         let pace = PACE.try_with(Pace::clone).unwrap_or_default();
         let mut state = pace.0.lock();

@@ -1,4 +1,4 @@
-//! The body of a request, which fails unless the client has ended it.
+//! Detects truncated HTTP/2 request bodies.
 
 use std::error::Error;
 use std::io;
@@ -8,7 +8,8 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
 
-/// hyper reports a reset with the code `NO_ERROR` as the end of the body. A function would take a part of an upload for all of it.
+/// A body that fails unless the client completed it. hyper reports a reset with `NO_ERROR` as the end of the body, so a
+/// function would mistake a partial upload for a complete one.
 pub(super) struct RequestBody<B>(pub(super) B);
 
 impl<B> Body for RequestBody<B>

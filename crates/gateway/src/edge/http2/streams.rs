@@ -1,4 +1,4 @@
-//! The streams of one connection: how many are open, since when there is none, and how many the client reset.
+//! Tracks a connection's open streams, idle time and resets.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -13,11 +13,12 @@ use tokio_util::task::TaskTracker;
 use super::pace::{PACE, Pace};
 use crate::open_files::Idle;
 
-/// How many more requests a client may reset before their answer than it lets be answered: each costs a call that is started and
-/// cancelled. It is then told to open another connection, and its running requests finish: they may be those of a proxy's other clients.
+/// By how much a client's reset requests may outnumber those that received a response. Each reset costs a started and
+/// cancelled call. Beyond this, the node sends GOAWAY but lets running requests finish, since they may belong to a
+/// proxy's other clients.
 const RESETS_BEFORE_GOAWAY: usize = 100;
 
-/// The same for a client that ignores that, whose connection is cut.
+/// The excess of resets at which a client that ignores GOAWAY is disconnected.
 pub(super) const RESETS_MAX: usize = 500;
 
 #[derive(Debug)]
@@ -35,7 +36,7 @@ struct State {
     open: usize,
     answered: usize,
     reset: usize,
-    /// When the last one ended, or the connection began.
+    /// When the last stream closed, or the connection opened.
     changed_at: Instant,
 }
 
@@ -47,7 +48,7 @@ pub(super) struct Executor {
     write_timeout: Duration,
 }
 
-/// One stream, until it is dropped.
+/// Counts a stream as open until dropped.
 struct OpenStream {
     streams: Arc<Streams>,
     pace: Pace,
@@ -69,12 +70,12 @@ impl Streams {
         }
     }
 
-    /// Whether several are open.
+    /// Whether several streams are open.
     pub(super) fn are_concurrent(&self) -> bool {
         self.state.lock().open > 1
     }
 
-    /// Waits until the connection has had no request for longer than it may.
+    /// Waits until the connection's idle timeout expires.
     pub(super) async fn idle_too_long(&self) {
         loop {
             let due = match self.idle_since() {
@@ -97,8 +98,8 @@ impl Streams {
         }
     }
 
-    /// Waits until there has been no stream for `timeout` from now on. When a stream has ended, hyper may still hold the end of
-    /// its answer, and the client may take `write_timeout` to read that.
+    /// Waits until no stream has been open for `timeout`, counted from now at the earliest. After a stream closes,
+    /// hyper may still buffer the end of its response, so the client is given `write_timeout` to read it.
     pub(super) async fn empty_for(&self, timeout: Duration, write_timeout: Duration) {
         let started_at = Instant::now();
         loop {
@@ -115,12 +116,12 @@ impl Streams {
         }
     }
 
-    /// Waits until the client has reset so many requests that it gets no further ones on this connection.
+    /// Waits until resets exceed [`RESETS_BEFORE_GOAWAY`].
     pub(super) async fn resets_often(&self) {
         self.resets_often.cancelled().await;
     }
 
-    /// Waits until the client has reset too many requests.
+    /// Waits until resets exceed [`RESETS_MAX`].
     pub(super) async fn flooded(&self) {
         self.flooded.cancelled().await;
     }

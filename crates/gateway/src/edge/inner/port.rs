@@ -8,10 +8,10 @@ use protocol::{InstanceKey, NodeId};
 /// Below the range for outgoing connections (from 32768 on Linux).
 const FIRST: u16 = 28_000;
 const COUNT: u16 = 4_700;
-/// Ports that are tried.
+/// The number of ports to try.
 const TRIES: u16 = 100;
 
-/// The ports of a node, best first.
+/// A node's candidate ports, in order of preference.
 pub(super) fn of_node(id: &NodeId) -> impl Iterator<Item = u16> {
     let hash = InstanceKey::hash([id.as_str().as_bytes()]);
     let [first, second, ..] = *hash.as_bytes();

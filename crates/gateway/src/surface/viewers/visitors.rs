@@ -1,10 +1,10 @@
-//! Hides the credentials of visitors in the HTTP requests and responses that events, payloads, results and logs contain.
+//! Redacts end users' credentials from the HTTP requests and responses inside events, payloads, results and logs.
 
 use serde_json::Value;
 
 use super::{HIDDEN, hide, is_secret_reference};
 
-/// The headers that viewers read. An application may take its credential from any other.
+/// The headers that viewers may read. An application could use any other header for credentials.
 const SHOWN_HEADERS: [&str; 14] = [
     "accept",
     "accept-encoding",
@@ -36,17 +36,17 @@ const HIDDEN_FIELDS: [&str; 7] = [
     "multivaluequerystringparameters",
 ];
 
-/// Fields that are hidden only beside another one, since other data has these names too.
+/// Fields that are hidden only next to a given sibling, since unrelated data uses these names too.
 const HIDDEN_BESIDE: [(&str, &str); 2] = [("query", "headers"), ("authorizer", "requestId")];
 
-/// How often JSON in a string is parsed within such JSON. It bounds the recursion.
+/// The recursion limit for JSON embedded in JSON strings.
 const EMBEDDINGS_MAX: u8 = 2;
 
 pub(super) fn redact(value: &mut Value) {
     redact_value(value, EMBEDDINGS_MAX);
 }
 
-/// Redacts a piece of a stream, which has whole lines of a log, or a whole report.
+/// Redacts a chunk of a stream, which must contain whole log lines or a whole report.
 pub(super) fn redact_lines(piece: &[u8]) -> String {
     let piece = String::from_utf8_lossy(piece);
     let redacted = |line: &str| redact_text(line, EMBEDDINGS_MAX).unwrap_or_else(|| line.into());
@@ -99,7 +99,8 @@ fn hide_headers(headers: &mut Value) {
     }
 }
 
-/// `None` if the text names no field to hide. One that is not JSON, such as a truncated payload, ends at the first such field.
+/// Returns `None` if the text has no field to hide. Text that is not JSON, such as a truncated payload, is cut at the
+/// first such field.
 fn redact_text(text: &str, embeddings: u8) -> Option<String> {
     let mut colons = text.match_indices(':').map(|(at, _)| at);
     let colon = colons.find(|at| ends_with_field(&text[..*at]))?;

@@ -246,7 +246,7 @@ impl Error {
 
     /// The user already has a function with this name.
     pub fn taken(name: &str) -> Self {
-        let message = format!("name is \"{name}\", and there is a function of that name");
+        let message = format!("name is \"{name}\", but a function with this name already exists");
         Self::refused(StatusCode::CONFLICT, ErrorCode::Conflict, message)
     }
 
@@ -256,7 +256,7 @@ impl Error {
             ErrorCode::Internal,
             Component::Gateway,
             Effect::Interrupted,
-            "the invocation was lost; the log of the node says why",
+            "the invocation was lost because of an internal error; see the node's log for the cause",
         );
         Self::new(StatusCode::INTERNAL_SERVER_ERROR, failure)
     }
@@ -298,7 +298,7 @@ impl Error {
 
     /// A user, space or client has reached its share of a limit.
     pub(crate) fn share_used(holder: &str, what: &str) -> Self {
-        let message = format!("{holder} has its whole share of this node's {what}");
+        let message = format!("{holder} has reached its share of this node's {what}");
         Self::refused(
             StatusCode::TOO_MANY_REQUESTS,
             ErrorCode::RateLimited,
@@ -308,7 +308,7 @@ impl Error {
 
     /// Non-admin callers together have reached their share of a limit.
     pub(crate) fn rest_is_for_admins(what: &str) -> Self {
-        let message = format!("this node keeps the rest of its {what} for admins");
+        let message = format!("this node reserves the rest of its {what} for admins");
         Self::refused(
             StatusCode::SERVICE_UNAVAILABLE,
             ErrorCode::Overloaded,
@@ -318,7 +318,7 @@ impl Error {
 
     /// The node has reached its limit of live streams.
     pub fn too_many_streams(streams_max: usize) -> Self {
-        let message = format!("{streams_max} live streams are open on this node");
+        let message = format!("this node has reached its limit of {streams_max} open live streams");
         Self::refused(
             StatusCode::SERVICE_UNAVAILABLE,
             ErrorCode::Overloaded,
@@ -329,7 +329,7 @@ impl Error {
     /// `limits.bodies_max` is exhausted.
     pub(crate) fn no_room_for_bodies(bytes_max: u64) -> Self {
         let message = format!(
-            "the bodies of requests in flight on this node take {bytes_max} bytes (limits.bodies_max)"
+            "request bodies in flight on this node have reached the limit of {bytes_max} bytes (limits.bodies_max)"
         );
         Self::refused(
             StatusCode::SERVICE_UNAVAILABLE,

@@ -314,7 +314,7 @@ pub fn idempotency_key(fields: &HeaderMap) -> Result<Option<String>, Error> {
     let key = inner.unwrap_or(text);
     if second.is_some() || key.is_empty() || key.len() > KEY_LEN_MAX {
         let why = format!(
-            "Idempotency-Key is not one text of 1 to {KEY_LEN_MAX} visible ASCII characters, got {value:?}"
+            "Idempotency-Key must be a single value of 1 to {KEY_LEN_MAX} visible ASCII characters, got {value:?}"
         );
         return Err(Error::invalid(why));
     }

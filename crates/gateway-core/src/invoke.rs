@@ -357,7 +357,7 @@ fn answer_body(completed: &CompletedInvocation) -> Result<AnswerBody, Failure> {
     }
     if completed.reply.content_type.as_deref().is_some_and(is_json) {
         let json: &RawValue = serde_json::from_slice(body).map_err(|error| {
-            let message = format!("the function answered with invalid JSON: {error}");
+            let message = format!("the function responded with invalid JSON: {error}");
             Failure::new(
                 ErrorCode::MalformedAnswer,
                 Component::Function,

@@ -104,8 +104,9 @@ impl GatewayState {
     /// The backup scheduler. A node started for a restore drill has none.
     pub fn backups(&self) -> Result<&Backups, Error> {
         let backups = self.backups.get();
-        backups
-            .ok_or_else(|| Error::invalid("this node is the copy of a drill, and takes no backups"))
+        backups.ok_or_else(|| {
+            Error::invalid("this node was started for a restore drill, and takes no backups")
+        })
     }
 
     /// The volume service, unless the gateway was built without one.

@@ -81,9 +81,8 @@ async fn answer_batch(
         event.attributes.chain = arrival.chain();
         if event.event_type == event::INVOKE || typed_request.is_answered(event) {
             let name = &event.event_type;
-            let why = format!(
-                "an event of the type {name} is answered by its function and cannot come in a batch"
-            );
+            let why =
+                format!("an event of type {name} is synchronous and cannot be sent in a batch");
             return Err(Error::invalid(why));
         }
         check_name(event)?;
@@ -152,7 +151,7 @@ pub(crate) async fn take(
 fn check_name(event: &Event) -> Result<(), Error> {
     if event.is_typed_system() {
         Err(Error::invalid(format!(
-            "the event type is {}, expected another: {}… is for events of the gateway itself",
+            "event type {} is not allowed: the prefix {} is reserved for system events",
             event.event_type,
             event::TYPED_SYSTEM_PREFIX
         )))

@@ -106,13 +106,13 @@ impl DomainLookup {
     /// Fails if no domain covers the path, or the path could bypass an authorizer.
     pub fn domain(&self, parts: &Parts) -> Result<Arc<Domain>, Error> {
         if parts.method == Method::CONNECT {
-            return Err(Error::invalid("a domain opens no tunnel"));
+            return Err(Error::invalid("domains do not support CONNECT"));
         }
         let path = parts.uri.path();
         let domain = self.0.find(path).ok_or_else(Error::plain_not_found)?;
         if self.0.authorizes_by_path() && self.is_ambiguous(path, domain) {
             return Err(Error::invalid(
-                "the path could be read as that of another domain",
+                "the path is ambiguous: after normalization it could match another domain",
             ));
         }
         Ok(Arc::clone(domain))

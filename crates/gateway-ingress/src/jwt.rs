@@ -59,7 +59,7 @@ pub(crate) async fn verify(
             Ok(_) => Error::insufficient_scope(&required.scopes),
             // The cause may contain addresses that the client should not see.
             Err(oidc::Error::Unavailable(_)) => {
-                oidc::Error::Unavailable("the node's log has the cause".to_owned()).into()
+                oidc::Error::Unavailable("see the node's log for the cause".to_owned()).into()
             }
             Err(error) => error.into(),
         },

@@ -34,7 +34,9 @@ impl Target {
     /// When its path has a bad escape.
     pub fn read(parts: &Parts) -> Result<Self, Error> {
         let target = Self::of(&parts.uri, &parts.headers);
-        target.map_err(|_| Error::invalid("the path has a % that is not an escape"))
+        target.map_err(|_| {
+            Error::invalid("the path contains a % that is not followed by two hexadecimal digits")
+        })
     }
 
     pub(crate) fn of(uri: &Uri, fields: &HeaderMap) -> Result<Self, BadEscape> {

@@ -52,7 +52,7 @@ impl RequestedAlias {
                 let weights = config.take(member).unwrap_or_else(|| json!({}));
                 config.finish("RoutingConfig.")?;
                 let parsed = serde_json::from_value(weights.clone());
-                let expected = "an object of weights from 0 to 1 by versions";
+                let expected = "an object that maps versions to weights from 0 to 1";
                 Some(parsed.map_err(|_| mismatch(member, &weights, expected))?)
             }
         };
@@ -142,7 +142,7 @@ fn version_text(alias: &Alias) -> String {
     responses(
         (status = 201, description = "The alias", body = Value),
         (status = 404, description = "There is no such function or version"),
-        (status = 409, description = "There is an alias of that name"),
+        (status = 409, description = "An alias with this name already exists"),
     ),
 )]
 pub(crate) async fn create(
@@ -189,7 +189,7 @@ pub(crate) async fn create(
     responses(
         (status = 200, description = "The alias", body = Value),
         (status = 404, description = "There is no such alias"),
-        (status = 412, description = "`RevisionId` is not that of the alias"),
+        (status = 412, description = "`RevisionId` does not match the alias's current revision"),
     ),
 )]
 pub(crate) async fn update(
@@ -313,7 +313,7 @@ pub(crate) async fn list(
     tag = "aws",
     params(("name" = String, Path, description = "A name, a partial ARN or an ARN"), ("alias" = String, Path, description = "The alias")),
     responses(
-        (status = 204, description = "Removed, or there was none"),
+        (status = 204, description = "The alias was deleted, or did not exist"),
         (status = 404, description = "There is no such function"),
     ),
 )]

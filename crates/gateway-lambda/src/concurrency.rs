@@ -51,7 +51,7 @@ pub(crate) async fn put(function: FunctionRequest, body: Bytes) -> Result<Json<V
     tag = "aws",
     params(("name" = String, Path, description = "A name, a partial ARN or an ARN")),
     responses(
-        (status = 204, description = "There is no limit"),
+        (status = 204, description = "The limit was removed, or was not set"),
         (status = 404, description = "There is no such function"),
     ),
 )]

@@ -222,7 +222,7 @@ fn unsupported_setting(function: &Function, member: &str) -> Error {
     let type_name = function.type_name();
     Error::aws(
         AwsKind::InvalidParameterValue,
-        format!("{member} is set, and function {id} is of type {type_name}, which has none"),
+        format!("{member} is not supported for function {id}, which is of type {type_name}"),
     )
 }
 
@@ -283,7 +283,7 @@ pub(crate) fn take_tags(sent: &mut Sent) -> Result<BTreeMap<String, String>, Err
         Some(name) => Err(Error::aws(
             AwsKind::InvalidParameterValue,
             format!(
-                "Tags has {name:?}, expected names that are not empty and do not begin with aws:"
+                "Tags contains the invalid name {name:?}: names must not be empty or begin with aws:"
             ),
         )),
     }

@@ -60,7 +60,7 @@ const RUNTIME_UPDATES: Choice = Choice {
         ("name" = String, Path, description = "A name, a partial ARN or an ARN"),
     ),
     responses(
-        (status = 200, description = "The function has none", body = Value),
+        (status = 200, description = "The function has no code signing configuration", body = Value),
         (status = 404, description = "There is no such function"),
     ),
 )]
@@ -80,7 +80,7 @@ pub(crate) async fn get_code_signing(function: FunctionRequest) -> Result<Json<V
         ("name" = String, Path, description = "A name, a partial ARN or an ARN"),
     ),
     responses(
-        (status = 204, description = "The function has none"),
+        (status = 204, description = "The function has no code signing configuration"),
         (status = 404, description = "There is no such function"),
     ),
 )]

@@ -69,7 +69,7 @@ fn check_architectures(sent: &mut Sent) -> Result<(), Error> {
     responses(
         (status = 200, description = "The configuration of the function", body = Value),
         (status = 404, description = "There is no such function"),
-        (status = 412, description = "`RevisionId` is not that of the function"),
+        (status = 412, description = "`RevisionId` does not match the function's current revision"),
     ),
 )]
 pub(crate) async fn update_code(function: FunctionRequest, body: Bytes) -> Result<Response, Error> {
@@ -117,7 +117,7 @@ pub(crate) async fn update_code(function: FunctionRequest, body: Bytes) -> Resul
     responses(
         (status = 200, description = "The configuration of the function", body = Value),
         (status = 404, description = "There is no such function"),
-        (status = 412, description = "`RevisionId` is not that of the function"),
+        (status = 412, description = "`RevisionId` does not match the function's current revision"),
     ),
 )]
 pub(crate) async fn update_configuration(
@@ -146,7 +146,7 @@ pub(crate) async fn update_configuration(
     path = "/2015-03-31/functions/{name}",
     operation_id = "aws_get_function",
     tag = "aws",
-    params(("name" = String, Path, description = "A name, a partial ARN or an ARN, with a qualifier or not"), Qualified),
+    params(("name" = String, Path, description = "A name, a partial ARN or an ARN, with an optional qualifier"), Qualified),
     responses(
         (status = 200, description = "The configuration of the function, the location of its code, and its tags", body = Value),
         (status = 404, description = "There is no such function"),
@@ -194,7 +194,7 @@ pub(crate) async fn get(
     path = "/2015-03-31/functions/{name}/configuration",
     operation_id = "aws_get_function_configuration",
     tag = "aws",
-    params(("name" = String, Path, description = "A name, a partial ARN or an ARN, with a qualifier or not"), Qualified),
+    params(("name" = String, Path, description = "A name, a partial ARN or an ARN, with an optional qualifier"), Qualified),
     responses(
         (status = 200, description = "The configuration of the function", body = Value),
         (status = 404, description = "There is no such function"),
@@ -218,7 +218,7 @@ pub(crate) async fn get_configuration(
     responses(
         (status = 204, description = "Removed, or the function has no such version"),
         (status = 404, description = "There is no such function"),
-        (status = 409, description = "Another record uses it"),
+        (status = 409, description = "Another record still uses the function or version"),
     ),
 )]
 pub(crate) async fn delete(function: FunctionRequest) -> Result<StatusCode, Error> {

@@ -42,7 +42,7 @@ pub(crate) fn routes() -> OpenApiRouter<Arc<GatewayState>> {
     request_body = Value,
     responses(
         (status = 201, description = "The version", body = Value),
-        (status = 409, description = "The space has as many versions of layers as it may have"),
+        (status = 409, description = "The space has reached its limit of layer versions"),
     ),
 )]
 async fn publish(
@@ -118,7 +118,7 @@ async fn get(
     operation_id = "aws_delete_layer_version",
     tag = "aws",
     params(("name" = String, Path, description = "The layer's name or ARN"), ("version" = u32, Path, description = "The number of the version")),
-    responses((status = 204, description = "Removed, or there was none")),
+    responses((status = 204, description = "The version was deleted, or did not exist")),
 )]
 async fn delete(
     PathParams((layer, version)): PathParams<(String, String)>,

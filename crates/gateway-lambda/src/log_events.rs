@@ -88,7 +88,8 @@ pub async fn filter_log_events(
     let found = shared.monitor()?.oldest_lines(filter).await;
     let found = found.map_err(|missing| {
         let message = format!(
-            "node {} gave no complete answer: {}. Try again or with a shorter period; hearth logs shows the lines of the other nodes",
+            "node {} did not return complete results: {}. Try again, or use a shorter period; hearth logs \
+             shows the lines of the other nodes",
             missing.node, missing.error
         );
         Error::aws(AwsKind::Service, message)
@@ -107,7 +108,7 @@ pub async fn filter_log_events(
 impl Request {
     fn read(body: &[u8]) -> Result<Self, Error> {
         let request: Self = serde_json::from_slice(body).map_err(|error| {
-            let message = format!("the body is no request of FilterLogEvents: {error}");
+            let message = format!("the body is not a valid FilterLogEvents request: {error}");
             Error::aws(AwsKind::InvalidParameterValue, message)
         })?;
         if let Some(limit) = request.limit

@@ -35,7 +35,7 @@ use self::fields::{invalid_value, to_json};
     request_body = Value,
     responses(
         (status = 202, description = "The mapping", body = Value),
-        (status = 409, description = "The function has another mapping of that queue"),
+        (status = 409, description = "The function already has a mapping for this queue"),
     ),
 )]
 pub(crate) async fn create(
@@ -139,7 +139,7 @@ pub(crate) async fn list(
     responses(
         (status = 202, description = "The mapping", body = Value),
         (status = 404, description = "There is no such mapping"),
-        (status = 409, description = "The function has another mapping of that queue"),
+        (status = 409, description = "The function already has a mapping for this queue"),
     ),
 )]
 pub(crate) async fn update(

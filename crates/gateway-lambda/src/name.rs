@@ -92,7 +92,7 @@ impl Named {
     }
 }
 
-const FORMS: &str = "a function's name, its ARN or ACCOUNT:function:NAME, each with :QUALIFIER or not; a name has only letters, digits, '.', '-' and '_'";
+const FORMS: &str = "a function's name, its ARN or ACCOUNT:function:NAME, optionally followed by :QUALIFIER; a name has only letters, digits, '.', '-' and '_'";
 
 const QUALIFIERS: &str = "$LATEST, a version's number or an alias of letters, digits, '-' and '_', at most 128 characters long";
 

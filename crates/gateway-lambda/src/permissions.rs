@@ -64,8 +64,8 @@ pub(crate) struct ExpectedRevision {
     responses(
         (status = 201, description = "The statement", body = Value),
         (status = 404, description = "There is no such function"),
-        (status = 409, description = "There is a statement with that id"),
-        (status = 412, description = "`RevisionId` is not that of the policy"),
+        (status = 409, description = "A statement with this ID already exists"),
+        (status = 412, description = "`RevisionId` does not match the policy's current revision"),
     ),
 )]
 pub(crate) async fn add(
@@ -145,7 +145,7 @@ pub(crate) async fn get(function: FunctionRequest) -> Result<Json<Value>, Error>
     responses(
         (status = 204, description = "Removed"),
         (status = 404, description = "There is no such function or statement"),
-        (status = 412, description = "`RevisionId` is not that of the policy"),
+        (status = 412, description = "`RevisionId` does not match the policy's current revision"),
     ),
 )]
 pub(crate) async fn remove(

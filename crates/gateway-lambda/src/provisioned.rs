@@ -66,7 +66,7 @@ pub(crate) async fn put(
     let edit = |function: &mut Function| {
         if !function.is_pooled() {
             let message = format!(
-                "{member} is set, and function {} keeps no instances: expected the contract lambda or http",
+                "{member} is not supported for function {}, which keeps no instances running: expected the contract lambda or http",
                 named.id
             );
             return Err(Error::aws(AwsKind::InvalidParameterValue, message));
@@ -156,7 +156,7 @@ pub(crate) async fn get(
         Qualified,
     ),
     responses(
-        (status = 204, description = "There is none"),
+        (status = 204, description = "The configuration was deleted, or did not exist"),
         (status = 404, description = "There is no such function"),
     ),
 )]

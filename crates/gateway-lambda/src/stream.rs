@@ -55,15 +55,15 @@ const CHUNK_BYTES_MAX: usize = 1024 * 1024;
     operation_id = "aws_invoke_with_response_stream",
     tag = "aws",
     params(
-        ("name" = String, Path, description = "A name, a partial ARN or an ARN, with a qualifier or not"),
+        ("name" = String, Path, description = "A name, a partial ARN or an ARN, with an optional qualifier"),
         Qualified,
         ("x-amz-invocation-type" = Option<String>, Header, description = "`RequestResponse` or `DryRun`"),
         ("x-amz-log-type" = Option<String>, Header, description = "`Tail` returns the end of the log in the last frame"),
-        ("x-amz-client-context" = Option<String>, Header, description = "JSON in base64, passed to a function of Lambda's contract"),
+        ("x-amz-client-context" = Option<String>, Header, description = "Base64-encoded JSON, passed to functions with the `lambda` contract"),
     ),
     request_body(content = serde_json::Value, description = "The payload"),
     responses(
-        (status = 200, description = "Frames with pieces of the answer, and a last one that ends it", body = Vec<u8>, content_type = "application/vnd.amazon.eventstream"),
+        (status = 200, description = "Frames with chunks of the response, followed by a final `InvokeComplete` frame", body = Vec<u8>, content_type = "application/vnd.amazon.eventstream"),
         (status = 404, description = "There is no such function"),
     ),
 )]
@@ -119,7 +119,8 @@ pub(crate) async fn invoke(
                 (_, body) => {
                     let failed = !(200..300).contains(&reply.status);
                     let failed = failed.then(|| {
-                        let message = format!("the function answered with status {}", reply.status);
+                        let message =
+                            format!("the function responded with status {}", reply.status);
                         ("Function.Failed".to_owned(), message)
                     });
                     frames(body, failed, end)

@@ -32,7 +32,7 @@ use crate::qualified::{find, refused};
     responses(
         (status = 201, description = "The URL and its configuration", body = Value),
         (status = 404, description = "There is no such function or alias"),
-        (status = 409, description = "It has a URL already"),
+        (status = 409, description = "The function or alias already has a URL"),
     ),
 )]
 pub(crate) async fn create(
@@ -94,7 +94,7 @@ pub(crate) async fn get(function: FunctionRequest) -> Result<Json<Value>, Error>
     responses(
         (status = 200, description = "The URL and its configuration", body = Value),
         (status = 404, description = "There is no such URL"),
-        (status = 409, description = "Other requests keep changing it"),
+        (status = 409, description = "The update kept conflicting with concurrent changes"),
     ),
 )]
 pub(crate) async fn update(function: FunctionRequest, body: Bytes) -> Result<Json<Value>, Error> {

@@ -59,10 +59,10 @@ pub(crate) async fn publish_if(
     params(("name" = String, Path, description = "A name, a partial ARN or an ARN")),
     request_body = Value,
     responses(
-        (status = 201, description = "The version. If the function has not changed since the newest version, that one", body = Value),
+        (status = 201, description = "The new version, or the newest existing one if the function has not changed since", body = Value),
         (status = 404, description = "There is no such function"),
-        (status = 409, description = "The function has as many versions as it may have"),
-        (status = 412, description = "`RevisionId` is not that of the function"),
+        (status = 409, description = "The function has reached its limit of versions"),
+        (status = 412, description = "`RevisionId` does not match the function's current revision"),
     ),
 )]
 pub(crate) async fn publish(function: FunctionRequest, body: Bytes) -> Result<Response, Error> {
@@ -101,7 +101,7 @@ pub(crate) async fn publish(function: FunctionRequest, body: Bytes) -> Result<Re
     tag = "aws",
     params(("name" = String, Path, description = "A name, a partial ARN or an ARN"), Page),
     responses(
-        (status = 200, description = "The function as it is now, then its versions, oldest first", body = Value),
+        (status = 200, description = "`$LATEST`, followed by the published versions, oldest first", body = Value),
         (status = 404, description = "There is no such function"),
     ),
 )]

@@ -174,13 +174,13 @@ impl ErrorFormat {
         contact(),
     ),
     tags(
-        (name = "functions", description = "Calls of functions (port 3000)"),
+        (name = "functions", description = "Function invocations (port 3000)"),
         (name = "users", description = "Accounts, their tokens, keys and functions (port 3000)"),
-        (name = "aws", description = "AWS Lambda's API, for its clients: requests are signed with an access key (port 3000)"),
+        (name = "aws", description = "The AWS Lambda API; requests are signed with an access key (port 3000)"),
         (name = "executions", description = "Asynchronous invocations (ports 3000 and 4001)"),
-        (name = "events", description = "Events, and HTTP requests that functions answer (port 4000)"),
+        (name = "events", description = "Events, and HTTP requests that are routed to functions (port 4000)"),
         (name = "config", description = "Records, the node and the cluster (port 4001)"),
-        (name = "spaceless", description = "The same records of the space `default`, in the shapes of the Event Gateway's first versions (port 4001)"),
+        (name = "spaceless", description = "The records of the `default` space, in the format of early Event Gateway versions (port 4001)"),
     ),
     components(schemas(protocol::api::InvokeError, protocol::api::Errors, gateway_lambda::ErrorBody))
 )]
@@ -199,7 +199,7 @@ fn document() -> utoipa::openapi::OpenApi {
     let bearer = Http::builder()
         .scheme(HttpAuthScheme::Bearer)
         .description(Some(
-            "A token of `POST /api/v1/users/login`, an API key, or the administrator's token",
+            "A token from `POST /api/v1/users/login`, an API key, or the admin token",
         ))
         .build();
     components

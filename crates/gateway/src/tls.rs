@@ -331,9 +331,9 @@ impl Loaded {
             own: Some(Arc::new(own)),
             domains: Arc::clone(domains),
         };
-        let config = resolver
-            .into_config()
-            .map_err(|error| certificate.invalid(format!("random numbers, but {error}")))?;
+        let config = resolver.into_config().map_err(|error| {
+            certificate.invalid(format!("a working random number generator, but {error}"))
+        })?;
         Ok(Self {
             contents,
             config,

@@ -41,8 +41,7 @@ impl Error {
 
     /// Client connections use all unreserved file descriptors.
     pub fn few_files() -> Self {
-        let message =
-            "this node has as many connections as its limit of open files allows (ulimit -n)";
+        let message = "this node cannot accept more connections, because it is near its limit of open files (ulimit -n)";
         Self::refused(
             StatusCode::SERVICE_UNAVAILABLE,
             ErrorCode::Overloaded,
@@ -58,21 +57,23 @@ impl Error {
 
     /// Only administrators may make this call.
     pub fn admin_required() -> Self {
-        let message = "this needs the role admin and, with a key, the scope admin";
+        let message =
+            "this operation requires the admin role; an API key also needs the admin scope";
         Self::refused(StatusCode::FORBIDDEN, ErrorCode::Forbidden, message)
     }
 
     /// The call concerns a user's own account, but the caller is not a user, or sent an API key where a session is
     /// required.
     pub fn no_account() -> Self {
-        let message = "this needs the token of a user: log in with POST /api/v1/users/login";
+        let message =
+            "this operation requires the token of a user: log in with POST /api/v1/users/login";
         Self::refused(StatusCode::FORBIDDEN, ErrorCode::Forbidden, message)
     }
 
     /// The key lacks a scope.
     pub fn scope_required(scope: Scope) -> Self {
         let message = format!(
-            "this needs the scope {}, which the key does not have",
+            "this operation requires the scope {}, which the key does not have",
             scope.as_str()
         );
         Self::refused(StatusCode::FORBIDDEN, ErrorCode::Forbidden, message)
@@ -81,7 +82,7 @@ impl Error {
     /// The caller has no access to the space.
     pub(crate) fn not_allowed(space: &Space, scope: Scope) -> Self {
         let message = format!(
-            "the caller may not do this in space {space}: it must be a member and, with a key, have the scope {}",
+            "access denied in space {space}: the caller must be a member, and an API key also needs the scope {}",
             scope.as_str()
         );
         Self::refused(StatusCode::FORBIDDEN, ErrorCode::Forbidden, message)
@@ -89,9 +90,8 @@ impl Error {
 
     /// The call is for members of the space, and the caller is a viewer.
     pub fn viewer(space: &Space) -> Self {
-        let message = format!(
-            "the caller may not do this in space {space}: it is a viewer, expected a member"
-        );
+        let message =
+            format!("access denied in space {space}: the caller is a viewer, expected a member");
         Self::refused(StatusCode::FORBIDDEN, ErrorCode::Forbidden, message)
     }
 
@@ -103,14 +103,15 @@ impl Error {
 
     /// The token belongs to an instance at another address.
     pub fn wrong_instance_address() -> Self {
-        let message = "this token was made for an instance at another address";
+        let message = "this token was issued to an instance at another address";
         Self::refused(StatusCode::FORBIDDEN, ErrorCode::Forbidden, message)
     }
 
     /// A function calls into a space that is not its own.
     pub fn other_space(requested: &str, caller_space: &Space) -> Self {
         let message = format!(
-            "space {requested} is not the caller's space {caller_space}, and with auth a function may only call its own"
+            "space {requested} is not the caller's space {caller_space}; with authentication enabled, a \
+             function can call only functions in its own space"
         );
         Self::refused(StatusCode::FORBIDDEN, ErrorCode::Forbidden, message)
     }

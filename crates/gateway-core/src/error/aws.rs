@@ -145,7 +145,7 @@ impl Error {
     /// No supported operation of AWS Lambda has this path.
     pub fn no_such_operation(path: &str) -> Self {
         let message = format!(
-            "there is no operation at {path}; docs/lambda/compatibility.md lists the supported ones of AWS Lambda"
+            "there is no operation at {path}; see docs/lambda/compatibility.md for the supported AWS Lambda operations"
         );
         Self::aws(Kind::UnknownOperation, message)
     }

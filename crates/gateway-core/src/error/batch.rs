@@ -38,7 +38,7 @@ impl Error {
         Self::refused(
             StatusCode::SERVICE_UNAVAILABLE,
             ErrorCode::Overloaded,
-            format!("not submitted, because the batch has taken {timeout:?}"),
+            format!("not submitted, because the batch timed out after {timeout:?}"),
         )
     }
 

@@ -9,8 +9,7 @@ use crate::headers;
 impl Error {
     /// The request does not have exactly one bearer token.
     pub fn jwt_required() -> Self {
-        let message =
-            "a token of the route's issuer is needed: send it as Authorization: Bearer TOKEN";
+        let message = "this route requires a token from its identity provider: send it as Authorization: Bearer TOKEN";
         Self::refused(StatusCode::UNAUTHORIZED, ErrorCode::Unauthorized, message)
             .with_challenge("Bearer")
     }

@@ -14,7 +14,7 @@ impl Error {
     /// The event for a request to a function URL is too large.
     pub fn url_event_too_large(bytes: usize, bytes_max: u64) -> Self {
         let message = format!(
-            "the request has {bytes} bytes as an event, expected at most {bytes_max} (lambda.payload_max)"
+            "the request is {bytes} bytes when encoded as an event, expected at most {bytes_max} (lambda.payload_max)"
         );
         Self::aws(AwsKind::RequestEntityTooLarge, message)
     }

@@ -97,7 +97,7 @@ impl<'a> OtherService<'a> {
                 "SAM, CDK and Serverless cannot deploy here: build with them, and upload the code with aws lambda create-function"
             }
             "logs" => {
-                "Of CloudWatch Logs, it serves only FilterLogEvents, which aws logs tail calls"
+                "The only supported CloudWatch Logs operation is FilterLogEvents, which aws logs tail calls"
             }
             _ => {
                 "Set AWS_ENDPOINT_URL_LAMBDA instead of AWS_ENDPOINT_URL, so that only calls for Lambda come here"

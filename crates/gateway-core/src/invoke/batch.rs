@@ -89,7 +89,7 @@ fn check(
     ignored: &mut Vec<String>,
 ) -> Result<CheckedBatch, Error> {
     if fields.contains_key(IDEMPOTENCY_KEY) {
-        let why = "a batch has the header Idempotency-Key, expected idempotency_key in each item";
+        let why = "a batch does not support the Idempotency-Key header; set idempotency_key in each item instead";
         return Err(Error::invalid(why));
     }
     let BatchRequest {

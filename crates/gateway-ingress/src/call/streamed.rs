@@ -136,7 +136,7 @@ impl Drop for Ending {
                 ErrorCode::DeadlineExceeded,
                 Component::Function,
                 Effect::Interrupted,
-                "the client had not read the whole response when the function's time limit ended",
+                "the function timed out before the client had read the whole response",
             );
             self.report_cut(&failure);
         } else {

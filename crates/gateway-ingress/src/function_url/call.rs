@@ -144,7 +144,7 @@ async fn respond(
     let bytes_max = call.shared.lambda.answer_max.as_u64();
     if bytes > bytes_max {
         return Err(failed(format!(
-            "the answer has {bytes} bytes, expected at most {bytes_max} (lambda.answer_max)"
+            "the response has {bytes} bytes, expected at most {bytes_max} (lambda.answer_max)"
         )));
     }
     let answer = decode_url_answer(&body, content_type);

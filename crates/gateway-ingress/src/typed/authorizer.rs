@@ -201,8 +201,8 @@ impl Question<'_> {
             .map_err(|error| format!("the authorizer's response cannot be parsed: {error}"))?;
         match (response.error, response.authorization) {
             (Some(error), _) => Err(match error.get("message").and_then(Value::as_str) {
-                Some(message) => format!("the authorizer refuses: {message}"),
-                None => "the authorizer refuses without a message".to_owned(),
+                Some(message) => format!("the authorizer denied access: {message}"),
+                None => "the authorizer denied access without a message".to_owned(),
             }),
             (None, Some(authorization)) => {
                 let authorization =

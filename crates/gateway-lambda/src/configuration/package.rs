@@ -83,7 +83,7 @@ impl PackageChanges {
                 return Ok(());
             }
             return Err(refuse(format!(
-                "Handler, Runtime or Layers is set, and function {} is not of PackageType Zip",
+                "Handler, Runtime and Layers cannot be set, because function {} is not of PackageType Zip",
                 function.function_id
             )));
         };

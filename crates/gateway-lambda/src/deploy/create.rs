@@ -29,7 +29,7 @@ use crate::sent::{Sent, mismatch, refuse};
     request_body = Value,
     responses(
         (status = 201, description = "The configuration of the function", body = Value),
-        (status = 409, description = "There is a function of that name"),
+        (status = 409, description = "A function with this name already exists"),
     ),
 )]
 pub(crate) async fn create(context: Context, body: Bytes) -> Result<Response, Error> {

@@ -113,11 +113,11 @@ pub(super) async fn history(
     operation_id = "aws_stop_durable_execution",
     tag = "aws",
     params(("arn" = String, Path, description = "The ARN of the execution")),
-    request_body(content = Value, description = "The error that it ends with"),
+    request_body(content = Value, description = "The error to record for the execution"),
     responses(
-        (status = 200, description = "When it was stopped, now or before", body = Value),
+        (status = 200, description = "The time when the execution was stopped, by this request or an earlier one", body = Value),
         (status = 404, description = "There is no such execution"),
-        (status = 409, description = "It has ended in another way"),
+        (status = 409, description = "The execution has already finished with another status"),
     ),
 )]
 pub(super) async fn stop(
@@ -142,7 +142,7 @@ pub(super) async fn stop(
     operation_id = "aws_list_durable_executions",
     tag = "aws",
     params(
-        ("name" = String, Path, description = "A name, a partial ARN or an ARN, with a qualifier or not"),
+        ("name" = String, Path, description = "A name, a partial ARN or an ARN, with an optional qualifier"),
         Qualified,
         ("Statuses" = Option<Vec<String>>, Query, description = "Only executions with one of these statuses"),
         Selection,

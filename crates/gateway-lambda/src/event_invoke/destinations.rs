@@ -40,7 +40,8 @@ enum Target {
 }
 
 /// The valid destinations, for error messages.
-const EXPECTED: &str = "Destinations here are functions without a qualifier, standard queues and topics, and event buses, whose names are types of events.";
+const EXPECTED: &str = "Supported destinations are functions without a qualifier, standard queues and topics, and event buses, whose \
+ name is used as the event type.";
 
 impl SentConfig {
     /// Takes both ARNs from a `DestinationConfig`.

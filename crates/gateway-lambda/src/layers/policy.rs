@@ -35,8 +35,8 @@ use crate::sent::Sent;
     responses(
         (status = 201, description = "The statement", body = Value),
         (status = 404, description = "There is no such version"),
-        (status = 409, description = "There is a statement with that id"),
-        (status = 412, description = "`RevisionId` is not that of the policy"),
+        (status = 409, description = "A statement with this ID already exists"),
+        (status = 412, description = "`RevisionId` does not match the policy's current revision"),
     ),
 )]
 pub(super) async fn add(
@@ -108,7 +108,7 @@ pub(super) async fn get(
     responses(
         (status = 204, description = "Removed"),
         (status = 404, description = "There is no such version or statement"),
-        (status = 412, description = "`RevisionId` is not that of the policy"),
+        (status = 412, description = "`RevisionId` does not match the policy's current revision"),
     ),
 )]
 pub(super) async fn remove(

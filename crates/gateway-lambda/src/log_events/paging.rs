@@ -33,7 +33,7 @@ impl Cursor {
             })
         });
         let cursor = cursor.filter(|cursor| cursor.skip <= SKIP_MAX);
-        cursor.ok_or_else(|| invalid("nextToken", token, "the nextToken of the page before"))
+        cursor.ok_or_else(|| invalid("nextToken", token, "the nextToken of the previous page"))
     }
 }
 

@@ -7,7 +7,8 @@ use crate::name::invalid;
 /// AWS's limit.
 const PATTERN_BYTES_MAX: usize = 1024;
 
-const SYNTAX: &str = "terms or \"quoted phrases\" that a line must have, with - before those that it must not have, or with ? before each if one is enough; JSON, [field] and %regex% patterns are not supported";
+const SYNTAX: &str = "terms or \"quoted phrases\" that a line must contain; prefix a term with - to exclude it, or all terms with ? \
+ to match any of them; JSON, [field] and %regex% patterns are not supported";
 
 /// Selects lines by case-sensitive terms.
 #[derive(Debug, Default)]

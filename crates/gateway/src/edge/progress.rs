@@ -105,11 +105,11 @@ impl Progress {
         let _ = self.stream.set_zero_linger();
         let why = if deadline == write_deadline {
             format!(
-                "the client read nothing of its answer for {:?} (limits.write_timeout)",
+                "the client stopped reading the response for {:?} (limits.write_timeout)",
                 self.timeout
             )
         } else {
-            "the function's time limit ended before the client had read its answer".to_owned()
+            "the function timed out before the client had read the response".to_owned()
         };
         Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, why)))
     }

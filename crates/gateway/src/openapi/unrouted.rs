@@ -48,7 +48,7 @@ struct Invoked {
         (status = 202, description = "The call is queued; `location` is the path of its execution", body = Accepted, headers(("x-hearth-warning" = Option<String>, description = "Input that was ignored"))),
         (status = 400, description = "The request is invalid, or a synchronous call has a delay", body = InvokeError),
         (status = 404, description = "There is no such function", body = InvokeError),
-        (status = 422, description = "The idempotency key was sent with another payload", body = InvokeError),
+        (status = 422, description = "The idempotency key was already used with a different payload", body = InvokeError),
         (status = 502, description = "The function failed, or could not be started or reached", body = InvokeError),
         (status = 504, description = "The deadline passed", body = InvokeError),
     ),
@@ -87,15 +87,15 @@ fn invoke_batch() {}
     params(
         ("event" = Option<String>, Header, description = "The type of a custom event"),
         ("space" = Option<String>, Header, description = "The space whose subscribers get the event"),
-        ("ce-specversion" = Option<String>, Header, description = "`1.0`, of an event in CloudEvents' binary mode"),
+        ("ce-specversion" = Option<String>, Header, description = "`1.0`, for a CloudEvent in binary mode"),
         ("ce-type" = Option<String>, Header, description = "The type of the CloudEvent"),
         ("ce-source" = Option<String>, Header, description = "The source of the CloudEvent"),
         ("ce-id" = Option<String>, Header, description = "The id of the CloudEvent"),
     ),
     request_body(content = Value, description = "The event's data"),
     responses(
-        (status = 200, description = "What the subscribed function answers"),
-        (status = 202, description = "The event is queued for each of its subscribers", headers(("x-hearth-warning" = Option<String>, description = "Says that the event has no subscribers"))),
+        (status = 200, description = "The subscribed function's response"),
+        (status = 202, description = "The event is queued for each of its subscribers", headers(("x-hearth-warning" = Option<String>, description = "Set if the event has no subscribers"))),
         (status = 404, description = "No function is subscribed to this request", body = Errors),
     ),
 )]
@@ -110,7 +110,7 @@ fn emit() {}
     tag = "events",
     params(("path" = String, Path, description = "The path, of any number of segments")),
     responses(
-        (status = 200, description = "What the function answers; other statuses are its own too"),
+        (status = 200, description = "The function's response, which can also have another status"),
         (status = 404, description = "No function is subscribed to this request", body = Errors),
     ),
 )]
@@ -126,10 +126,10 @@ fn http_get() {}
     operation_id = "http_post",
     tag = "events",
     params(("path" = String, Path, description = "The path, of any number of segments")),
-    request_body(content = Value, description = "What the function gets"),
+    request_body(content = Value, description = "The request body for the function"),
     responses(
-        (status = 200, description = "What the function answers; other statuses are its own too"),
-        (status = 202, description = "The event is queued, by an asynchronous typed subscription"),
+        (status = 200, description = "The function's response, which can also have another status"),
+        (status = 202, description = "The event is queued for an asynchronous typed subscription"),
         (status = 404, description = "No function is subscribed to this request", body = Errors),
     ),
 )]

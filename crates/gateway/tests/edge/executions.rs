@@ -175,7 +175,7 @@ async fn invalid_async_invocation_is_refused_and_not_stored() {
             simple(),
             Some(("idempotency-key", "")),
             400,
-            "Idempotency-Key is not",
+            "Idempotency-Key must be",
         ),
     ] {
         let fields = fields.map(|field| [field]);

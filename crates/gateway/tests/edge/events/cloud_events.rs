@@ -102,8 +102,7 @@ async fn invoke_event_is_accepted_as_cloud_event() {
     assert_eq!(header("ce-source"), Some("/s".into()));
     assert_eq!(header("ce-tenant"), Some("t".into()));
     let body = r#"[{"specversion":"1.0","id":"1","type":"invoke","source":"/"}]"#;
-    let message =
-        "an event of the type invoke is answered by its function and cannot come in a batch";
+    let message = "an event of type invoke is synchronous and cannot be sent in a batch";
     refused(&sandbox, batch(body), 400, message).await;
 }
 

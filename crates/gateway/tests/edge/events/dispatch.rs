@@ -185,7 +185,7 @@ async fn http_events_are_routed_by_method_and_path() {
         &sandbox,
         Call::get("/a%zz"),
         400,
-        "the path has a % that is not an escape",
+        "the path contains a % that is not followed by two hexadecimal digits",
     )
     .await;
 }

@@ -403,7 +403,7 @@ async fn typed_events_honor_spaces_filters_and_batches() {
     assert_eq!(called(&sandbox), ["f", "f", "g"]);
     let batch = json!([{"specversion": "1.0", "id": "1", "source": "/", "type": "b"}]).to_string();
     let batch = Call::post("/", batch).header("content-type", "application/cloudevents-batch+json");
-    let why = "an event of the type b is answered by its function and cannot come in a batch";
+    let why = "an event of type b is synchronous and cannot be sent in a batch";
     refused(&sandbox, batch, 400, why).await;
 }
 

@@ -1,4 +1,4 @@
-//! Statuses, words and headers of errors.
+//! The statuses, messages and headers of errors.
 
 use super::*;
 

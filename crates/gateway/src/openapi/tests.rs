@@ -50,7 +50,7 @@ fn every_operation_has_unique_id_and_summary() {
     assert!(names.len() > 40, "{names:?}");
 }
 
-/// A reference that leads nowhere breaks every generator of clients.
+/// A dangling reference breaks client generators.
 #[test]
 fn every_schema_reference_resolves() {
     let json: serde_json::Value = serde_json::from_str(&JSON).unwrap();

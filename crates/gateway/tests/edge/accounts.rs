@@ -1,4 +1,4 @@
-//! Users and keys at the three ports: who may do what to which space.
+//! Access control for users and keys on the three ports.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;

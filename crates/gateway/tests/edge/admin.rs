@@ -349,7 +349,7 @@ async fn following_output_ends_when_the_node_shuts_down() {
     let mut stream = TcpStream::connect(sandbox.addresses.config).await.unwrap();
     let call = Call::get(&format!("{ONE}/logs?follow=true"));
     stream.write_all(&call.bytes()).await.unwrap();
-    // The head is there, so the answer is under way.
+    // The head has arrived, so the response has started.
     stream.readable().await.unwrap();
     assert!(
         sandbox.finish(crate::support::PATIENCE).await,

@@ -221,7 +221,7 @@ async fn call_for_another_service_is_refused_in_its_protocol() {
     }
 }
 
-/// A payload of so many bytes.
+/// A payload of the given size.
 fn text(bytes: usize) -> String {
     format!("\"{}\"", "x".repeat(bytes - 2))
 }

@@ -191,7 +191,7 @@ async fn change_whose_answer_was_lost_is_not_repeated() {
     let sandbox = start().await;
     let store = &sandbox.node.store;
     store.loses_answers.store(true, Ordering::SeqCst);
-    // A second attempt would find the alias, and answer 409.
+    // A second attempt would find the alias, and respond with 409.
     let alias = json!({"Name": "dev", "FunctionVersion": "$LATEST"});
     let (status, body) = send(&sandbox, "POST", "f/aliases", &alias).await;
     assert_eq!(status, 503, "{body}");

@@ -1,4 +1,4 @@
-//! Batches of asynchronous invocations: their results, what refuses them whole, and who may send them.
+//! Batches of asynchronous invocations: results, validation and access control.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! Callbacks, `onSuccess` and `onFailure`: which destinations are notified of the end of an execution, and of what.
+//! Callbacks, `onSuccess` and `onFailure`: which destinations are notified when an execution finishes, and with what
+//! data.
 
 use std::future::pending;
 use std::sync::Arc;

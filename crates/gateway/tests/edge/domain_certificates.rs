@@ -187,7 +187,7 @@ async fn plain_request_is_redirected_once_the_host_has_a_certificate() {
     assert_eq!(proxied.send(http).await.status, 200);
 }
 
-/// The catalog of the sandbox has the default settings, as a node has that takes the domain while this one is down.
+/// The sandbox's catalog has default settings, like a peer that accepts the domain while this node is down.
 #[tokio::test]
 async fn domain_with_a_name_of_the_apis_gets_no_request_and_no_handshake() {
     let changes: [fn(&mut Settings); 2] = [

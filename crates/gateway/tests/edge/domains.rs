@@ -86,7 +86,7 @@ async fn domain_is_public_and_ignores_the_headers_of_events() {
         assert_eq!(headers["X-Forwarded-For"], "127.0.0.1");
         assert_eq!(headers["X-Forwarded-Host"], "shop.example");
     }
-    // The target wins over the header, and a challenge that no order has is a path like any other.
+    // The request target overrides the header, and a challenge without an order is an ordinary path.
     let absolute = Call::get("http://shop.example/.well-known/acme-challenge/a");
     assert_eq!(absolute.send(http).await.header("x-function"), Some("web"));
     assert_eq!(sandbox.node.calls(), 3);

@@ -124,11 +124,11 @@ async fn a_request_that_arrived_before_shutdown_is_answered() {
     }
 }
 
-/// Section 1: an event that arrives after the shutdown has begun is refused with 503.
+/// Section 1: an event that arrives after the shutdown has begun is rejected with 503.
 #[tokio::test]
 async fn event_is_refused_after_shutdown_begins() {
     let mut sandbox = Sandbox::start();
-    // It arrives before the shutdown, and is read after: this test's runtime has one thread.
+    // The request arrives before the shutdown and is read after it, because this test's runtime has one thread.
     let mut stream = std::net::TcpStream::connect(sandbox.addresses.events).unwrap();
     let call = Call::post("/", "1").header("event", "a");
     std::io::Write::write_all(&mut stream, &call.bytes()).unwrap();

@@ -262,7 +262,7 @@ async fn events_are_refused_until_registry_is_loaded() {
     );
 }
 
-/// DESIGN: a full queue answers 503 and drops nothing; a batch is accepted completely or not at all.
+/// DESIGN: a full queue responds with 503 and drops nothing; a batch is accepted completely or not at all.
 #[tokio::test]
 async fn a_full_queue_answers_503() {
     let sandbox = Sandbox::with(|settings| {
@@ -487,7 +487,7 @@ async fn concurrent_batches_with_one_key_are_emitted_once() {
 async fn key_of_an_event_that_was_not_queued_suppresses_nothing() {
     let sandbox = Sandbox::with(|settings| settings.queue.len_max = 1);
     let subscriber = |function: &'static str| ("default", "a", "/", function, none());
-    // Without a subscriber, with more than the queue has room for, and with one.
+    // Emit without a subscriber, with more subscribers than the queue can hold, and with one.
     for (subscribers, status) in [
         (vec![], 202),
         (vec![subscriber("f"), subscriber("g")], 503),

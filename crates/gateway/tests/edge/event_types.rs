@@ -64,7 +64,7 @@ async fn event_type_is_created_read_listed_updated_and_deleted() {
     let list = sandbox.admin(Call::get(&filtered)).await;
     assert_eq!(list.text(), format!("{{\"eventTypes\":[{record}]}}\n"));
 
-    // The name of an update is the one of the URL.
+    // An update takes its name from the URL.
     let body = json!({"name": "x", "authorizerId": "g"}).to_string();
     let updated = sandbox.admin(Call::new("PUT", &path).body(&body)).await;
     let record = "{\"space\":\"default\",\"name\":\"user.created\",\"authorizerId\":\"g\"}\n";
@@ -259,7 +259,7 @@ async fn create_reports_first_failed_check() {
         400,
         beside,
     );
-    // A refused subscription is not stored.
+    // A rejected subscription is not stored.
     let path = format!("{SUBSCRIPTIONS}/http,POST,%2Fy");
     let missing = "Subscription \"http,POST,%2Fy\" not found.";
     is_error(&sandbox.admin(Call::get(&path)).await, 404, missing);

@@ -126,7 +126,7 @@ pub(crate) async fn send(sandbox: &Sandbox, call: Call) -> Answer {
     answer
 }
 
-/// Checks that a request is refused with this status and message, in Event Gateway's format.
+/// Checks that a request is rejected with this status and message, in Event Gateway's format.
 pub(crate) async fn refused(sandbox: &Sandbox, call: Call, status: u16, message: &str) {
     let answer = send(sandbox, call).await;
     answer.has_common_headers();

@@ -11,7 +11,7 @@ async fn create(sandbox: &Sandbox, space: &str, record: &str) -> Answer {
     sandbox.admin(Call::post(&path, record)).await
 }
 
-/// The message of a refusal in Event Gateway's shape.
+/// Extracts the message of an error in Event Gateway's format.
 fn message(answer: &Answer) -> String {
     assert_eq!(answer.status, 400, "{answer:?}");
     let body = answer.json();

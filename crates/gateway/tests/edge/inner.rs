@@ -11,8 +11,8 @@ use serde_json::json;
 use crate::events::{http, subscribe};
 use crate::support::{Answer, Call, PATIENCE, Sandbox};
 
-/// The instances of a node: the token `mine` is of one in the space `other`, at 127.0.0.1, and `elsewhere` of one at another
-/// address.
+/// Fake instances. The token `mine` belongs to an instance in the space `other` at 127.0.0.1, and `elsewhere` to one at
+/// another address.
 #[derive(Debug)]
 pub(crate) struct ScriptedCallers;
 

@@ -119,8 +119,8 @@ async fn a_slow_head_ends_the_connection() {
     }
 }
 
-/// Between requests a connection may be idle for longer than a head may take. Else a client would send its next request into a
-/// closing connection.
+/// The idle timeout between requests is longer than the head timeout. Otherwise a client would send its next request on
+/// a closing connection.
 #[tokio::test]
 async fn an_idle_connection_outlives_a_slow_head() {
     let sandbox = Sandbox::with(|settings| {
@@ -181,7 +181,7 @@ async fn a_client_that_reads_slowly_gets_its_whole_answer() {
     let mut read = 0;
     let mut buffer = vec![0; ANSWER_BYTES / 16];
     loop {
-        // Sixteen of these are longer than the timeout, each is shorter.
+        // Each pause is shorter than the timeout, but all sixteen together are longer.
         tokio::time::sleep(Duration::from_millis(100)).await;
         let before = read;
         while read < before + buffer.len() {
@@ -219,7 +219,7 @@ async fn too_many_headers_are_431() {
     }
 }
 
-/// A token is a part of the head, so a giant one is refused before it is verified.
+/// A token is part of the head, so an oversized one is rejected before it is verified.
 #[tokio::test]
 async fn oversized_token_is_431_and_large_invalid_one_401() {
     let sandbox = Sandbox::with(|settings| {
@@ -242,7 +242,7 @@ async fn bodies_over_shared_memory_limit_are_refused() {
         settings.limits.bodies_max = ByteSize::kib(250);
     });
     let path = "/v1/spaces/default/functions";
-    // This is no valid record, so a complete request gets 400.
+    // This is not a valid record, so a complete request fails with 400.
     let large = "x".repeat(150 * 1024);
     let slow =
         Call::post(path, &large[..140 * 1024]).header("content-length", &large.len().to_string());
@@ -276,7 +276,7 @@ async fn connections_per_address_are_limited() {
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind(format!("{from}:0").parse().unwrap()).unwrap();
         let mut stream = socket.connect(address).await.unwrap();
-        // One that is refused may be closed by now.
+        // A rejected connection may already be closed.
         let _ = stream.write_all(&call.bytes()).await;
         stream
     };

@@ -7,7 +7,8 @@ use crate::support::{Answer, Call, Sandbox, eventually};
 
 const CALL: &str = r#"{"function_name":"hello"}"#;
 
-/// Half of them are for clients. This process has some thirty of its own, and the client's end of a connection is one more.
+/// Half of the descriptors are for clients. This process uses about thirty itself, plus one for the client side of each
+/// connection.
 const FILES_MAX: usize = 256;
 
 async fn send(sandbox: &Sandbox) -> TcpStream {

@@ -1,4 +1,4 @@
-//! Plugins on the events API (section 10): what they may refuse and change, what they learn, and what a faulty one affects.
+//! Plugins on the events API (section 10): what they can reject, change and see, and what a faulty plugin affects.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -164,7 +164,8 @@ fn veto() -> PluginRejection {
     }
 }
 
-/// Section 6: a plugin may refuse a received event of any kind: the client gets 400 with its text, and no function runs.
+/// Section 6: a plugin may reject a received event of any kind. The client receives 400 with the plugin's message, and
+/// no function runs.
 #[tokio::test]
 async fn veto_of_received_event_is_400_with_plugin_message() {
     let hooks = Scripted::new(|_| Some(Err(veto())));
@@ -193,7 +194,7 @@ async fn veto_of_received_event_is_400_with_plugin_message() {
     assert_ne!(answer.header("x-hearth-error"), Some("vetoed;plugin"));
 }
 
-/// Section 7: a call that a plugin refuses is reported as a failed call.
+/// Section 7: a call that a plugin rejects is reported as a failed call.
 #[tokio::test]
 async fn veto_of_call_is_reported_as_failed_call() {
     let hooks = Scripted::new(|about| about.get("functionId").map(|_| Err(veto())));

@@ -87,7 +87,7 @@ async fn a_schedule_is_created_read_listed_updated_and_deleted() {
     let filtered: Value = serde_json::from_str(filtered.text()).unwrap();
     assert_eq!(filtered["schedules"].as_array().unwrap().len(), 1);
 
-    // What was read can be sent back; the id is the one of the URL.
+    // A record that was read can be sent back. The ID comes from the URL.
     let tag = read.header("etag").unwrap().to_owned();
     let put = |body: &str| Call::new("PUT", &path).body(body);
     let updated = sandbox

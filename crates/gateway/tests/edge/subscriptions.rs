@@ -225,7 +225,7 @@ async fn create_reports_first_failed_check() {
         400,
         "Function \"a b\" not found.",
     );
-    // Another method is another tree; and so is another space, which has no function of that id.
+    // Each method has its own routing tree. So does another space, which has no function with this ID.
     assert_eq!(create(&sandbox, &http("POST", "/b")).await.status, 201);
     let other = sandbox
         .admin(Call::post(
@@ -234,7 +234,7 @@ async fn create_reports_first_failed_check() {
         ))
         .await;
     is_error(&other, 400, "Function \"f\" not found.");
-    // A refused subscription reserves no path.
+    // A rejected subscription reserves no path.
     assert_eq!(create(&sandbox, &http("GET", "/:a/c")).await.status, 201);
     let ids = sandbox.admin(Call::get(ALL)).await.json()["subscriptions"]
         .as_array()
@@ -290,7 +290,7 @@ async fn conflicting_paths_are_refused() {
         201,
         "/ conflicts with itself only"
     );
-    // Custom events have no tree.
+    // Custom events have no routing tree.
     for path in ["/:a", "/:b", "/*c"] {
         let custom = json!({"event": "a", "functionId": "f", "path": path});
         assert_eq!(create(&sandbox, &custom).await.status, 201, "{path}");

@@ -21,7 +21,7 @@ mod node;
 pub(crate) use http::{Answer, Call};
 pub(crate) use node::{ScriptedNode, failed, replied};
 
-/// The bound on every wait of these tests.
+/// The timeout for every wait in these tests.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
 
 /// An edge that is served until it is dropped.

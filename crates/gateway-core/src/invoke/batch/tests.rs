@@ -59,7 +59,8 @@ fn item(key: &str, group: &str) -> BatchItem {
     }
 }
 
-/// Submits items that take a second each, and of which some fail. Returns for each the second in which it began, and its status.
+/// Submits items that take a second each, some of which fail. Returns each item's start time in seconds, and its
+/// status.
 async fn run(
     items: &[BatchItem],
     permits: usize,

@@ -1,4 +1,4 @@
-//! The audit log has the changes of all APIs, and no secret of their bodies.
+//! The audit log records changes from all APIs, without secrets from their bodies.
 
 use accounts::Scope;
 use config::settings::AuthMode;

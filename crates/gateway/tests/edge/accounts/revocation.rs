@@ -1,4 +1,4 @@
-//! Streamed responses end with the access of their caller.
+//! Streamed responses are aborted when their caller loses access.
 
 use bytes::Bytes;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -23,7 +23,7 @@ async fn open(address: SocketAddr, call: Call, token: &str) -> TcpStream {
 
 async fn rest(mut stream: TcpStream) -> String {
     let mut rest = String::new();
-    // A response that is cut may end with a reset.
+    // An aborted response may cause a connection reset.
     let _ = timeout(PATIENCE, stream.read_to_string(&mut rest))
         .await
         .unwrap();

@@ -1,4 +1,4 @@
-//! The part that one user has of the requests in progress.
+//! Each user's share of the requests in progress.
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;

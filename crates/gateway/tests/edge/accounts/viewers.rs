@@ -1,4 +1,4 @@
-//! What viewers read. `auth_matrix.rs` of the cluster tests checks that every changing operation refuses them.
+//! What viewers can read. The cluster tests' `auth_matrix.rs` checks that every mutating operation rejects them.
 
 use config::settings::AuthMode;
 use serde_json::json;

@@ -262,8 +262,7 @@ async fn authorizer_of_event_type_runs_first() {
     assert_eq!(called(&sandbox), ["answers", "f"]);
 }
 
-/// The function has the time that the authorizer leaves, and an authorizer that does not respond is limited to the time of the
-/// request.
+/// Time spent in the authorizer counts against the function's deadline, which also limits an authorizer that hangs.
 #[tokio::test]
 async fn request_deadline_includes_authorizer() {
     let sandbox =

@@ -1,4 +1,4 @@
-//! CloudEvents 1.0 that clients send: each refusal names the attribute.
+//! CloudEvents 1.0 from clients. Each validation error names the attribute.
 
 use super::*;
 use crate::support::eventually;

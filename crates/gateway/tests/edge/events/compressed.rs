@@ -1,4 +1,5 @@
-//! Compressed bodies: unchanged for functions that learn the coding, decompressed for those that need JSON or text.
+//! Compressed bodies: unchanged for functions that see the content encoding, and decompressed where JSON or text is
+//! needed.
 
 use std::io::Write;
 

@@ -1,4 +1,4 @@
-//! Section 9: the rules for web pages of other origins.
+//! Section 9: CORS.
 
 use super::*;
 
@@ -132,7 +132,7 @@ async fn preflight_without_cors_rules_reaches_function() {
     .await;
     assert_eq!(answer.json()["data"]["method"], "OPTIONS");
     assert_eq!(allowed(&answer), REFUSED);
-    // A plain OPTIONS request is no preflight.
+    // A plain OPTIONS request is not a preflight.
     let plain = send(
         &sandbox,
         Call::new("OPTIONS", "/options").header("origin", "http://a"),

@@ -190,7 +190,8 @@ async fn http_events_are_routed_by_method_and_path() {
     .await;
 }
 
-/// Section 5: the label of a hosted domain comes before the path. Issue: it names the space as well, if there is one.
+/// Section 5: a hosted domain's label is prefixed to the path. In Hearth, it also selects the space of that name, if
+/// there is one.
 #[tokio::test]
 async fn hosted_domains_select_space_or_path_prefix() {
     let sandbox = sandbox(&[
@@ -221,7 +222,7 @@ async fn hosted_domains_select_space_or_path_prefix() {
     .await;
 }
 
-/// Issue: the space of an http event.
+/// How the space of an `http` event is chosen.
 #[tokio::test]
 async fn http_event_space_follows_header_and_host() {
     let sandbox = sandbox(&[
@@ -272,7 +273,7 @@ async fn with_auth_http_event_defaults_to_default_space() {
     );
     refused(&sandbox, with(Call::get("/one")), 404, "resource not found").await;
     assert_eq!(send(&sandbox, Call::get("/both")).await.status, 401);
-    // Browsers send no token with a preflight; one that a function would answer needs it all the same.
+    // Browsers send no token with a preflight, but a preflight that would reach a function still needs one.
     let preflight = |path: &str| {
         Call::new("OPTIONS", path)
             .header("access-control-request-method", "GET")
@@ -284,7 +285,7 @@ async fn with_auth_http_event_defaults_to_default_space() {
         (200, Some("*"))
     );
     assert_eq!(send(&sandbox, preflight("/both")).await.status, 401);
-    // An empty requested method makes no preflight.
+    // A request with an empty requested method is not a preflight.
     let empty = Call::new("OPTIONS", "/options").header("access-control-request-method", "");
     assert_eq!(send(&sandbox, empty).await.status, 401);
     assert_eq!(sandbox.node.calls(), 1);

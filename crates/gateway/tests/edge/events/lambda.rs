@@ -48,7 +48,7 @@ async fn lambda_request_keeps_body_bytes_and_headers() {
         .header("x-hearth-authorization", "evil")
         .header("cookie", "a=1; b=2")
         .header("host", "example.com:4000");
-    // The function answers with its payload, which has no status code: that is the body.
+    // The function echoes its payload, which has no status code and so becomes the body.
     let answer = send(&sandbox, call).await;
     assert_eq!(
         (answer.status, answer.header("content-type")),

@@ -91,7 +91,7 @@ impl Client {
             .unwrap_or_else(|_| panic!("{text:?} did not arrive"))
     }
 
-    /// Everything until the connection ends, in whatever way.
+    /// Reads until the connection is closed or reset.
     async fn rest(mut self) -> String {
         let reading = self.stream.read_to_end(&mut self.received);
         let _ = timeout(PATIENCE, reading)
@@ -217,7 +217,7 @@ async fn disconnect_ends_streaming_run_and_frees_permit() {
     let mut next = Client::get(&sandbox, "/s").await;
     assert!(next.until("\r\n").await.contains("200 OK"));
 
-    // It is also returned at the end of a stream.
+    // The permit is also returned when a stream finishes.
     drop(calls.recv().await.unwrap());
     next.until("0\r\n\r\n").await;
     let mut last = Client::get(&sandbox, "/s").await;

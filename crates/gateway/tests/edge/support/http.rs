@@ -64,7 +64,7 @@ impl Call {
 
     pub(crate) async fn send(&self, address: SocketAddr) -> Answer {
         let mut stream = TcpStream::connect(address).await.unwrap();
-        // The edge may refuse the request before all is written.
+        // The edge may reject the request before it is fully written.
         let _ = stream.write_all(&self.bytes()).await;
         Answer::read_to_end(&mut stream).await
     }
@@ -90,7 +90,7 @@ impl Answer {
             .unwrap_or_else(|| panic!("no HTTP response: {:?}", String::from_utf8_lossy(&bytes)))
     }
 
-    /// Reads one answer that has a `content-length`, and leaves the connection open.
+    /// Reads one response that has a `content-length`, and leaves the connection open.
     pub(crate) async fn read_one(stream: &mut TcpStream) -> Self {
         let mut bytes = Vec::new();
         let reading = async {

@@ -16,7 +16,7 @@ mod limits;
 
 pub use self::coding::{coding, decompress, plain};
 pub use self::limits::EdgeLimits;
-use self::limits::{NoRoom, Room};
+use self::limits::{BudgetExhausted, MemoryReservation};
 
 /// How much of an unwanted body is read and discarded so that the client can read the response. A larger body breaks
 /// the connection.
@@ -31,7 +31,7 @@ const TIME_PER_BYTE: Duration = Duration::from_millis(1);
 /// Why a body was not read to its end.
 enum ReadError {
     TooLarge,
-    NoRoom,
+    BudgetExhausted,
     Slow,
     Incomplete(Box<dyn std::error::Error + Send + Sync>),
 }
@@ -52,15 +52,15 @@ where
         return Err(Error::body_too_large(bytes_max));
     }
     let len_max = usize::try_from(bytes_max).unwrap_or(usize::MAX);
-    match collect(body, len_max, limits.body_timeout, limits.room()).await {
+    match collect(body, len_max, limits.body_timeout, limits.reservation()).await {
         Ok(collected) => Ok(collected),
         Err(ReadError::TooLarge) => {
             discard(headers, body).await;
             Err(Error::body_too_large(bytes_max))
         }
-        Err(ReadError::NoRoom) => {
+        Err(ReadError::BudgetExhausted) => {
             discard(headers, body).await;
-            Err(Error::no_room_for_bodies(limits.bodies_max.as_u64()))
+            Err(Error::body_budget_exhausted(limits.bodies_max.as_u64()))
         }
         Err(ReadError::Incomplete(error)) => Err(Error::body_broken(error.as_ref())),
         Err(ReadError::Slow) => Err(Error::body_slow(limits.body_timeout)),
@@ -84,7 +84,7 @@ async fn collect<B>(
     body: &mut B,
     bytes_max: usize,
     timeout: Duration,
-    mut room: Room,
+    mut reservation: MemoryReservation,
 ) -> Result<Bytes, ReadError>
 where
     B: Body<Data = Bytes> + Unpin,
@@ -107,7 +107,9 @@ where
         if bytes > bytes_max {
             return Err(ReadError::TooLarge);
         }
-        room.grow_to(bytes).map_err(|NoRoom| ReadError::NoRoom)?;
+        reservation
+            .grow_to(bytes)
+            .map_err(|BudgetExhausted| ReadError::BudgetExhausted)?;
         if bytes == piece.len() {
             first = piece;
             continue;
@@ -124,7 +126,7 @@ where
     } else {
         whole.freeze()
     };
-    Ok(room.hold(body))
+    Ok(reservation.hold(body))
 }
 
 /// Drains an unneeded body for a limited time. Closing a connection with unread bytes resets it, and the client would

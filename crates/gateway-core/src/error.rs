@@ -297,7 +297,7 @@ impl Error {
     }
 
     /// A user, space or client has reached its share of a limit.
-    pub(crate) fn share_used(holder: &str, what: &str) -> Self {
+    pub(crate) fn share_exhausted(holder: &str, what: &str) -> Self {
         let message = format!("{holder} has reached its share of this node's {what}");
         Self::refused(
             StatusCode::TOO_MANY_REQUESTS,
@@ -307,7 +307,7 @@ impl Error {
     }
 
     /// Non-admin callers together have reached their share of a limit.
-    pub(crate) fn rest_is_for_admins(what: &str) -> Self {
+    pub(crate) fn reserved_for_admins(what: &str) -> Self {
         let message = format!("this node reserves the rest of its {what} for admins");
         Self::refused(
             StatusCode::SERVICE_UNAVAILABLE,
@@ -327,7 +327,7 @@ impl Error {
     }
 
     /// `limits.bodies_max` is exhausted.
-    pub(crate) fn no_room_for_bodies(bytes_max: u64) -> Self {
+    pub(crate) fn body_budget_exhausted(bytes_max: u64) -> Self {
         let message = format!(
             "request bodies in flight on this node have reached the limit of {bytes_max} bytes (limits.bodies_max)"
         );

@@ -37,7 +37,7 @@ pub struct AsyncOptions {
 }
 
 /// The fields of a request's body that only asynchronous invocations use.
-struct Fields {
+struct AsyncFields {
     idempotency_key: Option<String>,
     delay_seconds: Option<f64>,
     not_before_ms: Option<u64>,
@@ -55,7 +55,7 @@ impl AsyncOptions {
         request: &api::InvokeRequest<'_>,
         warnings: &mut Vec<String>,
     ) -> Result<Option<Self>, Error> {
-        let is_preferred = prefers(fields);
+        let is_preferred = prefers_async(fields);
         if !request.is_async && !is_preferred {
             check_synchronous(fields, request, warnings)?;
             return Ok(None);
@@ -69,16 +69,16 @@ impl AsyncOptions {
             }
             body_key = Ok(None);
         }
-        let mut wanted = Self::of_fields(Fields {
+        let mut async_options = Self::of_fields(AsyncFields {
             idempotency_key: body_key?,
             delay_seconds: parse_option("delay_seconds", request.delay_seconds)?,
             not_before_ms: parse_option("not_before_ms", request.not_before_ms)?,
             callback: parse_option("callback", request.callback)?,
             group: parse_option("group", request.group)?,
         })?;
-        wanted.is_preferred = is_preferred;
-        wanted.options.key = header_key.or(wanted.options.key);
-        Ok(Some(wanted))
+        async_options.is_preferred = is_preferred;
+        async_options.options.key = header_key.or(async_options.options.key);
+        Ok(Some(async_options))
     }
 
     /// Reads the options of an item of a batch.
@@ -86,7 +86,7 @@ impl AsyncOptions {
     /// # Errors
     /// When an option is invalid.
     pub(crate) fn of_item(item: &api::BatchItem) -> Result<Self, Error> {
-        Self::of_fields(Fields {
+        Self::of_fields(AsyncFields {
             idempotency_key: item.idempotency_key.clone(),
             delay_seconds: item.delay_seconds,
             not_before_ms: item.not_before_ms,
@@ -95,8 +95,8 @@ impl AsyncOptions {
         })
     }
 
-    fn of_fields(given: Fields) -> Result<Self, Error> {
-        let Fields {
+    fn of_fields(given: AsyncFields) -> Result<Self, Error> {
+        let AsyncFields {
             idempotency_key: key,
             delay_seconds,
             not_before_ms,
@@ -219,13 +219,13 @@ fn check_synchronous(
 pub(crate) async fn answer(
     shared: &GatewayState,
     (request, qualifier): (invoker::Request, Option<Qualifier>),
-    wanted: &AsyncOptions,
+    async_options: &AsyncOptions,
     fields: &HeaderMap,
 ) -> Response<AnswerBody> {
     let id = request.id.clone();
     let space = request.space.clone();
-    match submit(shared, (request, qualifier), wanted, fields).await {
-        Ok((execution, status)) => accepted(&space, execution, status, wanted.is_preferred),
+    match submit(shared, (request, qualifier), async_options, fields).await {
+        Ok((execution, status)) => accepted(&space, execution, status, async_options.is_preferred),
         Err(error) => error.answer(ErrorFormat::Functions, &id, shared.node.name()),
     }
 }
@@ -234,9 +234,9 @@ pub(crate) async fn answer(
 pub(crate) fn check(
     shared: &GatewayState,
     request: &invoker::Request,
-    wanted: &AsyncOptions,
+    async_options: &AsyncOptions,
 ) -> Result<(), Error> {
-    executions::check(&shared.emitter, request, wanted.options.start).map_err(Error::from)
+    executions::check(&shared.emitter, request, async_options.options.start).map_err(Error::from)
 }
 
 /// Queues an asynchronous invocation. Returns the execution's ID, and its status if known.
@@ -246,7 +246,7 @@ pub(crate) fn check(
 pub async fn submit(
     shared: &GatewayState,
     (mut request, qualifier): (invoker::Request, Option<Qualifier>),
-    wanted: &AsyncOptions,
+    async_options: &AsyncOptions,
     fields: &HeaderMap,
 ) -> Result<(ExecutionId, Option<Status>), Error> {
     let span = open_span(shared, &mut request, fields);
@@ -255,7 +255,12 @@ pub async fn submit(
     }
     let emitter = &shared.emitter;
     let age_max = shared.queued_age_max;
-    let submitted = executions::submit(emitter, (request, qualifier), &wanted.options, age_max);
+    let submitted = executions::submit(
+        emitter,
+        (request, qualifier),
+        &async_options.options,
+        age_max,
+    );
     Ok(submitted.instrument(span).await?)
 }
 
@@ -280,7 +285,7 @@ fn accepted(
 }
 
 /// Whether `Prefer` asks for an asynchronous response. Other preferences are ignored, as RFC 7240 requires.
-fn prefers(fields: &HeaderMap) -> bool {
+fn prefers_async(fields: &HeaderMap) -> bool {
     let preferences = fields.get_all(PREFER).into_iter().flat_map(|value| {
         let text = value.to_str().unwrap_or_default();
         text.split(',')
@@ -338,8 +343,8 @@ mod tests {
     }
 
     fn check_preference(value: &str, expected: bool) {
-        let wanted = read(&[("prefer", value)], "{}").unwrap();
-        assert_eq!(wanted.is_some(), expected, "{value}");
+        let async_options = read(&[("prefer", value)], "{}").unwrap();
+        assert_eq!(async_options.is_some(), expected, "{value}");
     }
 
     #[test]
@@ -357,8 +362,8 @@ mod tests {
     #[test]
     fn a_callback_is_a_url() {
         let callback = |body: &str| {
-            let wanted = read(&[("prefer", RESPOND_ASYNC)], body)?.unwrap();
-            Ok::<_, Error>(wanted.options.callback)
+            let async_options = read(&[("prefer", RESPOND_ASYNC)], body)?.unwrap();
+            Ok::<_, Error>(async_options.options.callback)
         };
         let url = "https://h:1/x?y=z";
         let accepted = callback(&format!(r#"{{"callback":"{url}"}}"#)).unwrap();
@@ -382,7 +387,7 @@ mod tests {
             &[("prefer", RESPOND_ASYNC), ("idempotency-key", value)],
             "{}",
         );
-        let key = read.map(|wanted| wanted.unwrap().options.key);
+        let key = read.map(|async_options| async_options.unwrap().options.key);
         assert_eq!(key.ok().flatten().as_deref(), expected, "{value:?}");
     }
 
@@ -400,8 +405,8 @@ mod tests {
     #[test]
     fn start_is_read_from_one_field() {
         let start = |body: &str| {
-            let wanted = read(&[("prefer", RESPOND_ASYNC)], body)?.unwrap();
-            Ok::<_, Error>(wanted.options.start)
+            let async_options = read(&[("prefer", RESPOND_ASYNC)], body)?.unwrap();
+            Ok::<_, Error>(async_options.options.start)
         };
         let after = |seconds| StartTime::After(Duration::from_secs(seconds));
         assert_eq!(start("{}").unwrap(), StartTime::Now);

@@ -75,9 +75,10 @@ pub async fn answer(
         match read.and_then(|body| prepare(shared, id, parts, body, &caller, &mut ignored)) {
             Ok((parsed, None)) => parsed,
             // Boxed, to keep the future of a synchronous call small.
-            Ok((parsed, Some(wanted))) => {
+            Ok((parsed, Some(async_options))) => {
                 let request = (parsed.request, parsed.qualifier);
-                let response = Box::pin(executions::answer(shared, request, &wanted, fields)).await;
+                let response =
+                    Box::pin(executions::answer(shared, request, &async_options, fields)).await;
                 return warnings::attach(response, ignored);
             }
             Err(error) => return warnings::attach(fail(&error), ignored),
@@ -122,11 +123,11 @@ fn prepare(
     if let CallerIdentity::Function(_, chain) = caller {
         request.trace.chain.clone_from(chain);
     }
-    let wanted = AsyncOptions::read(fields, &sent, ignored)?;
+    let async_options = AsyncOptions::read(fields, &sent, ignored)?;
     if let Some(qualifier) = &parsed.qualifier {
         resolve_version(shared, request, qualifier, fields)?;
     }
-    Ok((parsed, wanted.map(Box::new)))
+    Ok((parsed, async_options.map(Box::new)))
 }
 
 fn query_warning(uri: &Uri) -> Option<String> {
@@ -234,7 +235,7 @@ fn parse_body<'a>(body: &'a [u8], ignored: &mut Vec<String>) -> Result<InvokeReq
     // Validating the whole body as UTF-8 once is cheaper than validating each string.
     let parsed = std::str::from_utf8(body)
         .map_or_else(|_| serde_json::from_slice(body), serde_json::from_str);
-    let parsed: InvokeBody<'a> = parsed.map_err(|_| explain(body))?;
+    let parsed: InvokeBody<'a> = parsed.map_err(|_| explain_parse_error(body))?;
     if !parsed.unknown.is_empty() {
         let names = parsed.unknown.iter();
         let names = names.map(|name| warnings::with_suggestion(name, InvokeRequest::FIELDS));
@@ -292,7 +293,7 @@ fn check_encoding(body: &[u8]) -> Result<(), Error> {
 }
 
 /// Parses a rejected body again, more slowly, to report which field is wrong and what was expected.
-fn explain(body: &[u8]) -> Error {
+fn explain_parse_error(body: &[u8]) -> Error {
     let syntax_error =
         |error: serde_json::Error| Error::invalid(format!("the body is not valid JSON: {error}"));
     if let Err(error) = check_encoding(body) {

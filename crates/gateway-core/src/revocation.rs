@@ -51,7 +51,11 @@ pub fn guard(
 ) -> Response<AnswerBody> {
     let interactive = response.extensions_mut().remove::<Interactive>();
     let mut checks = vec![authorize];
-    checks.extend(interactive.as_ref().map(|it| Arc::clone(&it.authorize)));
+    checks.extend(
+        interactive
+            .as_ref()
+            .map(|interactive| Arc::clone(&interactive.authorize)),
+    );
     let end = revoked(Arc::clone(shared), caller, checks).boxed();
     response.map(|body| match (body, interactive) {
         (AnswerBody::Stream(pieces), _) => {

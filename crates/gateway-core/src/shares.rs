@@ -177,10 +177,10 @@ impl SharedLimit {
                 ShareOwner::Space(name) => ("space", name),
                 ShareOwner::Visitor(name) => ("client", name),
             };
-            return Err(Error::share_used(&format!("{kind} {name}"), self.what));
+            return Err(Error::share_exhausted(&format!("{kind} {name}"), self.what));
         }
         if counts.total >= self.total_max {
-            return Err(Error::rest_is_for_admins(self.what));
+            return Err(Error::reserved_for_admins(self.what));
         }
         counts.total += 1;
         *counts.holders.entry(holder.clone()).or_default() += 1;

@@ -17,16 +17,16 @@ use crate::target::{self, Target};
 
 mod compressed;
 
-pub(crate) use compressed::Compressed;
+pub(crate) use compressed::CompressedBody;
 
 /// A request whose body was read.
 #[derive(Clone)]
-pub(crate) struct Arrival {
+pub(crate) struct BufferedRequest {
     pub(crate) parts: Parts,
     pub(crate) target: Target,
     /// The body as it was sent.
     pub(crate) body: Bytes,
-    pub(crate) compressed: Option<Compressed>,
+    pub(crate) compressed: Option<CompressedBody>,
     pub(crate) received_at_ms: u64,
     /// Whether the caller may run functions; a preflight comes without credentials.
     pub(crate) is_trusted: bool,
@@ -35,14 +35,14 @@ pub(crate) struct Arrival {
 /// Parameters by name, not decoded.
 pub(crate) type Params = Option<Vec<(String, String)>>;
 
-impl Arrival {
+impl BufferedRequest {
     /// The chain of calls and events behind the request, if a function sent it.
     pub(crate) fn chain(&self) -> Option<Arc<Chain>> {
         self.parts.extensions.get().cloned()
     }
 
     /// Summarizes the request for the call log.
-    pub(crate) fn listed(&self, has_status_in_body: bool) -> HttpRequest<'_> {
+    pub(crate) fn http_summary(&self, has_status_in_body: bool) -> HttpRequest<'_> {
         HttpRequest {
             method: self.parts.method.as_str(),
             path: self.parts.uri.path(),

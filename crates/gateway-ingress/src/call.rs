@@ -12,7 +12,7 @@ use protocol::{Event, Failure, FunctionId, InvocationId, Phases, Space, Version}
 use tokio::time::Instant;
 use tracing::Instrument;
 
-use crate::arrival::Arrival;
+use crate::arrival::BufferedRequest;
 
 pub(crate) mod streamed;
 
@@ -36,7 +36,7 @@ pub(crate) struct FunctionCall<'a> {
 pub(crate) enum Cause<'a> {
     Event(&'a Event),
     /// A request that arrived while no plugin or subscriber observed calls.
-    Request(&'a Arrival),
+    Request(&'a BufferedRequest),
 }
 
 impl<'a> Cause<'a> {

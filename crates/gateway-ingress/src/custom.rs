@@ -8,7 +8,7 @@ use protocol::event::cloudevents::{self, Mode};
 use protocol::event::{self, Event};
 use protocol::{InvocationId, Space};
 
-use crate::arrival::Arrival;
+use crate::arrival::BufferedRequest;
 use crate::typed::{TypedRequest, reserved_warning};
 use crate::{invoke, queueing, response};
 
@@ -16,7 +16,7 @@ use crate::{invoke, queueing, response};
 pub(crate) async fn answer(
     shared: &GatewayState,
     id: &InvocationId,
-    arrival: &Arrival,
+    arrival: &BufferedRequest,
     name: String,
 ) -> Result<Response<AnswerBody>, Error> {
     let data = arrival.payload()?;
@@ -37,14 +37,14 @@ pub(crate) async fn answer(
             ..event::Attributes::default()
         },
     };
-    take(shared, id, arrival, arrival.with_sent_data(event)).await
+    handle_event(shared, id, arrival, arrival.with_sent_data(event)).await
 }
 
 /// Handles a request that carries CloudEvents.
 pub(crate) async fn answer_cloud_events(
     shared: &GatewayState,
     id: &InvocationId,
-    arrival: &Arrival,
+    arrival: &BufferedRequest,
     mode: Mode,
 ) -> Result<Response<AnswerBody>, Error> {
     let invalid = |error: cloudevents::Invalid| Error::invalid(error.to_string());
@@ -52,12 +52,12 @@ pub(crate) async fn answer_cloud_events(
     match mode {
         Mode::Binary | Mode::BinaryVersion01 => {
             let event = arrival.read_binary(mode).map_err(invalid)?;
-            take(shared, id, arrival, event).await
+            handle_event(shared, id, arrival, event).await
         }
         Mode::Structured => {
             let body = arrival.plain_body()?;
             let event = cloudevents::read_structured(body, now).map_err(invalid)?;
-            take(shared, id, arrival, event).await
+            handle_event(shared, id, arrival, event).await
         }
         Mode::Batch => {
             let body = arrival.plain_body()?;
@@ -71,7 +71,7 @@ pub(crate) async fn answer_cloud_events(
 async fn answer_batch(
     shared: &GatewayState,
     id: &InvocationId,
-    arrival: &Arrival,
+    arrival: &BufferedRequest,
     events: &mut [Event],
     space: Option<&Space>,
 ) -> Result<Response<AnswerBody>, Error> {
@@ -79,7 +79,7 @@ async fn answer_batch(
     let mut typed_request = TypedRequest::new(shared, id, arrival, &registry, space);
     for event in &mut *events {
         event.attributes.chain = arrival.chain();
-        if event.event_type == event::INVOKE || typed_request.is_answered(event) {
+        if event.event_type == event::INVOKE || typed_request.has_sync_subscriber(event) {
             let name = &event.event_type;
             let why =
                 format!("an event of type {name} is synchronous and cannot be sent in a batch");
@@ -120,10 +120,10 @@ pub(crate) fn check_method(method: &Method) -> Result<(), Error> {
 }
 
 /// Handles a single emitted event.
-pub(crate) async fn take(
+pub(crate) async fn handle_event(
     shared: &GatewayState,
     id: &InvocationId,
-    arrival: &Arrival,
+    arrival: &BufferedRequest,
     mut event: Event,
 ) -> Result<Response<AnswerBody>, Error> {
     check_name(&event)?;

@@ -18,10 +18,10 @@ use protocol::{Domain, Event, Function, FunctionId, InvocationId, Qualifier, Ver
 use support::clock::now_ms;
 use tokio::time::Instant;
 
-use crate::arrival::Arrival;
+use crate::arrival::BufferedRequest;
 use crate::proxy::{self, ProxyTarget};
 use crate::target::Target;
-use crate::typed::authorizer::{Admitted, Question};
+use crate::typed::authorizer::{AuthorizedCaller, AuthorizerCall};
 use crate::{jwt, response};
 
 mod buffered;
@@ -39,7 +39,7 @@ struct Callee<'a> {
     /// The record of the version.
     function: Arc<Function>,
     version: Option<Version>,
-    admitted: Admitted,
+    admitted: AuthorizedCaller,
 }
 
 impl DomainLookup {
@@ -248,7 +248,7 @@ impl<'a> Callee<'a> {
             domain,
             function,
             version,
-            admitted: Admitted::default(),
+            admitted: AuthorizedCaller::default(),
         })
     }
 
@@ -259,10 +259,10 @@ impl<'a> Callee<'a> {
         id: &InvocationId,
         authorizer: &FunctionId,
         parts: &Parts,
-    ) -> Result<Admitted, Error> {
+    ) -> Result<AuthorizedCaller, Error> {
         let _permit = shared.enter_in_flight()?;
         let begun = Instant::now();
-        let arrival = Arrival {
+        let arrival = BufferedRequest {
             target: Target::read(parts)?,
             parts: parts.clone(),
             body: Bytes::new(),
@@ -280,7 +280,7 @@ impl<'a> Callee<'a> {
             event.set_request_authorization(token.authorization_json());
         }
         let registry = shared.node.registry();
-        let question = Question {
+        let authorizer_call = AuthorizerCall {
             shared,
             id,
             arrival: &arrival,
@@ -292,8 +292,15 @@ impl<'a> Callee<'a> {
                     + self.function.start_timeout(shared.start_timeout),
             ),
         };
-        let said = question.put(&self.domain.space, authorizer).await;
-        let said = said.ok_or_else(|| Error::not_authorized(HTTP_REQUEST))?;
-        Ok(Admitted::by_authorizer(Some(said), begun, token))
+        let authorizer_result = authorizer_call
+            .authorize(&self.domain.space, authorizer)
+            .await;
+        let authorizer_result =
+            authorizer_result.ok_or_else(|| Error::not_authorized(HTTP_REQUEST))?;
+        Ok(AuthorizedCaller::by_authorizer(
+            Some(authorizer_result),
+            begun,
+            token,
+        ))
     }
 }

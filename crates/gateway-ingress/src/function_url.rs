@@ -12,7 +12,7 @@ use protocol::{FunctionUrl, InvocationId};
 use support::clock::now_ms;
 use tokio::sync::SemaphorePermit;
 
-use crate::arrival::{Arrival, Compressed};
+use crate::arrival::{BufferedRequest, CompressedBody};
 use crate::call::streamed;
 use crate::dispatch::Kind;
 use crate::target::Target;
@@ -76,8 +76,13 @@ impl UrlCall<'_> {
         id: &InvocationId,
         parts: Parts,
     ) -> Result<Response<AnswerBody>, Error> {
-        let arrival = Arrival {
-            compressed: Compressed::read(&Kind::Http, &parts.headers, &self.body, &shared.limits),
+        let arrival = BufferedRequest {
+            compressed: CompressedBody::read(
+                &Kind::Http,
+                &parts.headers,
+                &self.body,
+                &shared.limits,
+            ),
             parts,
             target: self.target,
             body: self.body,

@@ -11,7 +11,7 @@ use http::{HeaderMap, HeaderValue, Method, Response, StatusCode};
 use protocol::event::Payload;
 use protocol::{InvocationId, Qualifier, Space, Subscription};
 
-use crate::arrival::{Arrival, Params};
+use crate::arrival::{BufferedRequest, Params};
 use crate::cors::{self, Rules};
 use crate::target::Target;
 use crate::typed::TypedRequest;
@@ -21,15 +21,15 @@ use crate::{jwt, plugins, response};
 pub(crate) async fn answer(
     shared: &GatewayState,
     id: &InvocationId,
-    arrival: &mut Arrival,
+    arrival: &mut BufferedRequest,
 ) -> Result<Response<AnswerBody>, Error> {
     shared.events.received_http.increment(1);
     let mut payload = None;
     if shared.emitter.is_observed() {
-        payload = Some(Box::pin(announce(shared, id, arrival)).await?);
+        payload = Some(Box::pin(notify_observers(shared, id, arrival)).await?);
     }
     let arrival = &*arrival;
-    let Arrival { parts, target, .. } = arrival;
+    let BufferedRequest { parts, target, .. } = arrival;
     let registry = shared.node.registry();
     if !registry.is_loaded {
         return Err(Error::not_loaded());
@@ -73,7 +73,7 @@ pub(crate) async fn answer(
     if let Some(payload) = payload.as_ref().filter(|_| is_queued) {
         Box::pin(typed_request.queue_request(queued, payload)).await?;
     }
-    let rules = found_rules(&registry, matched.as_ref(), scope, &method, &route_path);
+    let rules = find_cors_rules(&registry, matched.as_ref(), scope, &method, &route_path);
     if requested_method.is_some() {
         let answered = answer_preflight(shared, arrival, matched.as_ref(), rules.as_ref())?;
         if let Some(answer) = answered {
@@ -123,10 +123,10 @@ fn not_found(registry: &Registry, parts: &Parts, space: Option<&Space>, path: &s
 }
 
 /// Passes a request to the plugins and subscribers of received events. Returns its body after their changes.
-async fn announce(
+async fn notify_observers(
     shared: &GatewayState,
     id: &InvocationId,
-    arrival: &mut Arrival,
+    arrival: &mut BufferedRequest,
 ) -> Result<Payload, Error> {
     let mut payload = read_payload(shared, arrival)?;
     if arrival.is_trusted {
@@ -139,7 +139,7 @@ async fn announce(
     Ok(payload)
 }
 
-fn read_payload(shared: &GatewayState, arrival: &Arrival) -> Result<Payload, Error> {
+fn read_payload(shared: &GatewayState, arrival: &BufferedRequest) -> Result<Payload, Error> {
     match arrival.payload() {
         // Leave malformed JSON for the function to handle.
         Err(_) if is_taken_as_sent(shared, arrival) => {
@@ -149,7 +149,7 @@ fn read_payload(shared: &GatewayState, arrival: &Arrival) -> Result<Payload, Err
     }
 }
 
-fn is_taken_as_sent(shared: &GatewayState, arrival: &Arrival) -> bool {
+fn is_taken_as_sent(shared: &GatewayState, arrival: &BufferedRequest) -> bool {
     let parts = &arrival.parts;
     let registry = shared.node.registry();
     named_space(&parts.headers)
@@ -219,7 +219,7 @@ fn routed_method<'a>(parts: &'a Parts, requested: Option<&HeaderValue>) -> Cow<'
 /// Responds to a preflight. Returns `None` if it should be routed like any other request.
 fn answer_preflight(
     shared: &GatewayState,
-    arrival: &Arrival,
+    arrival: &BufferedRequest,
     matched: Option<&(Arc<Subscription>, Params)>,
     rules: Option<&Rules<'_, String>>,
 ) -> Result<Option<Response<AnswerBody>>, Error> {
@@ -246,7 +246,7 @@ fn answer_preflight(
 }
 
 /// The subscription's CORS rules, or else the CORS configuration for the method and path.
-fn found_rules<'a>(
+fn find_cors_rules<'a>(
     registry: &'a Registry,
     matched: Option<&'a (Arc<Subscription>, Params)>,
     scope: Option<&Space>,

@@ -5,7 +5,7 @@ use gateway_core::{AnswerBody, Error, GatewayState, headers, qualified, warnings
 use http::{HeaderMap, Response};
 use protocol::{Event, InvocationId, Qualifier, Space};
 
-use crate::arrival::Arrival;
+use crate::arrival::BufferedRequest;
 use crate::call::{Cause, FunctionCall};
 use crate::{dispatch, response};
 
@@ -13,7 +13,7 @@ use crate::{dispatch, response};
 pub(crate) async fn answer(
     shared: &GatewayState,
     id: &InvocationId,
-    arrival: &Arrival,
+    arrival: &BufferedRequest,
     event: Event,
 ) -> Result<Response<AnswerBody>, Error> {
     let fields = &arrival.parts.headers;
@@ -42,7 +42,7 @@ pub(crate) async fn answer(
 async fn run(
     shared: &GatewayState,
     id: &InvocationId,
-    arrival: &Arrival,
+    arrival: &BufferedRequest,
     mut event: Event,
     space: &Space,
 ) -> Result<Response<AnswerBody>, Error> {

@@ -13,7 +13,7 @@ use protocol::invocation::Call;
 use protocol::{Event, Subscription};
 use serde_json::Value;
 
-use crate::arrival::Arrival;
+use crate::arrival::BufferedRequest;
 use crate::request_headers::passed_headers;
 use crate::target::{self, Target};
 
@@ -31,7 +31,7 @@ const SEPARATE_HEADERS: [&str; 4] = [
 /// Encodes a request, or the event that it carried. `authorization` is what an authorizer returned.
 pub(crate) fn encode(
     format: Format,
-    arrival: &Arrival,
+    arrival: &BufferedRequest,
     shared: &GatewayState,
     (subscription, event): (&Subscription, &Event),
     authorization: Option<&Value>,
@@ -58,7 +58,7 @@ pub(crate) fn encode(
     }
 }
 
-impl Arrival {
+impl BufferedRequest {
     /// The request without a route, with the headers that AWS's gateways add.
     pub(crate) fn as_lambda_request<'a>(
         &'a self,

@@ -16,12 +16,12 @@ use protocol::{Event, Failure, FunctionId, InvocationId, Space};
 use serde_json::Value;
 use serde_json::value::{RawValue, to_raw_value};
 
-use crate::arrival::Arrival;
+use crate::arrival::BufferedRequest;
 use crate::request_headers::{connection_options, event_headers, is_event_header};
 
 /// A request and its event, which plugins may change.
 struct RequestSubject<'a> {
-    arrival: &'a mut Arrival,
+    arrival: &'a mut BufferedRequest,
     event: &'a mut Event,
     about: SystemEventDetails<'a>,
 }
@@ -31,10 +31,10 @@ pub(crate) struct InvokingOutcome {
     /// Whether the call may be made.
     pub(crate) outcome: Result<(), Failure>,
     /// The request and the event after the changes of plugins; `None` where no plugin ran.
-    pub(crate) changed: Option<Box<(Arrival, Event)>>,
+    pub(crate) changed: Option<Box<(BufferedRequest, Event)>>,
 }
 
-impl Arrival {
+impl BufferedRequest {
     /// Runs the plugins for this request's received events. Plugins may change the event data.
     ///
     /// # Errors
@@ -72,7 +72,7 @@ impl Arrival {
 pub(crate) async fn run_received_plugins(
     shared: &GatewayState,
     id: &InvocationId,
-    arrival: &mut Arrival,
+    arrival: &mut BufferedRequest,
     payload: &mut Payload,
 ) -> Result<(), Failure> {
     let plugins = shared.emitter.plugins();
@@ -101,7 +101,7 @@ pub(crate) async fn run_received_plugins(
 /// Runs the plugins before a call is made for a request. They may change copies of the request and of its event.
 pub(crate) async fn run_invoking_plugins(
     shared: &GatewayState,
-    arrival: &Arrival,
+    arrival: &BufferedRequest,
     event: &Event,
     space: &Space,
     function_id: &FunctionId,

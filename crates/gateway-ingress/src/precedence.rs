@@ -13,7 +13,7 @@ use protocol::Space;
 use protocol::event::INVOKE;
 use protocol::event::cloudevents::{self, Invalid, Mode};
 
-use crate::arrival::Arrival;
+use crate::arrival::BufferedRequest;
 use crate::dispatch::{self, Kind};
 use crate::jwt::AdmittedRoute;
 use crate::target::Target;
@@ -37,14 +37,14 @@ pub(crate) fn decide(shared: &GatewayState, parts: &Parts) -> Result<Kind, Inval
 /// Whether a subscription on the path of a request is for one of its CloudEvents.
 pub(crate) fn carries_subscribed_event(
     shared: &GatewayState,
-    arrival: &Arrival,
+    arrival: &BufferedRequest,
     mode: Mode,
 ) -> bool {
     let events = match (mode, arrival.plain_body()) {
         (Mode::Batch, Ok(body)) => {
             cloudevents::read_batch(body, arrival.received_at_ms).unwrap_or_default()
         }
-        _ => Vec::from_iter(typed::carried(arrival, mode)),
+        _ => Vec::from_iter(typed::parse_cloud_event(arrival, mode)),
     };
     let space = named_space(&arrival.parts.headers).ok().flatten();
     let registry = shared.node.registry();
@@ -87,6 +87,6 @@ fn is_subscribed(registry: &Registry, space: Option<&Space>, name: &str, target:
     }
     let typed = subscriptions.async_subscribers(space, name, "POST", &path);
     let mut queued = subscriptions.subscribers(space, name, &path).chain(typed);
-    let answering = subscriptions.sync_route(space, name, "POST", &route_path);
-    queued.next().is_some() || answering.is_some()
+    let sync_subscriber = subscriptions.sync_route(space, name, "POST", &route_path);
+    queued.next().is_some() || sync_subscriber.is_some()
 }

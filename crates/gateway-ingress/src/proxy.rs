@@ -155,15 +155,15 @@ impl ProxyRequest<'_> {
             begun: target.begun,
         };
         let span = spans::open_span(shared, &mut request, fields);
-        let listed = HttpRequest {
+        let http_summary = HttpRequest {
             method: self.parts.method.as_str(),
             path: self.parts.uri.path(),
             has_status_in_body: false,
         };
         let outcome = if span.is_none() {
-            shared.node.invoke_http(request, listed).await
+            shared.node.invoke_http(request, http_summary).await
         } else {
-            let invoking = shared.node.invoke_http(request, listed);
+            let invoking = shared.node.invoke_http(request, http_summary);
             invoking.instrument(span.clone()).await
         };
         shared.invocations.record(&outcome);

@@ -6,7 +6,7 @@ use gateway_core::executions::{IDEMPOTENCY_KEY, idempotency_key};
 use gateway_core::{Error, GatewayState};
 use protocol::Space;
 
-use crate::arrival::Arrival;
+use crate::arrival::BufferedRequest;
 
 /// Queues the events of a request for their subscribers. `event_type` is empty for a batch.
 ///
@@ -14,7 +14,7 @@ use crate::arrival::Arrival;
 /// When they are not accepted, or the key is invalid or was sent with another body.
 pub(crate) async fn queue(
     shared: &GatewayState,
-    arrival: &Arrival,
+    arrival: &BufferedRequest,
     emissions: &[Emission<'_>],
     space: Option<&Space>,
     event_type: &str,

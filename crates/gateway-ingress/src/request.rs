@@ -11,7 +11,7 @@ use protocol::InvocationId;
 use protocol::event::cloudevents::Mode;
 use support::clock::now_ms;
 
-use crate::arrival::{Arrival, Compressed};
+use crate::arrival::{BufferedRequest, CompressedBody};
 use crate::call::streamed;
 use crate::dispatch::{self, Kind};
 use crate::target::Target;
@@ -89,8 +89,8 @@ async fn read_and_answer(
     };
     let body = body::read_incoming(&parts.headers, &mut body, &shared.limits).await?;
     let received_at_ms = now_ms();
-    let compressed = Compressed::read(&kind, &parts.headers, &body, &shared.limits);
-    let mut arrival = Arrival {
+    let compressed = CompressedBody::read(&kind, &parts.headers, &body, &shared.limits);
+    let mut arrival = BufferedRequest {
         parts,
         target,
         body,
@@ -120,17 +120,17 @@ async fn read_and_answer(
 async fn answer_typed(
     shared: &GatewayState,
     id: &InvocationId,
-    mut arrival: Arrival,
+    mut arrival: BufferedRequest,
     mode: Mode,
 ) -> Result<Response<AnswerBody>, Error> {
     let space = named_space(&arrival.parts.headers)?;
     let registry = shared.node.registry();
     let typed_request = TypedRequest::new(shared, id, &arrival, &registry, space.as_ref());
-    let event = typed::carried(&arrival, mode);
+    let event = typed::parse_cloud_event(&arrival, mode);
     match event.filter(|event| typed_request.has_subscribers(event)) {
         Some(event) => {
             let fields = cors::of_typed(&*shared.node, &arrival.parts);
-            let mut answer = custom::take(shared, id, &arrival, event)
+            let mut answer = custom::handle_event(shared, id, &arrival, event)
                 .await
                 .map_err(|error| error.with_fields(fields.clone()))?;
             answer.headers_mut().extend(fields);
@@ -144,13 +144,13 @@ async fn answer_typed(
 async fn answer_on_route(
     shared: &GatewayState,
     id: &InvocationId,
-    mut arrival: Arrival,
+    mut arrival: BufferedRequest,
     mode: Mode,
 ) -> Result<Response<AnswerBody>, Error> {
     if !precedence::carries_subscribed_event(shared, &arrival, mode) {
         let fields = &arrival.parts.headers;
         let body = &arrival.body;
-        arrival.compressed = Compressed::read(&Kind::Http, fields, body, &shared.limits);
+        arrival.compressed = CompressedBody::read(&Kind::Http, fields, body, &shared.limits);
         return http_event::answer(shared, id, &mut arrival).await;
     }
     let fields = cors::of_custom(&*shared.node, &arrival.parts);

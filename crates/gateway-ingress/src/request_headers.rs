@@ -12,14 +12,14 @@ use crate::names;
 static FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 
 /// Headers by name in lower case.
-pub(crate) type Joined<'a> = Vec<(&'a str, Cow<'a, str>)>;
+pub(crate) type JoinedHeaders<'a> = Vec<(&'a str, Cow<'a, str>)>;
 
 /// The headers of [`joined_headers`], by canonical name.
 pub(crate) fn event_headers(fields: &HeaderMap) -> Vec<(String, String)> {
     with_canonical_names(joined_headers(fields))
 }
 
-pub(crate) fn with_canonical_names(headers: Joined<'_>) -> Vec<(String, String)> {
+pub(crate) fn with_canonical_names(headers: JoinedHeaders<'_>) -> Vec<(String, String)> {
     let headers = headers.into_iter();
     headers
         .map(|(name, text)| (names::canonical(name), text.into_owned()))
@@ -27,9 +27,9 @@ pub(crate) fn with_canonical_names(headers: Joined<'_>) -> Vec<(String, String)>
 }
 
 /// The headers for an event's data. Omits `host` and hop-by-hop headers, and joins repeated ones.
-pub(crate) fn joined_headers<'a>(fields: &'a HeaderMap) -> Joined<'a> {
+pub(crate) fn joined_headers<'a>(fields: &'a HeaderMap) -> JoinedHeaders<'a> {
     let dropped = connection_options(fields);
-    let mut headers = Joined::with_capacity(fields.keys_len());
+    let mut headers = JoinedHeaders::with_capacity(fields.keys_len());
     let mut previous = None;
     // The map yields the values of one name in a row.
     for (name, value) in fields

@@ -20,7 +20,7 @@ use crate::sniff;
 
 /// Why a function's response cannot be sent to the client.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Malformed {
+pub(crate) enum MalformedReply {
     /// The response is not an Event Gateway response object, or its status is invalid.
     #[error("HTTP response object malformed")]
     Object,
@@ -31,9 +31,9 @@ pub(crate) enum Malformed {
 
 /// The format of a function's responses to requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum AnswerFormat {
+pub(crate) enum ResponseFormat {
     /// An HTTP response with status, headers and body.
-    Own,
+    Http,
     /// Event Gateway's response object.
     Object,
     /// A response object that is read as AWS reads it.
@@ -42,7 +42,7 @@ pub(crate) enum AnswerFormat {
     LambdaProxy(Format),
 }
 
-impl AnswerFormat {
+impl ResponseFormat {
     /// The format of a function's responses, which follows from its event format.
     pub(crate) fn of(function: &Function) -> Self {
         match function.event_format() {
@@ -50,7 +50,7 @@ impl AnswerFormat {
             EventFormat::Envelope => Self::Object,
             EventFormat::CloudeventsBinary
             | EventFormat::CloudeventsStructured
-            | EventFormat::Raw => Self::Own,
+            | EventFormat::Raw => Self::Http,
             format => format
                 .lambda_proxy()
                 .map_or(Self::LambdaObject, Self::LambdaProxy),
@@ -69,11 +69,11 @@ impl AnswerFormat {
 /// Converts a function's reply to an events API response. Guesses a missing media type, and keeps only the node's
 /// `server-timing`.
 pub(crate) fn from_reply(
-    format: AnswerFormat,
+    format: ResponseFormat,
     reply: Reply,
     fields: HeaderMap,
     is_of_head: bool,
-) -> Result<Response<AnswerBody>, Malformed> {
+) -> Result<Response<AnswerBody>, MalformedReply> {
     let timing = fields.get(headers::SERVER_TIMING).cloned();
     let mut response = for_visitor(format, reply, fields, is_of_head)?;
     let fields = response.headers_mut();
@@ -81,23 +81,25 @@ pub(crate) fn from_reply(
     if let Some(timing) = timing {
         fields.insert(headers::SERVER_TIMING, timing);
     }
-    complete(&mut response);
+    add_sniffed_content_type(&mut response);
     Ok(response)
 }
 
 /// Converts a function's reply to a domain's response, without guessing a media type. The function's headers replace
 /// those in `fields`.
 pub(crate) fn for_visitor(
-    format: AnswerFormat,
+    format: ResponseFormat,
     reply: Reply,
     fields: HeaderMap,
     is_of_head: bool,
-) -> Result<Response<AnswerBody>, Malformed> {
+) -> Result<Response<AnswerBody>, MalformedReply> {
     match format {
-        AnswerFormat::Own => buffered(reply, fields, is_of_head),
-        AnswerFormat::Object => from_object(reply.body.expect_whole(), fields),
-        AnswerFormat::LambdaObject => from_answer(Answer::read(reply.body.expect_whole())?, fields),
-        AnswerFormat::LambdaProxy(format) => {
+        ResponseFormat::Http => buffered(reply, fields, is_of_head),
+        ResponseFormat::Object => from_object(reply.body.expect_whole(), fields),
+        ResponseFormat::LambdaObject => {
+            from_answer(Answer::read(reply.body.expect_whole())?, fields)
+        }
+        ResponseFormat::LambdaProxy(format) => {
             let content_type = reply.content_type.as_deref();
             let answer = format.decode(reply.body.expect_whole(), content_type)?;
             from_answer(answer, fields)
@@ -115,12 +117,12 @@ struct Object<'a> {
 }
 
 /// Makes the response from a response object. Headers of the object replace those in `fields`.
-fn from_object(body: &[u8], fields: HeaderMap) -> Result<Response<AnswerBody>, Malformed> {
+fn from_object(body: &[u8], fields: HeaderMap) -> Result<Response<AnswerBody>, MalformedReply> {
     let object = Object::read(body)?;
     let body = if object.is_base64 {
         base64::engine::general_purpose::STANDARD
             .decode(object.body.as_bytes())
-            .map_err(|_| Malformed::Object)?
+            .map_err(|_| MalformedReply::Object)?
             .into()
     } else {
         Bytes::from(object.body.into_owned())
@@ -148,7 +150,7 @@ fn buffered(
     reply: Reply,
     fields: HeaderMap,
     is_of_head: bool,
-) -> Result<Response<AnswerBody>, Malformed> {
+) -> Result<Response<AnswerBody>, MalformedReply> {
     let mut response = with_status(reply.status, reply.body.into(), fields)?;
     let fields = response.headers_mut();
     let headers = reply.headers.iter().filter_map(|(name, value)| {
@@ -168,7 +170,7 @@ fn buffered(
 pub(crate) fn from_answer(
     answer: Answer,
     fields: HeaderMap,
-) -> Result<Response<AnswerBody>, Malformed> {
+) -> Result<Response<AnswerBody>, MalformedReply> {
     let mut response = with_status(answer.status, AnswerBody::full(answer.body), fields)?;
     let headers = answer.headers.iter().filter_map(|(name, value)| {
         Some((
@@ -206,7 +208,7 @@ fn is_merged(name: &HeaderName) -> bool {
 pub(crate) fn bare(body: Bytes, fields: HeaderMap) -> Response<AnswerBody> {
     let mut response = Response::new(AnswerBody::full(body));
     *response.headers_mut() = fields;
-    complete(&mut response);
+    add_sniffed_content_type(&mut response);
     response
 }
 
@@ -215,10 +217,10 @@ fn with_status(
     status: u16,
     body: AnswerBody,
     fields: HeaderMap,
-) -> Result<Response<AnswerBody>, Malformed> {
-    let status = StatusCode::from_u16(status).map_err(|_| Malformed::Object)?;
+) -> Result<Response<AnswerBody>, MalformedReply> {
+    let status = StatusCode::from_u16(status).map_err(|_| MalformedReply::Object)?;
     if status.is_informational() {
-        return Err(Malformed::Object);
+        return Err(MalformedReply::Object);
     }
     // RFC 9110, sections 15.3.5, 15.3.6 and 15.4.5.
     let has_body = !matches!(
@@ -233,7 +235,7 @@ fn with_status(
 }
 
 /// Guesses the media type of a body whose function named none, unless the body is encoded or has not arrived.
-fn complete(response: &mut Response<AnswerBody>) {
+fn add_sniffed_content_type(response: &mut Response<AnswerBody>) {
     let declaring = [CONTENT_TYPE, CONTENT_ENCODING];
     if declaring
         .iter()
@@ -269,11 +271,12 @@ fn one_line(text: &str) -> HeaderValue {
 }
 
 impl<'a> Object<'a> {
-    fn read(body: &'a [u8]) -> Result<Self, Malformed> {
-        let object: Option<Self> = serde_json::from_slice(body).map_err(|_| Malformed::Object)?;
+    fn read(body: &'a [u8]) -> Result<Self, MalformedReply> {
+        let object: Option<Self> =
+            serde_json::from_slice(body).map_err(|_| MalformedReply::Object)?;
         let is_list = body.trim_ascii_start().first() == Some(&b'[');
         if is_list {
-            Err(Malformed::Object)
+            Err(MalformedReply::Object)
         } else {
             Ok(object.unwrap_or_default())
         }
@@ -282,13 +285,13 @@ impl<'a> Object<'a> {
 
 impl<'de> Deserialize<'de> for Object<'de> {
     fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_map(Members)
+        deserializer.deserialize_map(ObjectVisitor)
     }
 }
 
-struct Members;
+struct ObjectVisitor;
 
-impl<'de> Visitor<'de> for Members {
+impl<'de> Visitor<'de> for ObjectVisitor {
     type Value = Object<'de>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

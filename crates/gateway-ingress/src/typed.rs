@@ -23,16 +23,16 @@ pub(crate) mod authorizer;
 mod function;
 mod raw;
 
-use self::authorizer::{Admitted, Authorizers, Question, Verdict};
-use crate::arrival::{Arrival, Params};
+use self::authorizer::{AuthorizedCaller, AuthorizerCall, Authorizers, Verdict};
+use crate::arrival::{BufferedRequest, Params};
 use crate::queueing;
-use crate::response::{self, AnswerFormat};
+use crate::response::{self, ResponseFormat};
 
 /// A request whose event typed subscriptions may get.
 pub(crate) struct TypedRequest<'a> {
     pub(crate) shared: &'a GatewayState,
     pub(crate) id: &'a InvocationId,
-    pub(crate) arrival: &'a Arrival,
+    pub(crate) arrival: &'a BufferedRequest,
     pub(crate) registry: &'a Registry,
     /// The space whose subscriptions count; `None` for all spaces.
     pub(crate) space: Option<&'a Space>,
@@ -58,7 +58,7 @@ impl<'a> TypedRequest<'a> {
     pub(crate) fn new(
         shared: &'a GatewayState,
         id: &'a InvocationId,
-        arrival: &'a Arrival,
+        arrival: &'a BufferedRequest,
         registry: &'a Registry,
         space: Option<&'a Space>,
     ) -> Self {
@@ -115,8 +115,8 @@ impl<'a> TypedRequest<'a> {
 
     /// Queues an emitted event for its subscribers, and then calls its synchronous subscriber, if any.
     pub(crate) async fn emitted(mut self, event: &Event) -> Result<Response<AnswerBody>, Error> {
-        let answering = self.answering(event);
-        if let Some(subscription) = &answering {
+        let sync_subscriber = self.sync_subscriber(event);
+        if let Some(subscription) = &sync_subscriber {
             self.limit(subscription);
         }
         let emission = Emission {
@@ -130,7 +130,7 @@ impl<'a> TypedRequest<'a> {
         let shared = self.shared;
         let arrival = self.arrival;
         queueing::queue(shared, arrival, &[emission], self.space, &event.event_type).await?;
-        match answering {
+        match sync_subscriber {
             Some(subscription) => {
                 self.answer(&subscription, event, None, HeaderMap::new())
                     .await
@@ -168,8 +168,8 @@ impl<'a> TypedRequest<'a> {
     }
 
     /// Whether an emitted event has a synchronous subscriber.
-    pub(crate) fn is_answered(&self, event: &Event) -> bool {
-        self.answering(event).is_some()
+    pub(crate) fn has_sync_subscriber(&self, event: &Event) -> bool {
+        self.sync_subscriber(event).is_some()
     }
 
     /// The subscriptions that an emitted event is queued for, each with the event that it gets.
@@ -183,7 +183,7 @@ impl<'a> TypedRequest<'a> {
 
     /// Whether there are subscriptions for an event that came with another method than POST.
     pub(crate) fn has_subscribers(&self, event: &Event) -> bool {
-        self.is_answered(event) || !self.subscribers(&event.event_type).is_empty()
+        self.has_sync_subscriber(event) || !self.subscribers(&event.event_type).is_empty()
     }
 
     /// Queues a plain request for its subscribers.
@@ -257,7 +257,7 @@ impl<'a> TypedRequest<'a> {
         subscribers.cloned().collect()
     }
 
-    fn answering(&self, event: &Event) -> Option<Arc<Subscription>> {
+    fn sync_subscriber(&self, event: &Event) -> Option<Arc<Subscription>> {
         let subscriptions = &self.registry.subscriptions;
         if !subscriptions.knows(&event.event_type) {
             return None;
@@ -281,7 +281,7 @@ impl<'a> TypedRequest<'a> {
         let mut allowed = Vec::with_capacity(subscribers.len());
         for subscription in subscribers {
             match self.verdict(&subscription, event).await {
-                Verdict::Free => allowed.push((subscription, Cow::Borrowed(event))),
+                Verdict::NoAuthorizer => allowed.push((subscription, Cow::Borrowed(event))),
                 Verdict::Authorized(authorization) => {
                     allowed.push((subscription, authorized(event, Some(&authorization))));
                 }
@@ -296,14 +296,14 @@ impl<'a> TypedRequest<'a> {
         // Move the cache out, so that the call can borrow `self`. Only one task handles a request.
         let mut authorizers = std::mem::take(&mut self.authorizers);
         let verdict = authorizers
-            .authorize(&self.question(event), &subscription.space)
+            .authorize(&self.authorizer_call(event), &subscription.space)
             .await;
         self.authorizers = authorizers;
         verdict
     }
 
-    fn question<'q>(&'q self, event: &'q Event) -> Question<'q> {
-        Question {
+    fn authorizer_call<'q>(&'q self, event: &'q Event) -> AuthorizerCall<'q> {
+        AuthorizerCall {
             shared: self.shared,
             id: self.id,
             arrival: self.arrival,
@@ -333,12 +333,12 @@ impl<'a> TypedRequest<'a> {
         &mut self,
         subscription: &Subscription,
         event: &Event,
-    ) -> Result<Admitted, Error> {
+    ) -> Result<AuthorizedCaller, Error> {
         let refused = || Error::not_authorized(subscription.event.as_str());
         let of_type = self.authorizer_of_type(subscription);
         let mut authorization = match of_type {
             Some(_) => match self.verdict(subscription, event).await {
-                Verdict::Free => None,
+                Verdict::NoAuthorizer => None,
                 Verdict::Authorized(authorization) => Some(authorization),
                 Verdict::Refused => return Err(refused()),
             },
@@ -348,11 +348,13 @@ impl<'a> TypedRequest<'a> {
         let own = subscription.authorizer_id.as_ref();
         if let Some(authorizer) = own.filter(|id| of_type != Some(*id)) {
             let event = authorized(event, authorization.as_deref());
-            let question = self.question(&event);
-            let answer = question.put(&subscription.space, authorizer).await;
+            let authorizer_call = self.authorizer_call(&event);
+            let answer = authorizer_call
+                .authorize(&subscription.space, authorizer)
+                .await;
             authorization = Some(answer.ok_or_else(refused)?);
         }
-        Ok(Admitted::by_authorizer(
+        Ok(AuthorizedCaller::by_authorizer(
             authorization,
             self.begun,
             self.token.as_ref(),
@@ -379,7 +381,7 @@ impl<'a> TypedRequest<'a> {
         &self,
         subscription: &Subscription,
         completed: CompletedInvocation,
-        format: AnswerFormat,
+        format: ResponseFormat,
         fields: HeaderMap,
     ) -> Result<Response<AnswerBody>, Error> {
         let method = &self.arrival.parts.method;
@@ -403,16 +405,16 @@ impl<'a> TypedRequest<'a> {
         subscription: &Subscription,
         event: &Event,
         authorizer_event: Option<&Event>,
-    ) -> Result<(CompletedInvocation, AnswerFormat), Error> {
+    ) -> Result<(CompletedInvocation, ResponseFormat), Error> {
         self.check_token(subscription)?;
         let admitted = if self.has_authorizer(subscription) {
             // Boxed, to keep the future of requests without an authorizer small.
             let event = authorizer_event.unwrap_or(event);
             Box::pin(self.admitted(subscription, event)).await?
         } else {
-            Admitted::by_token(self.token.as_ref())
+            AuthorizedCaller::by_token(self.token.as_ref())
         };
-        let event = authorized(event, admitted.said.as_deref());
+        let event = authorized(event, admitted.authorizer_result.as_deref());
         let callee = self.select(subscription)?;
         function::run(self, subscription, callee, &event, &admitted).await
     }
@@ -453,7 +455,7 @@ fn authorized<'e>(event: &'e Event, authorization: Option<&Value>) -> Cow<'e, Ev
 }
 
 /// The event in a request with another method than POST; `None` when it has no valid one.
-pub(crate) fn carried(arrival: &Arrival, mode: Mode) -> Option<Event> {
+pub(crate) fn parse_cloud_event(arrival: &BufferedRequest, mode: Mode) -> Option<Event> {
     let now = arrival.received_at_ms;
     match mode {
         Mode::Structured => cloudevents::read_structured(arrival.plain_body().ok()?, now).ok(),

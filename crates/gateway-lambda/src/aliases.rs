@@ -17,11 +17,11 @@ use serde_json::{Value, json};
 use utoipa::IntoParams;
 
 use crate::context::Context;
-use crate::name::{Named, invalid};
+use crate::name::{FunctionRef, invalid};
 use crate::page::Page;
 use crate::qualified::refused;
-use crate::record::changed_meanwhile;
-use crate::sent::{Sent, mismatch, refuse};
+use crate::record::revision_mismatch;
+use crate::sent::{RequestBody, mismatch, refuse};
 
 const VERSIONS: &str = "the number of a version, or $LATEST";
 
@@ -35,7 +35,7 @@ struct RequestedAlias {
 }
 
 impl RequestedAlias {
-    fn take(sent: &mut Sent) -> Result<Self, Error> {
+    fn take(sent: &mut RequestBody) -> Result<Self, Error> {
         let version = match sent.text("FunctionVersion")? {
             None => None,
             Some(text) if text == LATEST => Some(None),
@@ -84,8 +84,8 @@ impl RequestedAlias {
 }
 
 /// Parses the function name of a path, which must not have a qualifier.
-fn parse_function(name: &str) -> Result<Named, Error> {
-    let named = Named::read(name, None)?;
+fn parse_function(name: &str) -> Result<FunctionRef, Error> {
+    let named = FunctionRef::read(name, None)?;
     match named.qualifier {
         None => Ok(named),
         Some(_) => Err(invalid("functionName", name, "a name without a qualifier")),
@@ -103,8 +103,8 @@ fn alias_name(text: &str) -> Result<AliasName, Error> {
 }
 
 /// The full name of an alias, for errors.
-fn qualified(named: &Named, name: &AliasName) -> Named {
-    Named::new(named.id.clone(), Some(Qualifier::Alias(name.clone())))
+fn qualified(named: &FunctionRef, name: &AliasName) -> FunctionRef {
+    FunctionRef::new(named.id.clone(), Some(Qualifier::Alias(name.clone())))
 }
 
 fn alias_json(context: &Context, stored: &Versioned<Alias>) -> Value {
@@ -152,7 +152,7 @@ pub(crate) async fn create(
 ) -> Result<Response, Error> {
     context.may(Scope::Write)?;
     let named = parse_function(&name)?;
-    let mut sent = Sent::read(&body)?;
+    let mut sent = RequestBody::read(&body)?;
     let name = sent.text("Name")?.unwrap_or_default();
     let name = alias_name(&name)?;
     let requested = RequestedAlias::take(&mut sent)?;
@@ -200,7 +200,7 @@ pub(crate) async fn update(
     context.may(Scope::Write)?;
     let named = parse_function(&name)?;
     let name = alias_name(&alias)?;
-    let mut sent = Sent::read(&body)?;
+    let mut sent = RequestBody::read(&body)?;
     let requested = RequestedAlias::take(&mut sent)?;
     let revision_id = sent.text("RevisionId")?;
     sent.finish("")?;
@@ -213,7 +213,7 @@ pub(crate) async fn update(
         if let Some(expected) = &revision_id
             && *expected != stored.revision.0.to_string()
         {
-            return Err(changed_meanwhile());
+            return Err(revision_mismatch());
         }
         let mut alias = Alias::clone(&stored.record);
         alias.target = requested.target(alias.target.as_ref())?;

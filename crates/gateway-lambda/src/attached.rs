@@ -6,12 +6,15 @@ use gateway_core::Error;
 use protocol::Function;
 
 use crate::context::Context;
-use crate::name::Named;
+use crate::name::FunctionRef;
 use crate::qualified;
 use crate::record::{self, Image};
 
 /// Reads the current record of a function, if the named version or alias exists.
-pub(crate) async fn read(context: &Context, named: &Named) -> Result<Versioned<Function>, Error> {
+pub(crate) async fn read(
+    context: &Context,
+    named: &FunctionRef,
+) -> Result<Versioned<Function>, Error> {
     if named.qualifier.is_some() {
         qualified::find(context, named).await?;
     }
@@ -21,7 +24,7 @@ pub(crate) async fn read(context: &Context, named: &Named) -> Result<Versioned<F
 /// Changes the current record of a function, if the named version or alias exists.
 pub(crate) async fn change(
     context: &Context,
-    named: &Named,
+    named: &FunctionRef,
     revision_id: Option<&str>,
     edit: impl Fn(&mut Function) -> Result<(), Error>,
 ) -> Result<(), Error> {
@@ -35,7 +38,7 @@ pub(crate) async fn change(
 }
 
 /// Removes the settings of a version or an alias that was deleted.
-pub(crate) async fn forget(context: &Context, named: &Named) -> Result<(), Error> {
+pub(crate) async fn forget(context: &Context, named: &FunctionRef) -> Result<(), Error> {
     let kinds = [
         AttachedSetting::Policy,
         AttachedSetting::Provisioned,
@@ -65,7 +68,7 @@ pub(crate) async fn forget(context: &Context, named: &Named) -> Result<(), Error
 }
 
 /// The ARN of a function, a version or an alias.
-pub(crate) fn arn(context: &Context, named: &Named) -> String {
+pub(crate) fn arn(context: &Context, named: &FunctionRef) -> String {
     let qualifier = named.qualifier.as_ref().map(ToString::to_string);
     context.arn(&named.id, qualifier.as_deref())
 }

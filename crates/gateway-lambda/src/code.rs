@@ -13,7 +13,7 @@ use protocol::function::Provider;
 use protocol::package::Archive;
 
 use crate::context::Context;
-use crate::sent::{Sent, refuse};
+use crate::sent::{RequestBody, refuse};
 
 /// The allowance for the rest of a request besides its archive. With the default `packages.upload_max`, the sum equals
 /// AWS's limit.
@@ -40,7 +40,7 @@ impl Code {
     /// Fails unless they specify exactly one source, or if the archive is invalid.
     pub(crate) async fn take(
         context: &Context,
-        sent: &mut Sent,
+        sent: &mut RequestBody,
         within: &str,
     ) -> Result<Self, Error> {
         let mut text = |name| {

@@ -11,10 +11,10 @@ use serde_json::{Value, json};
 
 use crate::context::Context;
 use crate::function_request::FunctionRequest;
-use crate::name::Named;
+use crate::name::FunctionRef;
 use crate::provisioned::check_reserved;
 use crate::record::{Image, change, read};
-use crate::sent::{Sent, mismatch};
+use crate::sent::{RequestBody, mismatch};
 
 /// The range of valid limits. A limit of 0 rejects all calls.
 const RANGE: (u32, u32) = (0, 1_000_000);
@@ -34,7 +34,7 @@ const RANGE: (u32, u32) = (0, 1_000_000);
 )]
 pub(crate) async fn put(function: FunctionRequest, body: Bytes) -> Result<Json<Value>, Error> {
     let (context, named) = function.authorize(Scope::Write)?;
-    let mut sent = Sent::read(&body)?;
+    let mut sent = RequestBody::read(&body)?;
     let member = "ReservedConcurrentExecutions";
     let max = sent.number(member, RANGE)?;
     let max = max.ok_or_else(|| mismatch(member, &Value::Null, "0 to 1000000"))?;
@@ -85,7 +85,7 @@ pub(crate) async fn get(function: FunctionRequest) -> Result<Json<Value>, Error>
     ))
 }
 
-async fn set(context: &Context, named: &Named, max: Option<u32>) -> Result<(), Error> {
+async fn set(context: &Context, named: &FunctionRef, max: Option<u32>) -> Result<(), Error> {
     let edit = |function: &mut Function| {
         reserve_concurrency(function, max);
         check_reserved(function)

@@ -14,7 +14,7 @@ use serde_json::{Map, Value, json};
 
 use crate::code::CodeReference;
 use crate::context::Context;
-use crate::sent::{Sent, refuse};
+use crate::sent::{RequestBody, refuse};
 
 mod package;
 mod stored;
@@ -67,7 +67,7 @@ impl Changes {
     ///
     /// # Errors
     /// Names the first invalid member.
-    pub(crate) async fn take(context: &Context, sent: &mut Sent) -> Result<Self, Error> {
+    pub(crate) async fn take(context: &Context, sent: &mut RequestBody) -> Result<Self, Error> {
         let env = match sent.object("Environment")? {
             None => None,
             Some(mut environment) => {
@@ -192,7 +192,7 @@ impl ImageConfig {
     }
 }
 
-fn take_durable(sent: &mut Sent) -> Result<Option<DurableSpec>, Error> {
+fn take_durable(sent: &mut RequestBody) -> Result<Option<DurableSpec>, Error> {
     let Some(mut config) = sent.object("DurableConfig")? else {
         return Ok(None);
     };
@@ -273,7 +273,7 @@ pub(crate) fn architecture() -> &'static str {
 ///
 /// # Errors
 /// When a name is empty, or reserved for AWS's own values.
-pub(crate) fn take_tags(sent: &mut Sent) -> Result<BTreeMap<String, String>, Error> {
+pub(crate) fn take_tags(sent: &mut RequestBody) -> Result<BTreeMap<String, String>, Error> {
     let tags = sent.texts("Tags")?.unwrap_or_default();
     match tags
         .keys()

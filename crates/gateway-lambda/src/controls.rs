@@ -13,9 +13,9 @@ use serde_json::{Value, json};
 
 use crate::attached;
 use crate::context::Context;
-use crate::function_request::{FunctionRequest, Qualified};
-use crate::name::Named;
-use crate::sent::{Sent, mismatch};
+use crate::function_request::{FunctionRequest, QualifierQuery};
+use crate::name::FunctionRef;
+use crate::sent::{RequestBody, mismatch};
 
 /// A setting with two values.
 struct Choice {
@@ -157,7 +157,7 @@ pub(crate) async fn put_recursion(
     tag = "aws",
     params(
         ("name" = String, Path, description = "A name, a partial ARN or an ARN"),
-        Qualified,
+        QualifierQuery,
     ),
     responses(
         (status = 200, description = "The setting", body = Value),
@@ -179,7 +179,7 @@ pub(crate) async fn get_runtime_updates(function: FunctionRequest) -> Result<Jso
     tag = "aws",
     params(
         ("name" = String, Path, description = "A name, a partial ARN or an ARN"),
-        Qualified,
+        QualifierQuery,
     ),
     request_body = Value,
     responses(
@@ -196,7 +196,7 @@ pub(crate) async fn put_runtime_updates(
 }
 
 impl Choice {
-    async fn read(&self, context: &Context, named: &Named) -> Result<Json<Value>, Error> {
+    async fn read(&self, context: &Context, named: &FunctionRef) -> Result<Json<Value>, Error> {
         let stored = attached::read(context, named).await?;
         let is_other = (self.is_other)(&stored.record, named.qualifier.as_ref());
         let value = if is_other { self.other } else { self.default };
@@ -206,10 +206,10 @@ impl Choice {
     async fn write(
         &self,
         context: &Context,
-        named: &Named,
+        named: &FunctionRef,
         body: &Bytes,
     ) -> Result<Json<Value>, Error> {
-        let mut sent = Sent::read(body)?;
+        let mut sent = RequestBody::read(body)?;
         let value = match sent.text(self.member)? {
             Some(value) if value == self.default || value == self.other => value,
             value => {
@@ -233,7 +233,7 @@ impl Choice {
         Ok(self.answer(context, named, &value))
     }
 
-    fn answer(&self, context: &Context, named: &Named, value: &str) -> Json<Value> {
+    fn answer(&self, context: &Context, named: &FunctionRef, value: &str) -> Json<Value> {
         Json(json!({self.member: value, "FunctionArn": attached::arn(context, named)}))
     }
 }

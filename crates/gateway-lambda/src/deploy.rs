@@ -16,10 +16,10 @@ use crate::code::Code;
 use crate::configuration::{self, Changes};
 use crate::context::Context;
 use crate::download::Endpoint;
-use crate::function_request::{FunctionRequest, Qualified};
-use crate::name::{Named, invalid};
-use crate::record::{Image, change, changed_meanwhile, read};
-use crate::sent::{Sent, mismatch};
+use crate::function_request::{FunctionRequest, QualifierQuery};
+use crate::name::{FunctionRef, invalid};
+use crate::record::{Image, change, read, revision_mismatch};
+use crate::sent::{RequestBody, mismatch};
 use crate::{qualified, versions};
 
 pub(crate) mod create;
@@ -30,19 +30,19 @@ async fn publish_stored(
     context: &Context,
     stored: &Versioned<Function>,
 ) -> Result<Map<String, Value>, Error> {
-    let named = Named::new(stored.record.function_id.clone(), None);
+    let named = FunctionRef::new(stored.record.function_id.clone(), None);
     let is_unchanged = |latest: &Versioned<Function>| {
         if latest.revision == stored.revision {
             Ok(())
         } else {
-            Err(changed_meanwhile())
+            Err(revision_mismatch())
         }
     };
     versions::publish_if(context, &named, None, is_unchanged).await
 }
 
 /// Checks that the requested architecture is the node's, where the image runs.
-fn check_architectures(sent: &mut Sent) -> Result<(), Error> {
+fn check_architectures(sent: &mut RequestBody) -> Result<(), Error> {
     let Some(listed) = sent.list("Architectures")? else {
         return Ok(());
     };
@@ -74,7 +74,7 @@ fn check_architectures(sent: &mut Sent) -> Result<(), Error> {
 )]
 pub(crate) async fn update_code(function: FunctionRequest, body: Bytes) -> Result<Response, Error> {
     let (context, named) = function.authorize(Scope::Write)?;
-    let mut sent = Sent::read(&body)?;
+    let mut sent = RequestBody::read(&body)?;
     let revision_id = sent.text("RevisionId")?;
     let is_dry_run = sent.flag("DryRun")?;
     let should_publish = sent.flag("Publish")?;
@@ -88,7 +88,7 @@ pub(crate) async fn update_code(function: FunctionRequest, body: Bytes) -> Resul
         .as_ref()
         .is_some_and(|id| *id != configuration::revision_id(&stored))
     {
-        return Err(changed_meanwhile());
+        return Err(revision_mismatch());
     }
     reference.apply(Arc::make_mut(&mut stored.record))?;
     context.catalog().check_package_size(&stored.record)?;
@@ -125,7 +125,7 @@ pub(crate) async fn update_configuration(
     body: Bytes,
 ) -> Result<Json<Map<String, Value>>, Error> {
     let (context, named) = function.authorize(Scope::Write)?;
-    let mut sent = Sent::read(&body)?;
+    let mut sent = RequestBody::read(&body)?;
     let changes = Changes::take(&context, &mut sent).await?;
     let revision_id = sent.text("RevisionId")?;
     sent.finish("")?;
@@ -146,7 +146,7 @@ pub(crate) async fn update_configuration(
     path = "/2015-03-31/functions/{name}",
     operation_id = "aws_get_function",
     tag = "aws",
-    params(("name" = String, Path, description = "A name, a partial ARN or an ARN, with an optional qualifier"), Qualified),
+    params(("name" = String, Path, description = "A name, a partial ARN or an ARN, with an optional qualifier"), QualifierQuery),
     responses(
         (status = 200, description = "The configuration of the function, the location of its code, and its tags", body = Value),
         (status = 404, description = "There is no such function"),
@@ -194,7 +194,7 @@ pub(crate) async fn get(
     path = "/2015-03-31/functions/{name}/configuration",
     operation_id = "aws_get_function_configuration",
     tag = "aws",
-    params(("name" = String, Path, description = "A name, a partial ARN or an ARN, with an optional qualifier"), Qualified),
+    params(("name" = String, Path, description = "A name, a partial ARN or an ARN, with an optional qualifier"), QualifierQuery),
     responses(
         (status = 200, description = "The configuration of the function", body = Value),
         (status = 404, description = "There is no such function"),
@@ -214,7 +214,7 @@ pub(crate) async fn get_configuration(
     path = "/2015-03-31/functions/{name}",
     operation_id = "aws_delete_function",
     tag = "aws",
-    params(("name" = String, Path, description = "A name, a partial ARN or an ARN"), Qualified),
+    params(("name" = String, Path, description = "A name, a partial ARN or an ARN"), QualifierQuery),
     responses(
         (status = 204, description = "Removed, or the function has no such version"),
         (status = 404, description = "There is no such function"),

@@ -144,7 +144,9 @@ pub(crate) async fn invoke(
             ended.map_err(|error| Error::from(error).with_fields(answer.clone()))?;
         let version = head
             .version
-            .map_or(HeaderValue::from_static(LATEST), |it| it.number().into());
+            .map_or(HeaderValue::from_static(LATEST), |version| {
+                version.number().into()
+            });
         answer.insert(EXECUTED_VERSION, version);
         *response.body_mut() = if head.status == Status::Succeeded {
             outcome.result_json().into()

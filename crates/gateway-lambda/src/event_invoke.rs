@@ -13,13 +13,13 @@ use protocol::function::DeliverySpec;
 use protocol::{Function, Qualifier};
 use serde_json::{Value, json};
 
-use self::destinations::{Destinations, SentConfig};
+use self::destinations::{DestinationArns, Destinations};
 use crate::context::Context;
-use crate::function_request::{FunctionRequest, Qualified};
-use crate::name::Named;
+use crate::function_request::{FunctionRequest, QualifierQuery};
+use crate::name::FunctionRef;
 use crate::page::Page;
 use crate::record::{Image, change, read};
-use crate::sent::Sent;
+use crate::sent::RequestBody;
 use crate::{configuration, qualified};
 
 /// The ranges that AWS's clients may set.
@@ -35,8 +35,8 @@ struct RequestedConfig {
 }
 
 impl RequestedConfig {
-    async fn read(body: &Bytes, context: &Context, named: &Named) -> Result<Self, Error> {
-        let mut sent = Sent::read(body)?;
+    async fn read(body: &Bytes, context: &Context, named: &FunctionRef) -> Result<Self, Error> {
+        let mut sent = RequestBody::read(body)?;
         let config = sent.object("DestinationConfig")?;
         let retries = sent.number("MaximumRetryAttempts", ATTEMPTS)?;
         let age_seconds = sent.number("MaximumEventAgeInSeconds", AGE_SECONDS)?;
@@ -47,7 +47,7 @@ impl RequestedConfig {
                 "You must specify at least one of error handling or destination setting.",
             ));
         }
-        let config = config.map(SentConfig::take).transpose()?;
+        let config = config.map(DestinationArns::take).transpose()?;
         let config = config.unwrap_or_default();
         Ok(Self {
             retries,
@@ -129,14 +129,14 @@ fn qualifier_text(qualifier: Option<&Qualifier>) -> String {
 }
 
 /// Reads the configuration that a request names.
-async fn current(context: &Context, named: &Named) -> Result<Value, Error> {
+async fn current(context: &Context, named: &FunctionRef) -> Result<Value, Error> {
     let stored = read(context, &named.unqualified()).await?;
     to_json(context, &stored, named.qualifier.as_ref()).ok_or_else(|| missing(context, named))
 }
 
 async fn set(
     context: &Context,
-    named: &Named,
+    named: &FunctionRef,
     is_set: bool,
     edit: impl Fn(&mut DeliverySpec),
 ) -> Result<Versioned<Function>, Error> {
@@ -168,11 +168,11 @@ async fn set(
 }
 
 /// The configuration that was just set.
-fn answer(context: &Context, named: &Named, stored: &Versioned<Function>) -> Json<Value> {
+fn answer(context: &Context, named: &FunctionRef, stored: &Versioned<Function>) -> Json<Value> {
     Json(to_json(context, stored, named.qualifier.as_ref()).unwrap_or_else(|| json!({})))
 }
 
-fn missing(context: &Context, named: &Named) -> Error {
+fn missing(context: &Context, named: &FunctionRef) -> Error {
     let arn = context.arn(&named.id, Some(&qualifier_text(named.qualifier.as_ref())));
     Error::aws(
         AwsKind::ResourceNotFound,
@@ -186,7 +186,7 @@ fn missing(context: &Context, named: &Named) -> Error {
     path = "/2019-09-25/functions/{name}/event-invoke-config",
     operation_id = "aws_put_function_event_invoke_config",
     tag = "aws",
-    params(("name" = String, Path, description = "A name, a partial ARN or an ARN"), Qualified),
+    params(("name" = String, Path, description = "A name, a partial ARN or an ARN"), QualifierQuery),
     request_body = Value,
     responses(
         (status = 200, description = "The configuration of the function", body = Value),
@@ -209,7 +209,7 @@ pub(crate) async fn put(function: FunctionRequest, body: Bytes) -> Result<Json<V
     path = "/2019-09-25/functions/{name}/event-invoke-config",
     operation_id = "aws_update_function_event_invoke_config",
     tag = "aws",
-    params(("name" = String, Path, description = "A name, a partial ARN or an ARN"), Qualified),
+    params(("name" = String, Path, description = "A name, a partial ARN or an ARN"), QualifierQuery),
     request_body = Value,
     responses(
         (status = 200, description = "The configuration of the function", body = Value),
@@ -231,7 +231,7 @@ pub(crate) async fn update(function: FunctionRequest, body: Bytes) -> Result<Jso
     path = "/2019-09-25/functions/{name}/event-invoke-config",
     operation_id = "aws_get_function_event_invoke_config",
     tag = "aws",
-    params(("name" = String, Path, description = "A name, a partial ARN or an ARN"), Qualified),
+    params(("name" = String, Path, description = "A name, a partial ARN or an ARN"), QualifierQuery),
     responses(
         (status = 200, description = "The configuration of the function", body = Value),
         (status = 404, description = "There is no such function, or it has no configuration"),
@@ -248,7 +248,7 @@ pub(crate) async fn get(function: FunctionRequest) -> Result<Json<Value>, Error>
     path = "/2019-09-25/functions/{name}/event-invoke-config",
     operation_id = "aws_delete_function_event_invoke_config",
     tag = "aws",
-    params(("name" = String, Path, description = "A name, a partial ARN or an ARN"), Qualified),
+    params(("name" = String, Path, description = "A name, a partial ARN or an ARN"), QualifierQuery),
     responses(
         (status = 204, description = "The configuration is removed"),
         (status = 404, description = "There is no such function, or it has no configuration"),

@@ -9,12 +9,12 @@ use serde::Deserialize;
 use utoipa::IntoParams;
 
 use crate::context::Context;
-use crate::name::Named;
+use crate::name::FunctionRef;
 
 /// Selects a version or alias.
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
-pub(crate) struct Qualified {
+pub(crate) struct QualifierQuery {
     /// A version or an alias. Defaults to `$LATEST`.
     #[serde(default, rename = "Qualifier")]
     pub(crate) qualifier: Option<String>,
@@ -29,17 +29,17 @@ pub(crate) struct FunctionRequest {
 
 impl FunctionRequest {
     /// Checks that the caller has the scope, and parses the name.
-    pub(crate) fn authorize(self, scope: Scope) -> Result<(Context, Named), Error> {
+    pub(crate) fn authorize(self, scope: Scope) -> Result<(Context, FunctionRef), Error> {
         self.context.may(scope)?;
-        Ok((self.context, Named::read(&self.name, None)?))
+        Ok((self.context, FunctionRef::read(&self.name, None)?))
     }
 
     /// Like [`Self::authorize`], but also reads the `Qualifier` query parameter.
-    pub(crate) fn authorize_qualified(self, scope: Scope) -> Result<(Context, Named), Error> {
-        let query = axum::extract::Query::<Qualified>::try_from_uri(&self.uri);
+    pub(crate) fn authorize_qualified(self, scope: Scope) -> Result<(Context, FunctionRef), Error> {
+        let query = axum::extract::Query::<QualifierQuery>::try_from_uri(&self.uri);
         let query = query.map_err(|error| Error::invalid(error.body_text()))?;
         self.context.may(scope)?;
-        let named = Named::read(&self.name, query.qualifier.as_deref())?;
+        let named = FunctionRef::read(&self.name, query.qualifier.as_deref())?;
         Ok((self.context, named))
     }
 }

@@ -24,9 +24,9 @@ use tracing::Instrument;
 use crate::answer_headers::{EXECUTED_VERSION, FUNCTION_ERROR};
 use crate::context::Context;
 use crate::durable;
-use crate::function_request::{FunctionRequest, Qualified};
+use crate::function_request::{FunctionRequest, QualifierQuery};
 use crate::log_tail::{self, LOG_RESULT};
-use crate::name::{Named, invalid};
+use crate::name::{FunctionRef, invalid};
 
 /// How the call is made: `RequestResponse`, `Event` or `DryRun`.
 const INVOCATION_TYPE: HeaderName = HeaderName::from_static("x-amz-invocation-type");
@@ -95,7 +95,7 @@ pub(crate) fn is_dry_stream(fields: &HeaderMap) -> Result<bool, Error> {
     tag = "aws",
     params(
         ("name" = String, Path, description = "A name, a partial ARN or an ARN, with an optional qualifier"),
-        Qualified,
+        QualifierQuery,
         ("x-amz-invocation-type" = Option<String>, Header, description = "`RequestResponse`, `Event` (the call is queued) or `DryRun`"),
         ("x-amz-log-type" = Option<String>, Header, description = "`Tail` returns the end of the log in `x-amz-log-result`"),
         ("x-amz-client-context" = Option<String>, Header, description = "Base64-encoded JSON, passed to functions with the `lambda` contract"),
@@ -161,13 +161,13 @@ pub(crate) async fn invoke(
 
 /// The target of a call.
 #[derive(Debug)]
-pub(crate) struct Called {
+pub(crate) struct InvocationTarget {
     function: Arc<Function>,
     /// `None` stands for `$LATEST`.
     version: Option<Version>,
 }
 
-impl Called {
+impl InvocationTarget {
     /// The version that runs, as a header value.
     pub(crate) fn executed_version(&self) -> HeaderValue {
         match self.version {
@@ -178,7 +178,11 @@ impl Called {
 }
 
 /// Finds the target of a call in this node's registry. An alias is resolved to one of its versions.
-pub(crate) fn find(context: &Context, named: &Named, fields: &HeaderMap) -> Result<Called, Error> {
+pub(crate) fn find(
+    context: &Context,
+    named: &FunctionRef,
+    fields: &HeaderMap,
+) -> Result<InvocationTarget, Error> {
     let registry = context.shared.node.registry();
     if !registry.is_loaded {
         return Err(Error::not_loaded());
@@ -195,12 +199,12 @@ pub(crate) fn find(context: &Context, named: &Named, fields: &HeaderMap) -> Resu
     let function = registry.at(space, id, version);
     let function = function.map(|registered| Arc::clone(&registered.function));
     let function = function.ok_or_else(|| context.not_found(named))?;
-    Ok(Called { function, version })
+    Ok(InvocationTarget { function, version })
 }
 
 impl Context {
     /// The error for a function or version that does not exist.
-    pub(crate) fn not_found(&self, named: &Named) -> Error {
+    pub(crate) fn not_found(&self, named: &FunctionRef) -> Error {
         let arn = self.arn(&named.id, named.sent_qualifier().as_deref());
         Error::aws(
             AwsKind::ResourceNotFound,
@@ -248,7 +252,7 @@ fn check_event_size(payload: &Bytes, bytes_max: u64) -> Result<(), Error> {
 /// Builds the request for the invoker. As on AWS, an empty payload becomes an empty object.
 pub(crate) fn request(
     context: &Context,
-    (called, named): (&Called, &Named),
+    (called, named): (&InvocationTarget, &FunctionRef),
     (fields, payload): (&HeaderMap, Bytes),
 ) -> Result<invoker::Request, Error> {
     let client_context = client_context(fields)?;
@@ -301,7 +305,7 @@ pub(crate) fn request(
 }
 
 /// The ARN with the alias or `$LATEST` that a client called: the instance itself only knows its version.
-fn invoked_by_alias(shared: &GatewayState, named: &Named) -> Option<(String, Bytes)> {
+fn invoked_by_alias(shared: &GatewayState, named: &FunctionRef) -> Option<(String, Bytes)> {
     if matches!(named.qualifier, Some(Qualifier::Version(_))) {
         return None;
     }
@@ -415,7 +419,7 @@ fn failure(
     let failure = failed.failure;
     let of_runtime =
         protocol::lambda_error::to_object(&(&failure).into(), &context.id).filter(|_| is_lambda);
-    if of_runtime.is_none() && !is_of_function(&failure) {
+    if of_runtime.is_none() && !is_function_failure(&failure) {
         tracing::debug!(code = %failure.code, component = %failure.component, message = failure.message, "invocation failed");
         return Err(Error::from(failure).with_fields(fields));
     }
@@ -437,7 +441,7 @@ fn unhandled(mut fields: HeaderMap, error: String) -> Response {
 }
 
 /// Whether the function itself failed: it ran, and is not known to have been interrupted from outside.
-pub(crate) fn is_of_function(failure: &Failure) -> bool {
+pub(crate) fn is_function_failure(failure: &Failure) -> bool {
     let is_late = failure.code == ErrorCode::DeadlineExceeded;
     failure.component == Component::Function
         && (failure.effect == Effect::Finished || is_late && failure.effect != Effect::Refused)

@@ -16,7 +16,7 @@ use utoipa_axum::router::OpenApiRouter;
 use crate::code::{self, Code, CodeReference};
 use crate::context::Context;
 use crate::download::Endpoint;
-use crate::sent::{Sent, mismatch, refuse};
+use crate::sent::{RequestBody, mismatch, refuse};
 use crate::{configuration, layer_name};
 
 mod list;
@@ -53,8 +53,8 @@ async fn publish(
 ) -> Result<(StatusCode, Json<Value>), Error> {
     context.may(Scope::Write)?;
     let name = layer_name::parse(&layer)?.to_owned();
-    let mut sent = Sent::read(&body)?;
-    let mut source = sent.object("Content")?.unwrap_or_else(Sent::empty);
+    let mut sent = RequestBody::read(&body)?;
+    let mut source = sent.object("Content")?.unwrap_or_else(RequestBody::empty);
     let code = Code::take(&context, &mut source, "Content.").await?;
     source.finish("Content.")?;
     let CodeReference::Zip(content) = code.reference() else {

@@ -14,7 +14,7 @@ use serde::Deserialize;
 use support::clock::now_ms;
 
 use crate::context::{Context, LambdaCaller};
-use crate::name::{Named, invalid};
+use crate::name::{FunctionRef, invalid};
 use crate::record;
 
 mod paging;
@@ -69,7 +69,7 @@ pub async fn filter_log_events(
     let context = Context::new(id, caller, shared);
     context.may(Scope::Read)?;
     let request = Request::read(body)?;
-    let named = Named::new(request.function()?, None);
+    let named = FunctionRef::new(request.function()?, None);
     let pattern = Pattern::parse(request.filter_pattern.as_deref().unwrap_or_default())?;
     let cursor = match &request.next_token {
         Some(token) => Cursor::parse(token)?,

@@ -17,10 +17,10 @@ use support::clock::now_ms;
 use utoipa::IntoParams;
 
 use crate::context::Context;
-use crate::name::Named;
+use crate::name::FunctionRef;
 use crate::page::Page;
 use crate::qualified;
-use crate::sent::Sent;
+use crate::sent::RequestBody;
 
 mod fields;
 
@@ -43,7 +43,7 @@ pub(crate) async fn create(
     body: Bytes,
 ) -> Result<(StatusCode, Json<Value>), Error> {
     context.may(Scope::Write)?;
-    let mut mapping = fields::read_new(&context.space, Sent::read(&body)?)?;
+    let mut mapping = fields::read_new(&context.space, RequestBody::read(&body)?)?;
     mapping.modified_at_ms = now_ms();
     check_function_and_queue(&context, &mapping).await?;
     let stored = context.catalog().create(mapping).await?;
@@ -112,7 +112,7 @@ pub(crate) async fn list(
         all.retain(|mapping| mapping.queue.to_string() == queue);
     }
     if let Some(name) = filter.function {
-        let Named { id, qualifier, .. } = Named::read(&name, None)?;
+        let FunctionRef { id, qualifier, .. } = FunctionRef::read(&name, None)?;
         all.retain(|mapping| {
             mapping.function_id == id && (qualifier.is_none() || mapping.qualifier == qualifier)
         });
@@ -150,7 +150,7 @@ pub(crate) async fn update(
     context.may(Scope::Write)?;
     let edit = |mapping: &mut EventSourceMapping| {
         mapping.modified_at_ms = now_ms();
-        fields::apply(mapping, Sent::read(&body)?)
+        fields::apply(mapping, RequestBody::read(&body)?)
     };
     let stored = change(&context, &uuid, edit).await?;
     Ok((
@@ -235,7 +235,7 @@ async fn check_function_and_queue(
     context: &Context,
     mapping: &EventSourceMapping,
 ) -> Result<(), Error> {
-    let named = Named::new(mapping.function_id.clone(), mapping.qualifier.clone());
+    let named = FunctionRef::new(mapping.function_id.clone(), mapping.qualifier.clone());
     let function = qualified::find(context, &named).await;
     let function = function.map_err(|error| match error.code() {
         protocol::ErrorCode::FunctionNotFound => invalid_value(format!(

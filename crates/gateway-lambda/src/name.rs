@@ -5,7 +5,7 @@ use protocol::{FunctionId, Qualifier};
 
 /// A function, or a version or alias of it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Named {
+pub(crate) struct FunctionRef {
     pub(crate) id: FunctionId,
     /// A version or an alias. `None` stands for `$LATEST`.
     pub(crate) qualifier: Option<Qualifier>,
@@ -13,7 +13,7 @@ pub(crate) struct Named {
     pub(crate) names_latest: bool,
 }
 
-impl Named {
+impl FunctionRef {
     pub(crate) fn new(id: FunctionId, qualifier: Option<Qualifier>) -> Self {
         Self {
             id,
@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     fn check(text: &str, query: Option<&str>, expected: Option<(&str, Option<&str>)>) {
-        let read = Named::read(text, query).ok();
+        let read = FunctionRef::read(text, query).ok();
         let read = read.map(|named| (named.id, named.qualifier));
         let expected: Option<(FunctionId, Option<Qualifier>)> = expected.map(|(id, qualifier)| {
             (

@@ -12,9 +12,9 @@ use serde_json::{Value, json};
 use utoipa::IntoParams;
 
 use crate::context::Context;
-use crate::function_request::{FunctionRequest, Qualified};
-use crate::name::{Named, is_account};
-use crate::sent::{Sent, mismatch};
+use crate::function_request::{FunctionRequest, QualifierQuery};
+use crate::name::{FunctionRef, is_account};
+use crate::sent::{RequestBody, mismatch};
 use crate::{attached, configuration};
 
 /// AWS's limit for one policy.
@@ -58,7 +58,7 @@ pub(crate) struct ExpectedRevision {
     tag = "aws",
     params(
         ("name" = String, Path, description = "A name, a partial ARN or an ARN"),
-        Qualified,
+        QualifierQuery,
     ),
     request_body = Value,
     responses(
@@ -73,7 +73,7 @@ pub(crate) async fn add(
     body: Bytes,
 ) -> Result<(StatusCode, Json<Value>), Error> {
     let (context, named) = function.authorize_qualified(Scope::Write)?;
-    let mut sent = Sent::read(&body)?;
+    let mut sent = RequestBody::read(&body)?;
     let statement = take_statement(&mut sent, &attached::arn(&context, &named))?;
     let revision_id = sent.text("RevisionId")?;
     sent.finish("")?;
@@ -108,7 +108,7 @@ pub(crate) async fn add(
     tag = "aws",
     params(
         ("name" = String, Path, description = "A name, a partial ARN or an ARN"),
-        Qualified,
+        QualifierQuery,
     ),
     responses(
         (status = 200, description = "The policy", body = Value),
@@ -139,7 +139,7 @@ pub(crate) async fn get(function: FunctionRequest) -> Result<Json<Value>, Error>
     params(
         ("name" = String, Path, description = "A name, a partial ARN or an ARN"),
         ("statement" = String, Path, description = "The id of the statement"),
-        Qualified,
+        QualifierQuery,
         ExpectedRevision,
     ),
     responses(
@@ -150,12 +150,12 @@ pub(crate) async fn get(function: FunctionRequest) -> Result<Json<Value>, Error>
 )]
 pub(crate) async fn remove(
     PathParams((name, id)): PathParams<(String, String)>,
-    Query(query): Query<Qualified>,
+    Query(query): Query<QualifierQuery>,
     Query(expected): Query<ExpectedRevision>,
     context: Context,
 ) -> Result<StatusCode, Error> {
     context.may(Scope::Write)?;
-    let named = Named::read(&name, query.qualifier.as_deref())?;
+    let named = FunctionRef::read(&name, query.qualifier.as_deref())?;
     let edit = |function: &mut Function| {
         let mut all = statements(function, &named);
         remove_statement(&mut all, &id)?;
@@ -190,7 +190,7 @@ pub(crate) fn remove_statement(all: &mut Vec<Value>, id: &str) -> Result<(), Err
     Ok(())
 }
 
-pub(crate) fn take_statement(sent: &mut Sent, resource: &str) -> Result<Value, Error> {
+pub(crate) fn take_statement(sent: &mut RequestBody, resource: &str) -> Result<Value, Error> {
     let mut required =
         |member: &str, expected: &str, is_valid: fn(&str) -> bool| -> Result<String, Error> {
             match sent.text(member)? {
@@ -236,14 +236,14 @@ pub(crate) fn take_statement(sent: &mut Sent, resource: &str) -> Result<Value, E
     Ok(statement)
 }
 
-fn statements(function: &Function, named: &Named) -> Vec<Value> {
+fn statements(function: &Function, named: &FunctionRef) -> Vec<Value> {
     let stored = AttachedSetting::Policy.get(function, named.qualifier.as_ref());
     stored
         .and_then(|text| serde_json::from_str(text).ok())
         .unwrap_or_default()
 }
 
-fn store(function: &mut Function, named: &Named, statements: &[Value]) {
+fn store(function: &mut Function, named: &FunctionRef, statements: &[Value]) {
     let text = (!statements.is_empty()).then(|| json!(statements).to_string());
     AttachedSetting::Policy.set(function, named.qualifier.as_ref(), text);
 }

@@ -13,10 +13,10 @@ use serde_json::{Value, json};
 use utoipa::IntoParams;
 
 use crate::context::Context;
-use crate::function_request::{FunctionRequest, Qualified};
-use crate::name::Named;
+use crate::function_request::{FunctionRequest, QualifierQuery};
+use crate::name::FunctionRef;
 use crate::page::Page;
-use crate::sent::{Sent, mismatch};
+use crate::sent::{RequestBody, mismatch};
 use crate::{attached, configuration};
 
 /// Selects between the two operations of one path.
@@ -36,7 +36,7 @@ pub(crate) struct Listing {
     tag = "aws",
     params(
         ("name" = String, Path, description = "A name, a partial ARN or an ARN"),
-        Qualified,
+        QualifierQuery,
     ),
     request_body = Value,
     responses(
@@ -54,7 +54,7 @@ pub(crate) async fn put(
     if target.stored.record.version.is_none() {
         return Err(unpublished());
     }
-    let mut sent = Sent::read(&body)?;
+    let mut sent = RequestBody::read(&body)?;
     let member = "ProvisionedConcurrentExecutions";
     let instances = sent.number(member, (1, INSTANCES_MAX))?;
     let instances = instances.ok_or_else(|| mismatch(member, &Value::Null, "1 to 10000"))?;
@@ -97,7 +97,7 @@ pub(crate) async fn put(
     tag = "aws",
     params(
         ("name" = String, Path, description = "A name, a partial ARN or an ARN"),
-        Qualified,
+        QualifierQuery,
         Listing,
         Page,
     ),
@@ -153,7 +153,7 @@ pub(crate) async fn get(
     tag = "aws",
     params(
         ("name" = String, Path, description = "A name, a partial ARN or an ARN"),
-        Qualified,
+        QualifierQuery,
     ),
     responses(
         (status = 204, description = "The configuration was deleted, or did not exist"),
@@ -192,7 +192,7 @@ pub(crate) fn check_reserved(function: &Function) -> Result<(), Error> {
     }
 }
 
-fn qualifier_of(named: &Named) -> Result<&Qualifier, Error> {
+fn qualifier_of(named: &FunctionRef) -> Result<&Qualifier, Error> {
     named.qualifier.as_ref().ok_or_else(unpublished)
 }
 
@@ -202,7 +202,7 @@ fn unpublished() -> Error {
     Error::aws(AwsKind::InvalidParameterValue, message)
 }
 
-fn versions_of(context: &Context, named: &Named, qualifier: &Qualifier) -> Vec<Version> {
+fn versions_of(context: &Context, named: &FunctionRef, qualifier: &Qualifier) -> Vec<Version> {
     match qualifier {
         Qualifier::Latest => Vec::new(),
         Qualifier::Version(version) => vec![*version],

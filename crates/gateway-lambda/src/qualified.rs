@@ -11,7 +11,7 @@ use serde_json::{Map, Value, json};
 
 use crate::configuration;
 use crate::context::Context;
-use crate::name::Named;
+use crate::name::FunctionRef;
 use crate::record::read;
 
 /// A function's `$LATEST` record or a published version.
@@ -79,7 +79,10 @@ impl QualifiedFunction {
 ///
 /// # Errors
 /// When it does not exist.
-pub(crate) async fn find(context: &Context, named: &Named) -> Result<QualifiedFunction, Error> {
+pub(crate) async fn find(
+    context: &Context,
+    named: &FunctionRef,
+) -> Result<QualifiedFunction, Error> {
     let space = context.space.as_str();
     let id = named.id.as_str();
     let catalog = context.catalog();
@@ -107,7 +110,7 @@ pub(crate) async fn find(context: &Context, named: &Named) -> Result<QualifiedFu
 }
 
 /// Converts a catalog's error. A missing function, version or alias becomes AWS's "not found" error.
-pub(crate) fn refused(error: catalog::Error, context: &Context, named: &Named) -> Error {
+pub(crate) fn refused(error: catalog::Error, context: &Context, named: &FunctionRef) -> Error {
     match error {
         catalog::Error::NotFound { .. }
         | catalog::Error::Version(
@@ -115,7 +118,7 @@ pub(crate) fn refused(error: catalog::Error, context: &Context, named: &Named) -
         ) => context.not_found(named),
         catalog::Error::Version(VersionError::Unknown { version, .. }) => {
             let qualifier = Some(Qualifier::Version(version));
-            context.not_found(&Named::new(named.id.clone(), qualifier))
+            context.not_found(&FunctionRef::new(named.id.clone(), qualifier))
         }
         error => error.into(),
     }

@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use crate::configuration::{self, revision_id};
 use crate::context::Context;
-use crate::name::Named;
+use crate::name::FunctionRef;
 
 /// What a change does to the image of a function.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,7 +26,10 @@ pub(crate) enum Image {
 ///
 /// # Errors
 /// Fails if the function does not exist, or the name has a qualifier.
-pub(crate) async fn read(context: &Context, named: &Named) -> Result<Versioned<Function>, Error> {
+pub(crate) async fn read(
+    context: &Context,
+    named: &FunctionRef,
+) -> Result<Versioned<Function>, Error> {
     if named.qualifier.is_some() {
         return Err(context.not_found(named));
     }
@@ -46,7 +49,7 @@ pub(crate) async fn read(context: &Context, named: &Named) -> Result<Versioned<F
 /// Fails if the function does not exist, or the change is rejected.
 pub(crate) async fn change(
     context: &Context,
-    named: &Named,
+    named: &FunctionRef,
     (image, expected_id): (Image, Option<&str>),
     edit: impl Fn(&mut Function) -> Result<(), Error>,
 ) -> Result<Versioned<Function>, Error> {
@@ -54,7 +57,7 @@ pub(crate) async fn change(
     retry_on_conflict!(format!("function {}", named.id), {
         let stored = read(context, named).await?;
         if expected_id.is_some_and(|id| id != revision_id(&stored)) {
-            return Err(changed_meanwhile());
+            return Err(revision_mismatch());
         }
         let revision = stored.revision;
         let mut function = Arc::unwrap_or_clone(stored.record);
@@ -69,7 +72,7 @@ pub(crate) async fn change(
         match written {
             Ok(stored) => return Ok(stored),
             Err(catalog::Error::Changed { .. }) if expected_id.is_some() => {
-                return Err(changed_meanwhile());
+                return Err(revision_mismatch());
             }
             Err(catalog::Error::Changed { .. }) => {}
             Err(error) => return Err(error.into()),
@@ -77,7 +80,7 @@ pub(crate) async fn change(
     })
 }
 
-pub(crate) fn changed_meanwhile() -> Error {
+pub(crate) fn revision_mismatch() -> Error {
     Error::aws(
         AwsKind::PreconditionFailed,
         "The Revision Id provided does not match the latest Revision Id. Call the GetFunction/GetAlias API to retrieve the latest Revision Id",

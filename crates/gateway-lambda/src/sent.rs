@@ -10,7 +10,7 @@ use crate::name::invalid;
 
 /// The members of a request body that have not been consumed yet.
 #[derive(Debug)]
-pub(crate) struct Sent(Map<String, Value>);
+pub(crate) struct RequestBody(Map<String, Value>);
 
 /// Whether a member asks for what Hearth does anyway.
 fn is_default(name: &str, value: &Value) -> bool {
@@ -28,7 +28,7 @@ pub(crate) fn is_empty(value: &Value) -> bool {
     }
 }
 
-impl Sent {
+impl RequestBody {
     /// Reads a body; an empty one has no members.
     ///
     /// # Errors
@@ -173,8 +173,8 @@ mod tests {
 
     use super::*;
 
-    fn sent(value: Value) -> Sent {
-        Sent::read(&Bytes::from(value.to_string())).unwrap()
+    fn sent(value: Value) -> RequestBody {
+        RequestBody::read(&Bytes::from(value.to_string())).unwrap()
     }
 
     #[test]

@@ -26,10 +26,10 @@ use tracing::Instrument;
 
 use crate::answer_headers::{EXECUTED_VERSION, FUNCTION_ERROR};
 use crate::context::Context;
-use crate::function_request::{FunctionRequest, Qualified};
+use crate::function_request::{FunctionRequest, QualifierQuery};
 use crate::invoke;
 use crate::log_tail;
-use crate::name::Named;
+use crate::name::FunctionRef;
 
 const EVENT_STREAM: HeaderValue = HeaderValue::from_static("application/vnd.amazon.eventstream");
 
@@ -56,7 +56,7 @@ const CHUNK_BYTES_MAX: usize = 1024 * 1024;
     tag = "aws",
     params(
         ("name" = String, Path, description = "A name, a partial ARN or an ARN, with an optional qualifier"),
-        Qualified,
+        QualifierQuery,
         ("x-amz-invocation-type" = Option<String>, Header, description = "`RequestResponse` or `DryRun`"),
         ("x-amz-log-type" = Option<String>, Header, description = "`Tail` returns the end of the log in the last frame"),
         ("x-amz-client-context" = Option<String>, Header, description = "Base64-encoded JSON, passed to functions with the `lambda` contract"),
@@ -98,7 +98,7 @@ pub(crate) async fn invoke(
     let outcome = shared.node.invoke(request).instrument(span.clone()).await;
     let start = outcome.as_ref().ok().map(|completed| completed.start);
     shared.invocations.duration(start).record(begun.elapsed());
-    let end = End {
+    let end = FinalFrame {
         context,
         named,
         wants_log,
@@ -131,7 +131,7 @@ pub(crate) async fn invoke(
             note_failure(&span, failed.failure.code);
             gateway_core::headers::describe_failed(&mut response_fields, &failed);
             let of_runtime = end.runtime_error(&failed.failure);
-            if of_runtime.is_none() && !invoke::is_of_function(&failed.failure) {
+            if of_runtime.is_none() && !invoke::is_function_failure(&failed.failure) {
                 return Err(Error::from(failed.failure).with_fields(response_fields));
             }
             let failure = error_type_and_message(&failed.failure, &end);
@@ -161,7 +161,7 @@ fn parse_error_object(text: String) -> (String, String) {
 }
 
 /// The type and message of a failure, for the last frame.
-fn error_type_and_message(failure: &Failure, end: &End) -> (String, String) {
+fn error_type_and_message(failure: &Failure, end: &FinalFrame) -> (String, String) {
     if let Some(object) = end.runtime_error(failure) {
         return parse_error_object(object);
     }
@@ -171,7 +171,7 @@ fn error_type_and_message(failure: &Failure, end: &End) -> (String, String) {
     {
         return parse_error_object(answered.said.clone());
     }
-    let kind = if invoke::is_of_function(failure) {
+    let kind = if invoke::is_function_failure(failure) {
         invoke::error_type(failure).to_owned()
     } else {
         failure.code.to_string()
@@ -180,15 +180,15 @@ fn error_type_and_message(failure: &Failure, end: &End) -> (String, String) {
 }
 
 /// Builds the final frame. The request counts as in flight until this is dropped.
-struct End {
+struct FinalFrame {
     context: Context,
-    named: Named,
+    named: FunctionRef,
     wants_log: bool,
     /// Whether the function has the contract `lambda`.
     is_lambda: bool,
 }
 
-impl End {
+impl FinalFrame {
     fn runtime_error(&self, failure: &Failure) -> Option<String> {
         protocol::lambda_error::to_object(&failure.into(), &self.context.id)
             .filter(|_| self.is_lambda)
@@ -209,31 +209,34 @@ impl End {
 }
 
 /// What is still to be sent.
-enum Rest {
+enum StreamState {
     Pieces(ReplyBody, Option<(String, String)>),
     End(Option<(String, String)>),
     Nothing,
 }
 
 /// Streams a response as frames. `failed` is the type and message of its error, if one is already known.
-fn frames(body: ReplyBody, failed: Option<(String, String)>, end: End) -> Body {
-    let state = (Rest::Pieces(body, failed), end);
+fn frames(body: ReplyBody, failed: Option<(String, String)>, end: FinalFrame) -> Body {
+    let state = (StreamState::Pieces(body, failed), end);
     Body::from_stream(stream::unfold(state, |(rest, end)| async move {
         let (frames, rest) = match rest {
-            Rest::Pieces(ReplyBody::Whole(body), failed) => (chunks(&body), Rest::End(failed)),
-            Rest::Pieces(ReplyBody::Stream(mut pieces), failed) => match pieces.next().await {
+            StreamState::Pieces(ReplyBody::Whole(body), failed) => {
+                (chunks(&body), StreamState::End(failed))
+            }
+            StreamState::Pieces(ReplyBody::Stream(mut pieces), failed) => match pieces.next().await
+            {
                 Some(Ok(piece)) => {
-                    let rest = Rest::Pieces(ReplyBody::Stream(pieces), failed);
+                    let rest = StreamState::Pieces(ReplyBody::Stream(pieces), failed);
                     (chunks(&piece), rest)
                 }
                 Some(Err(failure)) => (
                     Bytes::new(),
-                    Rest::End(Some(error_type_and_message(&failure, &end))),
+                    StreamState::End(Some(error_type_and_message(&failure, &end))),
                 ),
-                None => (Bytes::new(), Rest::End(failed)),
+                None => (Bytes::new(), StreamState::End(failed)),
             },
-            Rest::End(failed) => (end.frame(failed).await, Rest::Nothing),
-            Rest::Nothing => return None,
+            StreamState::End(failed) => (end.frame(failed).await, StreamState::Nothing),
+            StreamState::Nothing => return None,
         };
         Some((Ok::<_, std::convert::Infallible>(frames), (rest, end)))
     }))

@@ -11,9 +11,9 @@ use serde_json::{Value, json};
 use crate::configuration::{self, TAGS_MAX};
 use crate::context::Context;
 use crate::mappings;
-use crate::name::{Named, invalid};
+use crate::name::{FunctionRef, invalid};
 use crate::record::{Image, change, read};
-use crate::sent::Sent;
+use crate::sent::RequestBody;
 
 /// Read the tags of a function (AWS Lambda's `ListTags`).
 #[utoipa::path(
@@ -36,7 +36,7 @@ pub(crate) async fn list(
         let stored = mappings::read(&context, uuid).await?;
         return Ok(Json(json!({"Tags": stored.record.tags})));
     }
-    let named = Named::read(&arn, None)?;
+    let named = FunctionRef::read(&arn, None)?;
     let stored = read(&context, &named).await?;
     Ok(Json(json!({"Tags": configuration::tags(&stored.record)})))
 }
@@ -60,7 +60,7 @@ pub(crate) async fn add(
     body: Bytes,
 ) -> Result<StatusCode, Error> {
     context.may(Scope::Write)?;
-    let mut sent = Sent::read(&body)?;
+    let mut sent = RequestBody::read(&body)?;
     let tags = configuration::take_tags(&mut sent)?;
     sent.finish("")?;
     if let Some(uuid) = mappings::uuid_in(&arn) {
@@ -71,7 +71,7 @@ pub(crate) async fn add(
         mappings::change(&context, uuid, edit).await?;
         return Ok(StatusCode::NO_CONTENT);
     }
-    let named = Named::read(&arn, None)?;
+    let named = FunctionRef::read(&arn, None)?;
     let edit = |function: &mut Function| {
         let metadata = function.metadata.get_or_insert_default();
         metadata.extend(tags.clone());
@@ -124,7 +124,7 @@ pub(crate) async fn remove(
         mappings::change(&context, uuid, edit).await?;
         return Ok(StatusCode::NO_CONTENT);
     }
-    let named = Named::read(&arn, None)?;
+    let named = FunctionRef::read(&arn, None)?;
     let edit = |function: &mut Function| {
         if let Some(metadata) = &mut function.metadata {
             metadata.retain(|name, _| !names.contains(name));

@@ -16,8 +16,8 @@ mod requested;
 
 use self::requested::RequestedUrl;
 use crate::context::Context;
-use crate::function_request::{FunctionRequest, Qualified};
-use crate::name::{Named, invalid};
+use crate::function_request::{FunctionRequest, QualifierQuery};
+use crate::name::{FunctionRef, invalid};
 use crate::page::Page;
 use crate::qualified::{find, refused};
 
@@ -27,7 +27,7 @@ use crate::qualified::{find, refused};
     path = "/2021-10-31/functions/{name}/url",
     operation_id = "aws_create_function_url_config",
     tag = "aws",
-    params(("name" = String, Path, description = "A name, a partial ARN or an ARN"), Qualified),
+    params(("name" = String, Path, description = "A name, a partial ARN or an ARN"), QualifierQuery),
     request_body = Value,
     responses(
         (status = 201, description = "The URL and its configuration", body = Value),
@@ -66,7 +66,7 @@ pub(crate) async fn create(
     path = "/2021-10-31/functions/{name}/url",
     operation_id = "aws_get_function_url_config",
     tag = "aws",
-    params(("name" = String, Path, description = "A name, a partial ARN or an ARN"), Qualified),
+    params(("name" = String, Path, description = "A name, a partial ARN or an ARN"), QualifierQuery),
     responses(
         (status = 200, description = "The URL and its configuration", body = Value),
         (status = 404, description = "There is no such URL"),
@@ -89,7 +89,7 @@ pub(crate) async fn get(function: FunctionRequest) -> Result<Json<Value>, Error>
     path = "/2021-10-31/functions/{name}/url",
     operation_id = "aws_update_function_url_config",
     tag = "aws",
-    params(("name" = String, Path, description = "A name, a partial ARN or an ARN"), Qualified),
+    params(("name" = String, Path, description = "A name, a partial ARN or an ARN"), QualifierQuery),
     request_body = Value,
     responses(
         (status = 200, description = "The URL and its configuration", body = Value),
@@ -121,7 +121,7 @@ pub(crate) async fn update(function: FunctionRequest, body: Bytes) -> Result<Jso
     path = "/2021-10-31/functions/{name}/url",
     operation_id = "aws_delete_function_url_config",
     tag = "aws",
-    params(("name" = String, Path, description = "A name, a partial ARN or an ARN"), Qualified),
+    params(("name" = String, Path, description = "A name, a partial ARN or an ARN"), QualifierQuery),
     responses(
         (status = 204, description = "Removed"),
         (status = 404, description = "There is no such URL"),
@@ -170,7 +170,7 @@ pub(crate) async fn list(
     ))
 }
 
-fn alias(named: &Named) -> Result<Option<&AliasName>, Error> {
+fn alias(named: &FunctionRef) -> Result<Option<&AliasName>, Error> {
     match &named.qualifier {
         None | Some(Qualifier::Latest) => Ok(None),
         Some(Qualifier::Alias(alias)) => Ok(Some(alias)),
@@ -182,7 +182,7 @@ fn alias(named: &Named) -> Result<Option<&AliasName>, Error> {
     }
 }
 
-fn record_id(named: &Named) -> Result<String, Error> {
+fn record_id(named: &FunctionRef) -> Result<String, Error> {
     let alias = alias(named)?.map(AliasName::as_str);
     Ok(FunctionUrl::id_of(named.id.as_str(), alias))
 }

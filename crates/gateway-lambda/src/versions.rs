@@ -15,11 +15,11 @@ use serde_json::{Map, Value, json};
 
 use crate::context::Context;
 use crate::function_request::FunctionRequest;
-use crate::name::Named;
+use crate::name::FunctionRef;
 use crate::page::Page;
 use crate::qualified::{QualifiedFunction, find, refused};
-use crate::record::{changed_meanwhile, read};
-use crate::sent::Sent;
+use crate::record::{read, revision_mismatch};
+use crate::sent::RequestBody;
 use crate::{attached, configuration};
 
 /// Publishes a function's current record if `check` accepts it. The check runs again on each retry.
@@ -28,7 +28,7 @@ use crate::{attached, configuration};
 /// Fails if the function does not exist, `check` rejects it, or it has too many versions.
 pub(crate) async fn publish_if(
     context: &Context,
-    named: &Named,
+    named: &FunctionRef,
     description: Option<String>,
     check: impl Fn(&Versioned<Function>) -> Result<(), Error>,
 ) -> Result<Map<String, Value>, Error> {
@@ -47,7 +47,7 @@ pub(crate) async fn publish_if(
             Err(error) => return Err(refused(error, context, named)),
         }
     })
-    .map_err(|ContentionError(_)| changed_meanwhile())
+    .map_err(|ContentionError(_)| revision_mismatch())
 }
 
 /// Publish a version of a function (AWS Lambda's `PublishVersion`).
@@ -67,7 +67,7 @@ pub(crate) async fn publish_if(
 )]
 pub(crate) async fn publish(function: FunctionRequest, body: Bytes) -> Result<Response, Error> {
     let (context, named) = function.authorize(Scope::Write)?;
-    let mut sent = Sent::read(&body)?;
+    let mut sent = RequestBody::read(&body)?;
     let description = sent.text("Description")?.filter(|text| !text.is_empty());
     let revision_id = sent.text("RevisionId")?;
     let hash = sent.text("CodeSha256")?;
@@ -76,7 +76,7 @@ pub(crate) async fn publish(function: FunctionRequest, body: Bytes) -> Result<Re
         if let Some(expected) = &revision_id
             && *expected != configuration::revision_id(stored)
         {
-            return Err(changed_meanwhile());
+            return Err(revision_mismatch());
         }
         let current = configuration::code_hash(&stored.record).unwrap_or_default();
         match &hash {
@@ -141,7 +141,7 @@ pub(crate) fn sort_key(function: &Function) -> String {
 /// When there is no such function, or an alias uses the version.
 pub(crate) async fn delete(
     context: &Context,
-    named: &Named,
+    named: &FunctionRef,
     version: Version,
 ) -> Result<(), Error> {
     let catalog = context.catalog();

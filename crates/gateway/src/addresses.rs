@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 
 /// Counts a listener's connections per address.
 #[derive(Debug, Clone)]
-pub(crate) struct Addresses {
+pub(crate) struct AddressLimiter {
     open: Arc<Mutex<HashMap<IpAddr, usize>>>,
     connections_max: usize,
 }
@@ -17,11 +17,11 @@ pub(crate) struct Addresses {
 /// The permit for one connection of an address.
 #[derive(Debug)]
 pub(crate) struct AddressPermit {
-    addresses: Addresses,
+    addresses: AddressLimiter,
     address: IpAddr,
 }
 
-impl Addresses {
+impl AddressLimiter {
     /// Allows `connections_max` connections per address.
     pub(crate) fn new(connections_max: usize) -> Self {
         Self {
@@ -69,7 +69,7 @@ mod tests {
 
     #[test]
     fn connection_limit_counts_ipv6_networks_as_one_address() {
-        let addresses = Addresses::new(2);
+        let addresses = AddressLimiter::new(2);
         let admit = |from: &str| addresses.admit(from.parse().unwrap(), || false);
         let first = admit("192.0.2.1").unwrap();
         let second = admit("::ffff:192.0.2.1").unwrap();

@@ -1,7 +1,7 @@
 //! Decides about every request before a handler sees it. [`Guard::admit`] is the only entry point, and the only source of a
 //! [`Destination`].
 //!
-//! | entrance | credential | checks, in this order |
+//! | entry point | credential | checks, in this order |
 //! |---|---|---|
 //! | client | bearer token | Origin, Host, token, access, drain, quota, share |
 //! | instance | its token and address | token, address, space, share |
@@ -63,7 +63,7 @@ pub struct Access {
 }
 
 /// Where a request arrived, which determines how it is authenticated.
-pub(crate) enum Entrance<'a> {
+pub(crate) enum EntryPoint<'a> {
     /// `POST /invoke` on the functions listener.
     Invoke,
     /// Any other request to a listener for clients.
@@ -117,8 +117,8 @@ pub(crate) struct Admission {
     pub(crate) is_body_read: bool,
 }
 
-impl<'a> Entrance<'a> {
-    /// The entrance of a request. Only the inner listener has `callers`.
+impl<'a> EntryPoint<'a> {
+    /// The entry point of a request. Only the inner listener has `callers`.
     pub(crate) fn of(
         shared: &GatewayState,
         listener: Listener,
@@ -163,40 +163,40 @@ impl Guard {
     /// Returns the error of the first failed check.
     pub(crate) async fn admit(
         &self,
-        entrance: &Entrance<'_>,
+        entry_point: &EntryPoint<'_>,
         parts: &mut Parts,
         body: &mut Incoming,
         admission: &mut Admission,
     ) -> Result<Destination<'_>, Error> {
         // Boxed, to keep the future of the warm path small.
-        match entrance {
-            Entrance::Invoke => {
+        match entry_point {
+            EntryPoint::Invoke => {
                 self.admit_client(Listener::Functions, true, parts, admission)
                     .await
             }
-            Entrance::Client(listener) => {
+            EntryPoint::Client(listener) => {
                 self.admit_client(*listener, false, parts, admission).await
             }
-            Entrance::Instance(callers, from, api) => {
+            EntryPoint::Instance(callers, from, api) => {
                 Box::pin(self.admit_instance(*callers, *from, *api, parts, admission)).await
             }
-            Entrance::InstanceEndpoint(callers, from) => {
+            EntryPoint::InstanceEndpoint(callers, from) => {
                 Box::pin(self.admit_endpoint((*callers, *from), parts, body, admission)).await
             }
-            Entrance::Lambda | Entrance::Logs => {
+            EntryPoint::Lambda | EntryPoint::Logs => {
                 Box::pin(self.admit_lambda(parts, body, admission)).await
             }
-            Entrance::Download => Ok(Destination::Router(None)),
-            Entrance::FunctionUrl(lookup) => {
+            EntryPoint::Download => Ok(Destination::Router(None)),
+            EntryPoint::FunctionUrl(lookup) => {
                 Box::pin(self.admit_url(lookup, parts, body, admission)).await
             }
-            Entrance::Domain(listener, Some(lookup)) => {
+            EntryPoint::Domain(listener, Some(lookup)) => {
                 self.admit_domain(*listener, lookup, parts, admission).await
             }
-            Entrance::Domain(_, None) if self.shared.node.registry().is_loaded => {
+            EntryPoint::Domain(_, None) if self.shared.node.registry().is_loaded => {
                 Err(Error::plain_not_found())
             }
-            Entrance::Domain(_, None) => Err(Error::not_loaded()),
+            EntryPoint::Domain(_, None) => Err(Error::not_loaded()),
         }
     }
 

@@ -31,7 +31,7 @@ const CLOSED_MIN: usize = 4;
 
 /// How long a new client waits for idle connections to close before it is rejected. Further clients wait in the
 /// kernel's queue.
-const ROOM_TIMEOUT: Duration = Duration::from_millis(100);
+const EVICTION_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// How long a client may be connected before its first request without counting as idle.
 const FIRST_REQUEST_DELAY: Duration = Duration::from_secs(1);
@@ -86,7 +86,7 @@ pub(crate) enum Admission {
     /// Serve the connection.
     Served(TcpStream),
     /// Serve the connection, for which idle ones were closed.
-    MadeRoom(TcpStream),
+    ServedAfterEviction(TcpStream),
     /// Respond with 503.
     Refused(TcpStream, OwnedSemaphorePermit),
     /// The connection was closed without a response.
@@ -134,7 +134,7 @@ impl OpenFiles {
         if !is_over_limit(&stream) {
             return Admission::Served(stream);
         }
-        let deadline = Instant::now() + ROOM_TIMEOUT;
+        let deadline = Instant::now() + EVICTION_TIMEOUT;
         while self.close_idle() > 0
             && timeout_at(deadline, self.shared.closed.notified())
                 .await
@@ -145,7 +145,7 @@ impl OpenFiles {
                 Err(_) => return Admission::Closed,
             };
             if !is_over_limit(&stream) {
-                return Admission::MadeRoom(stream);
+                return Admission::ServedAfterEviction(stream);
             }
         }
         match Arc::clone(&self.shared.refused).try_acquire_owned() {
@@ -197,7 +197,7 @@ impl OpenFiles {
     pub(crate) fn close_idle(&self) -> usize {
         let mut connections = self.shared.connections.lock();
         let now = Instant::now();
-        let is_recent = |at| now.duration_since(at) < ROOM_TIMEOUT;
+        let is_recent = |at| now.duration_since(at) < EVICTION_TIMEOUT;
         if connections.closing > 0 && connections.last_close_at.is_some_and(is_recent) {
             return connections.closing;
         }
@@ -226,8 +226,9 @@ impl OpenFiles {
         let from = from.map(counted_address);
         let mut connections = self.shared.connections.lock();
         let open = connections.open.iter();
-        let open = open
-            .filter(|(_, it)| it.listener == listener && from.is_none_or(|from| it.from == from));
+        let open = open.filter(|(_, connection)| {
+            connection.listener == listener && from.is_none_or(|from| connection.from == from)
+        });
         let idle = open.filter_map(|(id, connection)| {
             let (since, had_request) = connection.idle.idle_since()?;
             let is_idle = now.duration_since(since) >= REPLACED_IDLE_MIN;

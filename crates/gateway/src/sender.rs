@@ -15,7 +15,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Uri, header};
 mod claims;
 mod reserved;
 
-use claims::Claims;
+use claims::ForwardedHops;
 
 const FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
@@ -136,7 +136,7 @@ impl Sender {
         if matches!(self.trust, Trust::Nobody) {
             return route;
         }
-        let claims = Claims::read(fields);
+        let claims = ForwardedHops::read(fields);
         let client = &mut route.client;
         // Walk from the nearest hop outwards, until a hop is not trusted.
         let mut hops = 0;

@@ -22,7 +22,7 @@ use protocol::{ErrorCode, InvocationId};
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
-use crate::auth::{Admission, Callers, Destination, Entrance, Guard};
+use crate::auth::{Admission, Callers, Destination, EntryPoint, Guard};
 use crate::listener::Listener;
 use crate::open_files::OpenFiles;
 use crate::sender::Sender;
@@ -124,11 +124,11 @@ impl Surface {
         let id = InvocationId::random();
         let (mut parts, mut body) = request.into_parts();
         let callers = self.callers.as_deref();
-        let entrance = Entrance::of(shared, self.listener, callers, sender.address(), &parts);
-        let is_domain = matches!(entrance, Entrance::Domain(..));
-        if is_domain || matches!(entrance, Entrance::FunctionUrl(_)) {
+        let entry_point = EntryPoint::of(shared, self.listener, callers, sender.address(), &parts);
+        let is_domain = matches!(entry_point, EntryPoint::Domain(..));
+        if is_domain || matches!(entry_point, EntryPoint::FunctionUrl(_)) {
             sender.forward_client(&mut parts);
-        } else if !matches!(entrance, Entrance::Invoke)
+        } else if !matches!(entry_point, EntryPoint::Invoke)
             && let Some(response) = self.answer_head(&parts, &id)
         {
             Box::pin(body::discard(&parts.headers, &mut body)).await;
@@ -137,7 +137,7 @@ impl Surface {
         let mut admission = Admission::default();
         let admitted = self
             .guard
-            .admit(&entrance, &mut parts, &mut body, &mut admission);
+            .admit(&entry_point, &mut parts, &mut body, &mut admission);
         let mut response = match admitted.await {
             Ok(Destination::Invoke(caller)) => {
                 invoke::answer(shared, &id, &parts, &mut body, caller).await
@@ -159,7 +159,7 @@ impl Surface {
                 sender.name_client(&mut parts);
                 Box::pin(self.route(&id, Request::from_parts(parts, Body::new(body)))).await
             }
-            Ok(Destination::Lambda(call)) if matches!(entrance, Entrance::Logs) => {
+            Ok(Destination::Lambda(call)) if matches!(entry_point, EntryPoint::Logs) => {
                 let (caller, body) = *call;
                 let answered = Box::pin(self.filter_log_events(&id, &body, caller)).await;
                 answered.unwrap_or_else(|error| error.answer_cloudwatch(&id, shared.node.name()))
@@ -211,13 +211,15 @@ impl Surface {
                 if !admission.is_body_read {
                     Box::pin(body::discard(&parts.headers, &mut body)).await;
                 }
-                let shape = match &entrance {
-                    Entrance::FunctionUrl(_) | Entrance::InstanceEndpoint(..) => ErrorFormat::Aws,
-                    Entrance::Instance(.., api) => api.shape(),
+                let shape = match &entry_point {
+                    EntryPoint::FunctionUrl(_) | EntryPoint::InstanceEndpoint(..) => {
+                        ErrorFormat::Aws
+                    }
+                    EntryPoint::Instance(.., api) => api.shape(),
                     _ => self.shape(parts.uri.path()),
                 };
-                let response = match &entrance {
-                    Entrance::Logs => error.answer_cloudwatch(&id, shared.node.name()),
+                let response = match &entry_point {
+                    EntryPoint::Logs => error.answer_cloudwatch(&id, shared.node.name()),
                     _ => self.render(&error, &id, shape),
                 };
                 self.audit_refusal(&mut parts, sender, &response);
@@ -239,11 +241,11 @@ impl Surface {
         if admission.share.is_counted() && !response.status().is_informational() {
             response = response.map(|body| admission.share.hold(body));
         }
-        match entrance {
-            Entrance::Lambda | Entrance::Logs | Entrance::InstanceEndpoint(..) => {
+        match entry_point {
+            EntryPoint::Lambda | EntryPoint::Logs | EntryPoint::InstanceEndpoint(..) => {
                 gateway_lambda::add_request_id(response.headers_mut(), &id);
             }
-            Entrance::FunctionUrl(lookup) => lookup.add_headers(response.headers_mut(), &id),
+            EntryPoint::FunctionUrl(lookup) => lookup.add_headers(response.headers_mut(), &id),
             _ => {}
         }
         self.complete(response, &id, admission.origin, is_domain)

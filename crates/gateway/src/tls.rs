@@ -71,7 +71,7 @@ pub(crate) struct Certificate {
     key: NamedFile,
     handshake_timeout: Duration,
     domains: DomainCertificates,
-    current: ArcSwap<Loaded>,
+    current: ArcSwap<LoadedCertificate>,
 }
 
 /// A file and the setting that names it.
@@ -90,7 +90,7 @@ struct Contents {
 
 /// A certificate in use.
 #[derive(Debug)]
-struct Loaded {
+struct LoadedCertificate {
     contents: Contents,
     config: Arc<ServerConfig>,
     /// When the certificate expires, in seconds since 1970.
@@ -123,7 +123,7 @@ impl Certificate {
         let certificate = named(files.certificate_setting, files.certificate);
         let key = named(files.key_setting, files.key);
         let contents = Contents::read(&certificate, &key)?;
-        let loaded = Loaded::new(contents, &certificate, &key, &domains)?;
+        let loaded = LoadedCertificate::new(contents, &certificate, &key, &domains)?;
         Ok(Arc::new(Self {
             listener,
             certificate,
@@ -187,12 +187,12 @@ impl Certificate {
     }
 
     /// Loads the files, if their contents differ from the certificate in use.
-    fn load_if_changed(&self) -> Result<Option<Loaded>, CertificateError> {
+    fn load_if_changed(&self) -> Result<Option<LoadedCertificate>, CertificateError> {
         let contents = Contents::read(&self.certificate, &self.key)?;
         if contents == self.current.load().contents {
             return Ok(None);
         }
-        Loaded::new(contents, &self.certificate, &self.key, &self.domains).map(Some)
+        LoadedCertificate::new(contents, &self.certificate, &self.key, &self.domains).map(Some)
     }
 
     #[expect(
@@ -304,7 +304,7 @@ impl Contents {
     }
 }
 
-impl Loaded {
+impl LoadedCertificate {
     fn new(
         contents: Contents,
         certificate: &NamedFile,

@@ -6,7 +6,7 @@ use http::header::{CONTENT_ENCODING, HeaderValue};
 use protocol::event::ContentCoding;
 
 use crate::body::EdgeLimits;
-use crate::body::limits::NoRoom;
+use crate::body::limits::BudgetExhausted;
 use crate::error::Error;
 
 /// How the body of a request is compressed.
@@ -28,10 +28,10 @@ pub fn decompress(
     let bytes_max = usize::try_from(limits.body_max.as_u64()).unwrap_or(usize::MAX);
     let plain = coding.decode(body, bytes_max);
     let plain = plain.map_err(|error| Error::not_decompressed(&error))?;
-    let mut room = limits.room();
-    let has_room = room.grow_to(plain.len());
-    has_room.map_err(|NoRoom| Error::no_room_for_bodies(limits.bodies_max.as_u64()))?;
-    Ok(room.hold(plain))
+    let mut reservation = limits.reservation();
+    let reserved = reservation.grow_to(plain.len());
+    reserved.map_err(|BudgetExhausted| Error::body_budget_exhausted(limits.bodies_max.as_u64()))?;
+    Ok(reservation.hold(plain))
 }
 
 /// Decompresses the body if it has a `Content-Encoding`.

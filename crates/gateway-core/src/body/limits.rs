@@ -22,14 +22,14 @@ pub struct EdgeLimits {
 
 /// The memory reserved for a body, released with its last byte.
 #[derive(Debug)]
-pub(super) struct Room {
+pub(super) struct MemoryReservation {
     bodies: Arc<Semaphore>,
     taken: Option<OwnedSemaphorePermit>,
 }
 
 /// `limits.bodies_max` is exhausted.
 #[derive(Debug)]
-pub(super) struct NoRoom;
+pub(super) struct BudgetExhausted;
 
 impl EdgeLimits {
     /// Starts with all permits free.
@@ -58,8 +58,8 @@ impl EdgeLimits {
     }
 
     /// A reservation for a body that has no bytes yet.
-    pub(super) fn room(&self) -> Room {
-        Room {
+    pub(super) fn reservation(&self) -> MemoryReservation {
+        MemoryReservation {
             bodies: Arc::clone(&self.bodies),
             taken: None,
         }
@@ -74,12 +74,12 @@ impl Deref for EdgeLimits {
     }
 }
 
-impl Room {
+impl MemoryReservation {
     /// Extends the reservation to this many bytes.
     ///
     /// # Errors
-    /// [`NoRoom`] when too few permits are free.
-    pub(super) fn grow_to(&mut self, bytes: usize) -> Result<(), NoRoom> {
+    /// [`BudgetExhausted`] when too few permits are free.
+    pub(super) fn grow_to(&mut self, bytes: usize) -> Result<(), BudgetExhausted> {
         if bytes <= SMALL_BYTES_MAX {
             return Ok(());
         }
@@ -87,9 +87,9 @@ impl Room {
         let Some(missing) = bytes.div_ceil(STEP_BYTES).checked_sub(taken) else {
             return Ok(());
         };
-        let missing = u32::try_from(missing).map_err(|_| NoRoom)?;
+        let missing = u32::try_from(missing).map_err(|_| BudgetExhausted)?;
         let more = Arc::clone(&self.bodies).try_acquire_many_owned(missing);
-        let more = more.map_err(|_| NoRoom)?;
+        let more = more.map_err(|_| BudgetExhausted)?;
         match &mut self.taken {
             None => self.taken = Some(more),
             Some(taken) => taken.merge(more),
@@ -132,16 +132,16 @@ mod tests {
             bodies_max: ByteSize::kib(100),
             ..LimitsSettings::default()
         });
-        let mut small = limits.room();
+        let mut small = limits.reservation();
         small.grow_to(SMALL_BYTES_MAX).unwrap();
         assert_eq!(limits.bodies.available_permits(), 100);
-        let mut room = limits.room();
-        room.grow_to(70_000).unwrap();
-        room.grow_to(80_000).unwrap();
-        room.grow_to(75_000).unwrap();
+        let mut reservation = limits.reservation();
+        reservation.grow_to(70_000).unwrap();
+        reservation.grow_to(80_000).unwrap();
+        reservation.grow_to(75_000).unwrap();
         assert_eq!(limits.bodies.available_permits(), 100 - 79);
-        assert!(limits.room().grow_to(70_000).is_err());
-        let body = room.hold(Bytes::from(vec![7; 80_000]));
+        assert!(limits.reservation().grow_to(70_000).is_err());
+        let body = reservation.hold(Bytes::from(vec![7; 80_000]));
         let part = body.slice(1..2);
         drop(body);
         assert_eq!(limits.bodies.available_permits(), 100 - 79);

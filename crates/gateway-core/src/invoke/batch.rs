@@ -128,9 +128,10 @@ fn check(
         if let Some(qualifier) = &qualifier {
             resolve_version(shared, &mut request, qualifier, fields)?;
         }
-        let wanted = AsyncOptions::of_item(item).map_err(|error| error.in_item(index))?;
-        executions::check(shared, &request, &wanted).map_err(|error| error.in_item(index))?;
-        calls.push((request, wanted));
+        let async_options = AsyncOptions::of_item(item).map_err(|error| error.in_item(index))?;
+        executions::check(shared, &request, &async_options)
+            .map_err(|error| error.in_item(index))?;
+        calls.push((request, async_options));
     }
     Ok(CheckedBatch {
         qualifier,
@@ -174,9 +175,9 @@ async fn submit(
     let rate = count_items(shared, caller, batch.items.len(), deadline).await;
     let admitted = &batch.items[..batch.items.len() - rate.refused.len()];
     let submit_item = move |index: usize| {
-        let (request, wanted) = &batch.calls[index];
+        let (request, async_options) = &batch.calls[index];
         let call = (request.clone(), batch.qualifier.clone());
-        executions::submit(shared, call, wanted, fields)
+        executions::submit(shared, call, async_options, fields)
     };
     let in_flight = (&shared.in_flight, shared.limits.in_flight_max);
     let mut outcomes = rounds::submit_all(admitted, in_flight, deadline, submit_item).await;

@@ -9,19 +9,19 @@ use http::HeaderMap;
 use protocol::event::{Compression, ContentCoding, EncodedEvent, Payload, is_json};
 use protocol::{Event, Function};
 
-use super::Arrival;
+use super::BufferedRequest;
 use crate::dispatch::Kind;
-use crate::request_headers::{Joined, joined_headers, with_canonical_names};
+use crate::request_headers::{JoinedHeaders, joined_headers, with_canonical_names};
 
 /// A compressed body that an event contains as JSON or text.
 #[derive(Clone)]
-pub(crate) struct Compressed {
+pub(crate) struct CompressedBody {
     coding: ContentCoding,
     /// The body decompressed, or why that is not possible.
     plain: Result<Bytes, Error>,
 }
 
-impl Compressed {
+impl CompressedBody {
     /// Decompresses the body of a request if its event contains it as JSON or text. An `http` event of another media type
     /// contains the compressed bytes, beside the headers that name their coding.
     pub(crate) fn read(
@@ -52,7 +52,7 @@ fn is_text_payload(content_type: &str) -> bool {
     is_json(content_type) || empty.form_text(content_type).is_some()
 }
 
-impl Arrival {
+impl BufferedRequest {
     /// The body as JSON or text.
     ///
     /// # Errors
@@ -92,9 +92,9 @@ impl Arrival {
 
     /// The headers for an event's data. For a decompressed body, `content-encoding` is removed and `content-length` is
     /// updated.
-    pub(crate) fn joined_headers(&self) -> Joined<'_> {
+    pub(crate) fn joined_headers(&self) -> JoinedHeaders<'_> {
         let mut headers = joined_headers(&self.parts.headers);
-        if let Some(Compressed {
+        if let Some(CompressedBody {
             plain: Ok(plain), ..
         }) = &self.compressed
         {
@@ -116,7 +116,7 @@ impl Arrival {
 
     /// If the body is compressed, makes its original bytes the event's data.
     pub(crate) fn with_sent_data(&self, mut event: Event) -> Event {
-        if let Some(Compressed { coding, plain }) = &self.compressed {
+        if let Some(CompressedBody { coding, plain }) = &self.compressed {
             event.data = Payload::Bytes(self.body.clone());
             event.attributes.compression = Some(Compression {
                 coding: coding.clone(),

@@ -40,7 +40,7 @@ pub(super) fn report_stream_end(
     completed.reply.body = match body {
         Body::Whole(_) => body,
         Body::Stream(stream) => {
-            let ending = Ending::new(&stream, completed, call, begun, span);
+            let ending = StreamOutcomeReporter::new(&stream, completed, call, begun, span);
             Body::Stream(stream.on_end(move |ended| match ended {
                 Ok(()) => ending.finished(),
                 Err(failure) => ending.cut(failure),
@@ -50,7 +50,7 @@ pub(super) fn report_stream_end(
 }
 
 /// Reports the outcome of a streamed response, at the latest when dropped.
-struct Ending {
+struct StreamOutcomeReporter {
     emitter: Arc<Emitter>,
     event: Option<Event>,
     id: InvocationId,
@@ -65,7 +65,7 @@ struct Ending {
     is_reported: bool,
 }
 
-impl Ending {
+impl StreamOutcomeReporter {
     fn new(
         stream: &BodyStream,
         completed: &CompletedInvocation,
@@ -125,7 +125,7 @@ impl Ending {
     }
 }
 
-impl Drop for Ending {
+impl Drop for StreamOutcomeReporter {
     fn drop(&mut self) {
         if self.is_reported {
             return;

@@ -13,11 +13,11 @@ use protocol::{Event, InvocationId};
 use support::clock::now_ms;
 
 use super::Callee;
-use crate::arrival::{Arrival, Compressed};
+use crate::arrival::{BufferedRequest, CompressedBody};
 use crate::call::{Cause, FunctionCall, streamed};
 use crate::dispatch::Kind;
 use crate::plugins;
-use crate::response::{self, AnswerFormat};
+use crate::response::{self, ResponseFormat};
 use crate::target::Target;
 
 /// Reads the body, and calls the function.
@@ -37,8 +37,8 @@ pub(super) async fn answer(
         }
     };
     let body = body::read_incoming(&parts.headers, &mut body, &shared.limits).await?;
-    let arrival = Arrival {
-        compressed: Compressed::read(&Kind::Http, &parts.headers, &body, &shared.limits),
+    let arrival = BufferedRequest {
+        compressed: CompressedBody::read(&Kind::Http, &parts.headers, &body, &shared.limits),
         parts,
         target,
         body,
@@ -54,7 +54,7 @@ async fn run(
     shared: &GatewayState,
     id: &InvocationId,
     callee: &Callee<'_>,
-    mut arrival: Arrival,
+    mut arrival: BufferedRequest,
 ) -> Result<Response<AnswerBody>, Error> {
     // Leave malformed JSON for the function to handle.
     let mut payload = arrival
@@ -85,16 +85,16 @@ async fn run(
         begun: callee.admitted.begun,
     };
     invoking.outcome.map_err(|failure| call.refused(failure))?;
-    let format = AnswerFormat::of(&callee.function);
+    let format = ResponseFormat::of(&callee.function);
     let is_head = arrival.parts.method == Method::HEAD;
     let mut encoded = encode(shared, callee, arrival, event)?;
     encoded.call.is_visit = true;
-    if format == AnswerFormat::Own {
+    if format == ResponseFormat::Http {
         encoded.call.answer = AnswerRule::Whole;
         encoded.call.may_stream = !is_head;
     }
-    let listed = arrival.listed(format != AnswerFormat::Own);
-    let mut completed = call.run_for(encoded, Some(listed)).await?;
+    let http_summary = arrival.http_summary(format != ResponseFormat::Http);
+    let mut completed = call.run_for(encoded, Some(http_summary)).await?;
     let reply = std::mem::take(&mut completed.reply);
     let mut fields = HeaderMap::new();
     let has_debug_headers = callee.domain.has_debug_headers();
@@ -109,7 +109,7 @@ async fn run(
 fn encode(
     shared: &GatewayState,
     callee: &Callee<'_>,
-    arrival: &Arrival,
+    arrival: &BufferedRequest,
     event: &Event,
 ) -> Result<EncodedEvent, Error> {
     let format = callee.function.event_format();

@@ -12,7 +12,7 @@ use protocol::function_url::InvokeMode;
 use protocol::invocation::{AnswerRule, Body, BodyStream, Call};
 use protocol::{Component, Effect, ErrorCode, Failure, FunctionUrl, InvocationId, Qualifier};
 
-use crate::arrival::Arrival;
+use crate::arrival::BufferedRequest;
 use crate::call::{Cause, FunctionCall};
 use crate::{plugins, response};
 
@@ -21,7 +21,7 @@ pub(super) async fn run(
     shared: &GatewayState,
     id: &InvocationId,
     url: &FunctionUrl,
-    mut arrival: Arrival,
+    mut arrival: BufferedRequest,
     caller: Option<&IamCaller>,
 ) -> Result<Response<AnswerBody>, Error> {
     // A public URL forwards even a Hearth credential, but only to its function, not to plugins or subscribers.
@@ -75,7 +75,9 @@ pub(super) async fn run(
             _ => Call::default(),
         },
     };
-    let mut completed = call.run_for(encoded, Some(arrival.listed(true))).await?;
+    let mut completed = call
+        .run_for(encoded, Some(arrival.http_summary(true)))
+        .await?;
     let mut response = respond(&call, &mut completed).await?;
     shared.describe(response.headers_mut(), &completed);
     qualified::set_version_header(response.headers_mut(), version);
@@ -85,7 +87,7 @@ pub(super) async fn run(
 fn encode(
     shared: &GatewayState,
     id: &InvocationId,
-    arrival: &Arrival,
+    arrival: &BufferedRequest,
     caller: Option<&IamCaller>,
     authorization: &[HeaderValue],
 ) -> Result<Bytes, Error> {

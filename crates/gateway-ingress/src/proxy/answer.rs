@@ -10,11 +10,11 @@ use protocol::{Failure, Reply};
 
 use super::ProxyRequest;
 use crate::call::streamed::count;
-use crate::response::{AnswerFormat, for_visitor, may_set};
+use crate::response::{ResponseFormat, for_visitor, may_set};
 
 /// Counts a streamed response's outcome on drop. The outcome is `left` (the client disconnected) unless the stream
 /// finished or failed.
-struct Ending {
+struct StreamOutcomeCounter {
     outcome: &'static str,
 }
 
@@ -35,7 +35,7 @@ pub(super) fn response(
         request
             .description(&mut fields, &completed)
             .insert_into(&mut fields);
-        return for_visitor(AnswerFormat::Own, reply, fields, is_of_head)
+        return for_visitor(ResponseFormat::Http, reply, fields, is_of_head)
             .map_err(|why| Error::malformed_answer(&why, &completed.node));
     };
     let mut response = Response::new(AnswerBody::from(reply.body));
@@ -78,7 +78,7 @@ fn report_end(request: &ProxyRequest<'_>, stream: BodyStream) -> BodyStream {
     let invocation = request.id.clone();
     let space = target.space.clone();
     let function = target.function_id.clone();
-    let ending = Ending { outcome: "left" };
+    let ending = StreamOutcomeCounter { outcome: "left" };
     stream.on_end(move |ended: Result<(), &mut Failure>| {
         let Err(failure) = ended else {
             ending.finish("finished");
@@ -92,13 +92,13 @@ fn report_end(request: &ProxyRequest<'_>, stream: BodyStream) -> BodyStream {
     })
 }
 
-impl Ending {
+impl StreamOutcomeCounter {
     fn finish(mut self, outcome: &'static str) {
         self.outcome = outcome;
     }
 }
 
-impl Drop for Ending {
+impl Drop for StreamOutcomeCounter {
     fn drop(&mut self) {
         count(self.outcome);
     }

@@ -32,7 +32,7 @@ fn check(object: &str, status: u16, body: &'static [u8], headers: &str) {
         body: Bytes::copy_from_slice(object.as_bytes()).into(),
         ..Reply::default()
     };
-    let response = from_reply(AnswerFormat::Object, reply, fields(), false).expect(object);
+    let response = from_reply(ResponseFormat::Object, reply, fields(), false).expect(object);
     let expected = (status, Bytes::from_static(body), headers.to_owned());
     assert_eq!(shown(&response), expected, "{object}");
 }

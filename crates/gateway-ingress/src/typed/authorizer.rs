@@ -21,7 +21,7 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 use tokio::time::{Instant, timeout_at};
 
-use crate::arrival::Arrival;
+use crate::arrival::BufferedRequest;
 use crate::call::{Cause, FunctionCall};
 
 /// The header with the result of an authorizer, for functions whose event format has no field for it.
@@ -34,7 +34,7 @@ const AUTHORIZATION_BYTES_MAX: usize = 4096;
 #[derive(Clone)]
 pub(super) enum Verdict {
     /// There is no authorizer.
-    Free,
+    NoAuthorizer,
     /// The event may be delivered, with this authorization.
     Authorized(Arc<Value>),
     /// The event may not be delivered.
@@ -42,10 +42,10 @@ pub(super) enum Verdict {
 }
 
 /// The request and its event, on which authorizers decide.
-pub(crate) struct Question<'a> {
+pub(crate) struct AuthorizerCall<'a> {
     pub(crate) shared: &'a GatewayState,
     pub(crate) id: &'a InvocationId,
-    pub(crate) arrival: &'a Arrival,
+    pub(crate) arrival: &'a BufferedRequest,
     pub(crate) registry: &'a Registry,
     pub(crate) event: &'a Event,
     /// The deadline of the authorizers, if a client waits.
@@ -54,9 +54,9 @@ pub(crate) struct Question<'a> {
 
 /// The permission to call a subscription's function.
 #[derive(Default)]
-pub(crate) struct Admitted {
+pub(crate) struct AuthorizedCaller {
     /// The result of the authorizer, if there is one.
-    pub(crate) said: Option<Arc<Value>>,
+    pub(crate) authorizer_result: Option<Arc<Value>>,
     /// When the request began, if there is an authorizer.
     pub(crate) begun: Option<Instant>,
     /// The verified token of the request.
@@ -89,14 +89,18 @@ struct Authorization {
 
 impl Authorizers {
     /// Decides for the subscriptions of a space.
-    pub(super) async fn authorize(&mut self, question: &Question<'_>, space: &Space) -> Verdict {
-        let Some(authorizer) = question.authorizer(space) else {
-            return Verdict::Free;
+    pub(super) async fn authorize(
+        &mut self,
+        authorizer_call: &AuthorizerCall<'_>,
+        space: &Space,
+    ) -> Verdict {
+        let Some(authorizer) = authorizer_call.authorizer(space) else {
+            return Verdict::NoAuthorizer;
         };
         let authorization = match self.0.get(space) {
             Some(authorization) => authorization.clone(),
             None => {
-                let authorization = question.put(space, &authorizer).await;
+                let authorization = authorizer_call.authorize(space, &authorizer).await;
                 self.0.insert(space.clone(), authorization.clone());
                 authorization
             }
@@ -105,7 +109,7 @@ impl Authorizers {
     }
 }
 
-impl Admitted {
+impl AuthorizedCaller {
     /// The permission of a request for which no authorizer is called.
     pub(crate) fn by_token(token: Option<&Arc<VerifiedToken>>) -> Self {
         Self {
@@ -116,17 +120,17 @@ impl Admitted {
 
     /// Adds the claims and scopes of the token to the result of an authorizer.
     pub(crate) fn by_authorizer(
-        mut said: Option<Arc<Value>>,
+        mut authorizer_result: Option<Arc<Value>>,
         begun: Instant,
         token: Option<&Arc<VerifiedToken>>,
     ) -> Self {
-        if let Some((said, token)) = said.as_mut().zip(token) {
+        if let Some((authorizer_result, token)) = authorizer_result.as_mut().zip(token) {
             for name in ["claims", "scopes"] {
-                Arc::make_mut(said)[name] = token.authorization()[name].clone();
+                Arc::make_mut(authorizer_result)[name] = token.authorization()[name].clone();
             }
         }
         Self {
-            said,
+            authorizer_result,
             begun: Some(begun),
             token: token.cloned(),
         }
@@ -134,15 +138,17 @@ impl Admitted {
 
     /// The caller's identity, as passed to the function.
     pub(crate) fn authorization(&self) -> Option<&Value> {
-        self.said
+        self.authorizer_result
             .as_deref()
             .or_else(|| Some(self.token.as_ref()?.authorization()))
     }
 
     /// [`Self::authorization`] as JSON for a header value.
     pub(crate) fn json(&self) -> Option<Cow<'_, str>> {
-        match &self.said {
-            Some(said) => Some(escape_non_ascii(&said.to_string()).into()),
+        match &self.authorizer_result {
+            Some(authorizer_result) => {
+                Some(escape_non_ascii(&authorizer_result.to_string()).into())
+            }
             None => Some(self.token.as_ref()?.authorization_json().into()),
         }
     }
@@ -154,7 +160,7 @@ impl Admitted {
     }
 }
 
-impl Question<'_> {
+impl AuthorizerCall<'_> {
     fn authorizer(&self, space: &Space) -> Option<FunctionId> {
         let name: EventType = self.event.event_type.parse().ok()?;
         let registered = self.registry.event_type(space, &name)?;
@@ -163,7 +169,11 @@ impl Question<'_> {
 
     /// Calls an authorizer. Returns `None` if it denies access or cannot be called. The reason is logged, but not sent
     /// to the client.
-    pub(crate) async fn put(&self, space: &Space, authorizer: &FunctionId) -> Option<Arc<Value>> {
+    pub(crate) async fn authorize(
+        &self,
+        space: &Space,
+        authorizer: &FunctionId,
+    ) -> Option<Arc<Value>> {
         let result = self.call(space, authorizer).await.inspect_err(|why| {
             let invocation = self.id;
             let event_type = &self.event.event_type;
@@ -251,16 +261,19 @@ mod tests {
 
     #[test]
     fn authorization_header_is_ascii_json() {
-        let said = serde_json::json!({"principalId": "J\u{fc}rgen \u{7f}\n\u{1f600}", "context": {"a": "\"b\\"}});
-        let admitted = Admitted {
+        let authorizer_result = serde_json::json!({"principalId": "J\u{fc}rgen \u{7f}\n\u{1f600}", "context": {"a": "\"b\\"}});
+        let admitted = AuthorizedCaller {
             token: None,
-            said: Some(Arc::new(said.clone())),
+            authorizer_result: Some(Arc::new(authorizer_result.clone())),
             begun: None,
         };
         let (name, value) = admitted.header().unwrap();
         assert_eq!(name, "x-hearth-authorization");
         assert!(value.iter().all(|byte| (b' '..=b'~').contains(byte)));
-        assert_eq!(serde_json::from_slice::<Value>(&value).unwrap(), said);
-        assert!(Admitted::default().header().is_none());
+        assert_eq!(
+            serde_json::from_slice::<Value>(&value).unwrap(),
+            authorizer_result
+        );
+        assert!(AuthorizedCaller::default().header().is_none());
     }
 }

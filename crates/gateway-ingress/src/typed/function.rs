@@ -7,10 +7,10 @@ use protocol::function::EventFormat;
 use protocol::invocation::AnswerRule;
 use protocol::{Event, Subscription};
 
-use super::authorizer::Admitted;
+use super::authorizer::AuthorizedCaller;
 use super::{Callee, TypedRequest};
 use crate::call::{Cause, FunctionCall};
-use crate::response::{self, AnswerFormat};
+use crate::response::{self, ResponseFormat};
 use crate::{lambda_request, plugins};
 
 /// Calls the function with the event in the function's format.
@@ -19,8 +19,8 @@ pub(super) async fn run(
     subscription: &Subscription,
     callee: Callee<'_>,
     event: &Event,
-    admitted: &Admitted,
-) -> Result<(CompletedInvocation, AnswerFormat), Error> {
+    admitted: &AuthorizedCaller,
+) -> Result<(CompletedInvocation, ResponseFormat), Error> {
     let shared = request.shared;
     let id = request.id;
     let arrival = request.arrival;
@@ -63,13 +63,13 @@ pub(super) async fn run(
     if format != EventFormat::Envelope {
         encoded.call.headers.extend(admitted.header());
     }
-    let answers = AnswerFormat::of(function);
-    if answers == AnswerFormat::Own {
+    let answers = ResponseFormat::of(function);
+    if answers == ResponseFormat::Http {
         encoded.call.answer = AnswerRule::Whole;
         // The response to HEAD has no body to stream.
         encoded.call.may_stream = arrival.parts.method != Method::HEAD;
     }
-    let http = arrival.listed(answers != AnswerFormat::Own);
+    let http = arrival.http_summary(answers != ResponseFormat::Http);
     let completed = call.run_for(encoded, Some(http)).await;
     Ok((completed.map_err(|error| answers.failed(error))?, answers))
 }
@@ -78,7 +78,7 @@ pub(super) async fn run(
 pub(super) fn client_response(
     shared: &GatewayState,
     mut completed: CompletedInvocation,
-    format: AnswerFormat,
+    format: ResponseFormat,
     method: &Method,
     fields: HeaderMap,
 ) -> Result<Response<AnswerBody>, Error> {

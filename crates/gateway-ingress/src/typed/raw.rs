@@ -7,9 +7,9 @@ use protocol::function::EventFormat;
 use protocol::invocation::AnswerRule;
 
 use super::TypedRequest;
-use super::authorizer::Admitted;
+use super::authorizer::AuthorizedCaller;
 use crate::call::{Cause, FunctionCall};
-use crate::response::AnswerFormat;
+use crate::response::ResponseFormat;
 
 impl TypedRequest<'_> {
     /// Whether the function of a route or an authorizer gets the request as an event.
@@ -34,7 +34,7 @@ impl TypedRequest<'_> {
         encoded
             .call
             .headers
-            .extend(Admitted::by_token(self.token.as_ref()).header());
+            .extend(AuthorizedCaller::by_token(self.token.as_ref()).header());
         encoded.call.answer = AnswerRule::Whole;
         // The response to HEAD has no body to stream.
         encoded.call.may_stream = arrival.parts.method != Method::HEAD;
@@ -49,9 +49,9 @@ impl TypedRequest<'_> {
             begun: None,
         };
         let completed = call
-            .run_for(encoded, Some(arrival.listed(false)))
+            .run_for(encoded, Some(arrival.http_summary(false)))
             .await
             .map_err(failed)?;
-        self.respond(route, completed, AnswerFormat::Own, fields)
+        self.respond(route, completed, ResponseFormat::Http, fields)
     }
 }

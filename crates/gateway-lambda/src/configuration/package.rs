@@ -7,7 +7,7 @@ use protocol::package::{Archive, LAYERS_MAX, LayerUse, Package};
 use serde_json::{Value, json};
 
 use crate::context::Context;
-use crate::sent::{Sent, mismatch, refuse};
+use crate::sent::{RequestBody, mismatch, refuse};
 use crate::{code, layer_name};
 
 const HANDLER_LEN_MAX: usize = 128;
@@ -31,7 +31,7 @@ struct NamedLayer {
 }
 
 impl PackageChanges {
-    pub(super) async fn take(context: &Context, sent: &mut Sent) -> Result<Self, Error> {
+    pub(super) async fn take(context: &Context, sent: &mut RequestBody) -> Result<Self, Error> {
         let mut changes = Self {
             handler: sent.text("Handler")?.filter(|text| !text.is_empty()),
             ..Self::default()

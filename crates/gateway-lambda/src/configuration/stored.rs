@@ -11,7 +11,7 @@ use protocol::function::Provider;
 use serde_json::{Map, Value, json};
 
 use super::set_metadata;
-use crate::sent::{Sent, is_empty, mismatch, refuse};
+use crate::sent::{RequestBody, is_empty, mismatch, refuse};
 
 /// The valid values of a field.
 enum Shape {
@@ -66,7 +66,7 @@ const KMS_KEY: &str = "KMSKeyArn";
 pub(super) struct StoredMembers(Vec<(&'static str, Value)>);
 
 impl StoredMembers {
-    pub(super) fn take(sent: &mut Sent) -> Result<Self, Error> {
+    pub(super) fn take(sent: &mut RequestBody) -> Result<Self, Error> {
         let mut members = Vec::from_iter(sent.text(KMS_KEY)?.map(|arn| (KMS_KEY, json!(arn))));
         for (member, shapes) in OBJECTS {
             let Some(mut object) = sent.object(member)? else {
@@ -123,7 +123,7 @@ impl StoredMembers {
 }
 
 impl Shape {
-    fn take(&self, object: &mut Sent, name: &str) -> Result<Option<Value>, Error> {
+    fn take(&self, object: &mut RequestBody, name: &str) -> Result<Option<Value>, Error> {
         Ok(match self {
             Self::Choice(choices) => match object.text(name)? {
                 Some(text) if !choices.contains(&text.as_str()) => {

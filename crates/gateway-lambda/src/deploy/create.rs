@@ -14,9 +14,9 @@ use super::{check_architectures, publish_stored};
 use crate::code::Code;
 use crate::configuration::{self, Changes};
 use crate::context::Context;
-use crate::name::{Named, invalid};
+use crate::name::{FunctionRef, invalid};
 use crate::record::{parse, validate};
-use crate::sent::{Sent, mismatch, refuse};
+use crate::sent::{RequestBody, mismatch, refuse};
 
 /// Create a function (AWS Lambda's `CreateFunction`).
 ///
@@ -34,7 +34,7 @@ use crate::sent::{Sent, mismatch, refuse};
 )]
 pub(crate) async fn create(context: Context, body: Bytes) -> Result<Response, Error> {
     context.may(Scope::Write)?;
-    let mut sent = Sent::read(&body)?;
+    let mut sent = RequestBody::read(&body)?;
     let (function, code) = new_function(&context, &mut sent).await?;
     let should_publish = sent.flag("Publish")?;
     sent.finish("")?;
@@ -69,18 +69,21 @@ pub(crate) async fn create(context: Context, body: Bytes) -> Result<Response, Er
     Ok((StatusCode::CREATED, Json(response)).into_response())
 }
 
-async fn new_function(context: &Context, sent: &mut Sent) -> Result<(Function, Code), Error> {
+async fn new_function(
+    context: &Context,
+    sent: &mut RequestBody,
+) -> Result<(Function, Code), Error> {
     let name = sent.text("FunctionName")?;
     let expected = "a function's name";
     let name = name.ok_or_else(|| mismatch("FunctionName", &Value::Null, expected))?;
-    let named = Named::read(&name, None)?;
+    let named = FunctionRef::read(&name, None)?;
     if named.qualifier.is_some() {
         return Err(invalid("functionName", &name, "a name without a qualifier"));
     }
     check_architectures(sent)?;
     let tags = configuration::take_tags(sent)?;
     let changes = Changes::take(context, sent).await?.with_defaults();
-    let mut source = sent.object("Code")?.unwrap_or_else(Sent::empty);
+    let mut source = sent.object("Code")?.unwrap_or_else(RequestBody::empty);
     let code = Code::take(context, &mut source, "Code.").await?;
     source.finish("Code.")?;
     let expected = match code {

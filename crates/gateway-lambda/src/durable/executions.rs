@@ -15,8 +15,8 @@ use workflows::{ErrorObject, Filter, HistoryQuery, Status};
 
 use super::{check_name, page_len, parse_arn, parse_marker, refused};
 use crate::context::Context;
-use crate::function_request::{FunctionRequest, Qualified};
-use crate::name::{Named, invalid};
+use crate::function_request::{FunctionRequest, QualifierQuery};
+use crate::name::{FunctionRef, invalid};
 
 /// AWS statuses that Hearth never uses.
 const UNUSED_STATUSES: [&str; 3] = ["PAUSING", "PAUSED", "DELETING"];
@@ -143,7 +143,7 @@ pub(super) async fn stop(
     tag = "aws",
     params(
         ("name" = String, Path, description = "A name, a partial ARN or an ARN, with an optional qualifier"),
-        Qualified,
+        QualifierQuery,
         ("Statuses" = Option<Vec<String>>, Query, description = "Only executions with one of these statuses"),
         Selection,
         Paging,
@@ -190,7 +190,7 @@ pub(super) async fn list(
 }
 
 /// The versions that a qualifier stands for now; `None` for all.
-fn versions(context: &Context, named: &Named) -> Result<Option<Vec<Option<Version>>>, Error> {
+fn versions(context: &Context, named: &FunctionRef) -> Result<Option<Vec<Option<Version>>>, Error> {
     let registry = context.shared.node.registry();
     if !registry.is_loaded {
         return Err(Error::not_loaded());
@@ -207,7 +207,10 @@ fn versions(context: &Context, named: &Named) -> Result<Option<Vec<Option<Versio
                 .alias(&context.space, &named.id, name)
                 .ok_or_else(not_found)?;
             let target = alias.record.target.as_ref();
-            Some(target.map_or_else(|| vec![None], |it| it.versions().map(Some).collect()))
+            Some(target.map_or_else(
+                || vec![None],
+                |target| target.versions().map(Some).collect(),
+            ))
         }
     })
 }
@@ -216,7 +219,7 @@ fn statuses(pairs: &[(String, String)]) -> Result<Option<Vec<Status>>, Error> {
     let named: Vec<_> = pairs
         .iter()
         .filter(|(name, _)| name == "Statuses")
-        .map(|(_, it)| it.as_str())
+        .map(|(_, status)| status.as_str())
         .collect();
     let used = named.iter().filter(|name| !UNUSED_STATUSES.contains(name));
     let parsed = used.map(|name| {
@@ -233,7 +236,7 @@ fn parse_time(field: &str, text: Option<&str>) -> Result<Option<u64>, Error> {
             Ok(seconds) => Duration::try_from_secs_f64(seconds).ok(),
             Err(_) => humantime::parse_rfc3339_weak(text)
                 .ok()
-                .and_then(|it| it.duration_since(std::time::UNIX_EPOCH).ok()),
+                .and_then(|time| time.duration_since(std::time::UNIX_EPOCH).ok()),
         };
         since_epoch
             .map(duration_ms)

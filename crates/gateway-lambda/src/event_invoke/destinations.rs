@@ -9,12 +9,12 @@ use protocol::{Destination, Function, FunctionId};
 use serde_json::{Value, json};
 
 use crate::context::Context;
-use crate::name::{Named, invalid, is_account};
-use crate::sent::Sent;
+use crate::name::{FunctionRef, invalid, is_account};
+use crate::sent::RequestBody;
 
 /// The ARNs of a `DestinationConfig`. An empty one removes the destination.
 #[derive(Debug, Default)]
-pub(super) struct SentConfig {
+pub(super) struct DestinationArns {
     on_success: Option<String>,
     on_failure: Option<String>,
 }
@@ -43,12 +43,12 @@ enum Target {
 const EXPECTED: &str = "Supported destinations are functions without a qualifier, standard queues and topics, and event buses, whose \
  name is used as the event type.";
 
-impl SentConfig {
+impl DestinationArns {
     /// Takes both ARNs from a `DestinationConfig`.
     ///
     /// # Errors
     /// When a member is invalid, which the error names.
-    pub(super) fn take(mut config: Sent) -> Result<Self, Error> {
+    pub(super) fn take(mut config: RequestBody) -> Result<Self, Error> {
         let mut side = |name: &str| {
             let Some(mut member) = config.object(name)? else {
                 return Ok(None);
@@ -80,7 +80,7 @@ impl SentConfig {
     pub(super) async fn resolve(
         &self,
         context: &Context,
-        source: &Named,
+        source: &FunctionRef,
     ) -> Result<Destinations, Error> {
         let mut resolved = Destinations::default();
         for (sent, destination) in [
@@ -104,7 +104,7 @@ impl SentConfig {
         target: Target,
         arn: &str,
         context: &Context,
-        source: &Named,
+        source: &FunctionRef,
     ) -> Result<Destination, Error> {
         let space = context.space.as_str();
         let missing = || refuse(format!("The destination ARN {arn} is invalid."));
@@ -182,8 +182,8 @@ impl Target {
             return None;
         };
         match *service {
-            "lambda" => match Named::read(arn, None) {
-                Ok(Named {
+            "lambda" => match FunctionRef::read(arn, None) {
+                Ok(FunctionRef {
                     id,
                     qualifier: None,
                     ..

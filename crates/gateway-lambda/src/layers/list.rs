@@ -20,7 +20,7 @@ use crate::page::Page;
 /// Selects versions.
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
-pub(super) struct Compatible {
+pub(super) struct CompatibilityFilter {
     /// Only versions that list this runtime.
     #[serde(default, rename = "CompatibleRuntime")]
     runtime: Option<String>,
@@ -44,7 +44,7 @@ pub(super) struct ByArn {
     path = "/2018-10-31/layers",
     operation_id = "aws_list_layers",
     tag = "aws",
-    params(ByArn, Compatible, Page),
+    params(ByArn, CompatibilityFilter, Page),
     responses(
         (status = 200, description = "A page of layers, sorted by name, or one version", body = Value),
         (status = 404, description = "There is no version with that ARN"),
@@ -52,7 +52,7 @@ pub(super) struct ByArn {
 )]
 pub(super) async fn layers(
     Query(by): Query<ByArn>,
-    Query(compatible): Query<Compatible>,
+    Query(compatible): Query<CompatibilityFilter>,
     Query(page): Query<Page>,
     context: Context,
     endpoint: Endpoint,
@@ -80,12 +80,12 @@ pub(super) async fn layers(
     path = "/2018-10-31/layers/{name}/versions",
     operation_id = "aws_list_layer_versions",
     tag = "aws",
-    params(("name" = String, Path, description = "The layer's name or ARN"), Compatible, Page),
+    params(("name" = String, Path, description = "The layer's name or ARN"), CompatibilityFilter, Page),
     responses((status = 200, description = "A page of versions, newest first", body = Value)),
 )]
 pub(super) async fn versions(
     PathParams(layer): PathParams<String>,
-    Query(compatible): Query<Compatible>,
+    Query(compatible): Query<CompatibilityFilter>,
     Query(page): Query<Page>,
     context: Context,
 ) -> Result<Json<Value>, Error> {
@@ -103,7 +103,7 @@ pub(super) async fn versions(
     Ok(Json(json!({"LayerVersions": versions, "NextMarker": next})))
 }
 
-impl Compatible {
+impl CompatibilityFilter {
     async fn read(&self, context: &Context) -> Result<Vec<Arc<LayerVersion>>, Error> {
         let all = context.catalog().layers(context.space.as_str()).await?;
         let matching = all.into_iter().map(|stored| stored.record).filter(|layer| {

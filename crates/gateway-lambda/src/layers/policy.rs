@@ -15,8 +15,8 @@ use crate::layer_name;
 use crate::permissions::{
     ExpectedRevision, add_statement, document, remove_statement, take_statement,
 };
-use crate::record::changed_meanwhile;
-use crate::sent::Sent;
+use crate::record::revision_mismatch;
+use crate::sent::RequestBody;
 
 /// Add a statement to the policy of a layer version (AWS Lambda's `AddLayerVersionPermission`).
 ///
@@ -47,7 +47,7 @@ pub(super) async fn add(
 ) -> Result<(StatusCode, Json<Value>), Error> {
     context.may(Scope::Write)?;
     let (name, version) = parse(&layer, &version)?;
-    let mut sent = Sent::read(&body)?;
+    let mut sent = RequestBody::read(&body)?;
     let arn = format!("{}:{version}", context.layer_arn(name));
     let mut statement = take_statement(&mut sent, &arn)?;
     if let Some(id) = sent.text("OrganizationId")? {
@@ -148,7 +148,7 @@ async fn change(
         if let Some(id) = &expected.revision_id
             && *id != stored.revision.0.to_string()
         {
-            return Err(changed_meanwhile());
+            return Err(revision_mismatch());
         }
         let mut all = statements(&stored.record);
         edit(&mut all)?;

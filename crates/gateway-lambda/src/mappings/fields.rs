@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 
 use crate::configuration::{self, TAGS_MAX};
 use crate::context::Context;
-use crate::name::Named;
-use crate::sent::{Sent, mismatch};
+use crate::name::FunctionRef;
+use crate::sent::{RequestBody, mismatch};
 
 const REPORT_FAILURES: &str = "ReportBatchItemFailures";
 
@@ -20,8 +20,8 @@ const PATTERN_CHARS_MAX: usize = 4096;
 const METRICS: [&str; 3] = ["EventCount", "ErrorCount", "KafkaMetrics"];
 
 /// Reads the body of `CreateEventSourceMapping`.
-pub(super) fn read_new(space: &Space, mut sent: Sent) -> Result<EventSourceMapping, Error> {
-    let named = Named::read(&sent.text("FunctionName")?.unwrap_or_default(), None)?;
+pub(super) fn read_new(space: &Space, mut sent: RequestBody) -> Result<EventSourceMapping, Error> {
+    let named = FunctionRef::read(&sent.text("FunctionName")?.unwrap_or_default(), None)?;
     let arn = sent.text("EventSourceArn")?.unwrap_or_default();
     let queue = arn.parse().map_err(|_| {
         invalid_value(format!(
@@ -39,9 +39,9 @@ pub(super) fn read_new(space: &Space, mut sent: Sent) -> Result<EventSourceMappi
 }
 
 /// Sets the members that the client sent.
-pub(super) fn apply(mapping: &mut EventSourceMapping, mut sent: Sent) -> Result<(), Error> {
+pub(super) fn apply(mapping: &mut EventSourceMapping, mut sent: RequestBody) -> Result<(), Error> {
     if let Some(name) = sent.text("FunctionName")? {
-        let named = Named::read(&name, None)?;
+        let named = FunctionRef::read(&name, None)?;
         (mapping.function_id, mapping.qualifier) = (named.id, named.qualifier);
     }
     if let Some(value) = sent.take("Enabled") {

@@ -9,7 +9,7 @@ use protocol::function_url::{AuthType, Cors, InvokeMode};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use crate::sent::{Sent, mismatch};
+use crate::sent::{RequestBody, mismatch};
 
 const AUTH_TYPES: &str = "NONE or AWS_IAM";
 const METHODS: [&str; 7] = ["GET", "PUT", "HEAD", "POST", "PATCH", "DELETE", "*"];
@@ -28,7 +28,7 @@ impl RequestedUrl {
     /// # Errors
     /// Naming the first invalid member.
     pub(super) fn read(body: &Bytes, settings: &LambdaSettings) -> Result<Self, Error> {
-        let mut sent = Sent::read(body)?;
+        let mut sent = RequestBody::read(body)?;
         let requested = Self {
             auth_type: take(&mut sent, "AuthType", AUTH_TYPES)?,
             invoke_mode: take(&mut sent, "InvokeMode", "BUFFERED or RESPONSE_STREAM")?,
@@ -63,7 +63,7 @@ impl RequestedUrl {
 }
 
 fn take<T: DeserializeOwned>(
-    sent: &mut Sent,
+    sent: &mut RequestBody,
     name: &str,
     expected: &str,
 ) -> Result<Option<T>, Error> {
@@ -71,7 +71,7 @@ fn take<T: DeserializeOwned>(
     sent.take(name).map(read).transpose()
 }
 
-fn read_cors(mut sent: Sent) -> Result<Cors, Error> {
+fn read_cors(mut sent: RequestBody) -> Result<Cors, Error> {
     let header = "a header's name of at most 1024 characters, or *";
     let origin = "an origin such as https://example.com, https://*, or *";
     let method = format!("one of {}", METHODS.join(", "));
@@ -88,7 +88,7 @@ fn read_cors(mut sent: Sent) -> Result<Cors, Error> {
 }
 
 fn take_list(
-    sent: &mut Sent,
+    sent: &mut RequestBody,
     name: &str,
     len_max: usize,
     is_valid: fn(&str) -> bool,

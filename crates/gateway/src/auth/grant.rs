@@ -50,7 +50,9 @@ impl Guard {
         } = grant;
         let guard = Arc::clone(self);
         let authorize = move |current: &Caller| {
-            let token = admin_header.as_ref().and_then(|it| bearer(it.as_bytes()));
+            let token = admin_header
+                .as_ref()
+                .and_then(|value| bearer(value.as_bytes()));
             if token.is_some_and(|token| !guard.is_admin_token(token)) {
                 return Err(Error::unauthorized());
             }

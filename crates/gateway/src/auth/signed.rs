@@ -50,14 +50,14 @@ impl Guard {
         if !self.shared.requires_token {
             check_host(&parts.uri, &parts.headers)?;
             // The signature is not verified, and only names the region that the client expects.
-            let claim = RequestSignature::read(parts).ok().flatten();
+            let signature = RequestSignature::read(parts).ok().flatten();
             return Ok(UnverifiedCaller {
                 caller: Caller::operator(),
-                region: claim.map(|claim| claim.region),
+                region: signature.map(|signature| signature.region),
                 signed: None,
             });
         }
-        let Some(claim) = RequestSignature::read(parts).map_err(refused)? else {
+        let Some(signature) = RequestSignature::read(parts).map_err(refused)? else {
             if token(&parts.headers).is_none() {
                 return Err(Error::aws(
                     AwsKind::MissingAuthenticationToken,
@@ -71,21 +71,21 @@ impl Guard {
             });
         };
         let skew_max = self.shared.lambda.clock_skew_max;
-        let checked = claim.check(service, &parts.headers, support::clock::now(), skew_max);
+        let checked = signature.check(service, &parts.headers, support::clock::now(), skew_max);
         checked.map_err(refused)?;
-        if claim.has_session_token {
+        if signature.has_session_token {
             return Err(unrecognized());
         }
         let (caller, secret) = self
             .shared
             .accounts()?
-            .access_key(&claim.access_key_id)
+            .access_key(&signature.access_key_id)
             .await
             .map_err(denied)?;
         Ok(UnverifiedCaller {
             caller,
-            region: Some(claim.region.clone()),
-            signed: Some((claim, secret)),
+            region: Some(signature.region.clone()),
+            signed: Some((signature, secret)),
         })
     }
 
@@ -148,7 +148,7 @@ impl UnverifiedCaller {
         if !self.caller.can_access(space, Scope::Invoke) {
             return Err(Error::url_forbidden());
         }
-        let access_key = self.signed.map(|(claim, _)| claim.access_key_id);
+        let access_key = self.signed.map(|(signature, _)| signature.access_key_id);
         let user = self.caller.user_id();
         let identity = IamCaller {
             access_key: access_key.unwrap_or_default(),
@@ -158,11 +158,13 @@ impl UnverifiedCaller {
     }
 
     async fn check_signature(&self, parts: &Parts, body: &Bytes) -> Result<(), Error> {
-        let Some((claim, secret)) = &self.signed else {
+        let Some((signature, secret)) = &self.signed else {
             return Ok(());
         };
         let hash = hash(body).await;
-        claim.verify(secret.expose(), parts, &hash).map_err(refused)
+        signature
+            .verify(secret.expose(), parts, &hash)
+            .map_err(refused)
     }
 }
 

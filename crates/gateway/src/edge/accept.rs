@@ -14,8 +14,8 @@ use tokio::time::{self, Instant};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::connection::{Connected, Permits, Welcome, serve_plain, serve_secure};
-use crate::addresses::Addresses;
+use super::connection::{AcceptedConnection, Permits, RequestPolicy, serve_plain, serve_secure};
+use crate::addresses::AddressLimiter;
 use crate::listener::Listener;
 use crate::open_files::Admission;
 use crate::sender::Sender;
@@ -28,9 +28,9 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 const REPLACE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The state of a listener's accept loop.
-struct Accepting {
+struct AcceptLoop {
     surface: Arc<Surface>,
-    addresses: Addresses,
+    addresses: AddressLimiter,
     cut: CancellationToken,
     tracker: TaskTracker,
     connections: TaskTracker,
@@ -51,13 +51,13 @@ pub(super) async fn accept(
     let limits = &surface.shared.limits;
     let connections_max = limits.connections_max.min(Semaphore::MAX_PERMITS);
     let permits = Arc::new(Semaphore::new(connections_max));
-    let addresses = Addresses::new(match surface.listener {
+    let addresses = AddressLimiter::new(match surface.listener {
         // All process instances of this node have the same address.
         Listener::Inner => connections_max,
         _ => limits.connections_per_address_max,
     });
     let key = surface.listener.key();
-    let mut accepting = Accepting {
+    let mut accepting = AcceptLoop {
         surface: Arc::clone(&surface),
         addresses,
         cut,
@@ -80,7 +80,11 @@ pub(super) async fn accept(
         }
         let next = async {
             let (stream, from) = listener.accept().await?;
-            io::Result::Ok((stream, from, make_room(&surface, &permits).await))
+            io::Result::Ok((
+                stream,
+                from,
+                acquire_connection_permit(&surface, &permits).await,
+            ))
         };
         let accepted = tokio::select! {
             biased;
@@ -118,7 +122,10 @@ pub(super) async fn accept(
 }
 
 /// Acquires a connection permit, closing idle connections until one is free.
-async fn make_room(surface: &Surface, permits: &Arc<Semaphore>) -> OwnedSemaphorePermit {
+async fn acquire_connection_permit(
+    surface: &Surface,
+    permits: &Arc<Semaphore>,
+) -> OwnedSemaphorePermit {
     loop {
         if let Ok(permit) = Arc::clone(permits).try_acquire_owned() {
             return permit;
@@ -131,7 +138,7 @@ async fn make_room(surface: &Surface, permits: &Arc<Semaphore>) -> OwnedSemaphor
     }
 }
 
-impl Accepting {
+impl AcceptLoop {
     /// Serves a client, rejects its requests, or closes its connection, as the limits require.
     async fn admit(&mut self, stream: TcpStream, from: IpAddr, permit: OwnedSemaphorePermit) {
         let surface = Arc::clone(&self.surface);
@@ -154,15 +161,19 @@ impl Accepting {
             .open_websockets
             .load(Ordering::Relaxed);
         let admission = files.admit(surface.listener, stream, websockets).await;
-        let (stream, welcome, refused) = match admission {
-            Admission::Served(stream) => (stream, Welcome::Served, None),
-            Admission::MadeRoom(stream) => {
+        let (stream, policy, refused) = match admission {
+            Admission::Served(stream) => (stream, RequestPolicy::Served, None),
+            Admission::ServedAfterEviction(stream) => {
                 self.note_few_files(true);
-                (stream, Welcome::Served, None)
+                (stream, RequestPolicy::Served, None)
             }
             Admission::Refused(stream, permit) => {
                 self.note_few_files(false);
-                (stream, Welcome::Refused(Error::few_files), Some(permit))
+                (
+                    stream,
+                    RequestPolicy::Refused(Error::few_files),
+                    Some(permit),
+                )
             }
             Admission::Closed => return self.note_few_files(false),
         };
@@ -177,9 +188,9 @@ impl Accepting {
             Listener::Inner => Sender::instance(from),
             _ => Sender::new(from, &surface.trusted_proxies),
         };
-        let client = Connected {
+        let client = AcceptedConnection {
             sender,
-            welcome,
+            policy,
             _permits: Permits {
                 _connection: permit,
                 _address: address_permit,

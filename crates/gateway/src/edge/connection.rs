@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::http2;
-use super::progress::{Progress, Streaming};
+use super::progress::{StreamingState, WriteTimeoutStream};
 use crate::addresses::AddressPermit;
 use crate::open_files::Idle;
 use crate::sender::Sender;
@@ -27,9 +27,9 @@ use crate::tls::{Acceptor, HTTP_2, HandshakeOutcome};
 pub(super) const CLOSE_DELAY: Duration = Duration::from_millis(100);
 
 /// An accepted connection: its sender, whether its requests are served, and its permits.
-pub(super) struct Connected {
+pub(super) struct AcceptedConnection {
     pub(super) sender: Sender,
-    pub(super) welcome: Welcome,
+    pub(super) policy: RequestPolicy,
     pub(super) _permits: Permits,
 }
 
@@ -42,7 +42,7 @@ pub(super) struct Permits {
 
 /// Whether a connection's requests are served, or rejected with an error.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Welcome {
+pub(super) enum RequestPolicy {
     Served,
     Refused(fn() -> Error),
 }
@@ -50,31 +50,31 @@ pub(super) enum Welcome {
 /// Serves a connection of plain HTTP.
 pub(super) async fn serve_plain(
     stream: TcpStream,
-    client: Connected,
+    client: AcceptedConnection,
     surface: Arc<Surface>,
     cut: CancellationToken,
 ) {
     // Responses are written whole, so Nagle's algorithm would only delay them. This fails only on a closed socket.
     let _ = stream.set_nodelay(true);
-    let streaming = Streaming::default();
+    let streaming = StreamingState::default();
     let write_timeout = surface.shared.limits.write_timeout;
-    let stream = Progress::new(stream, write_timeout, streaming.clone());
+    let stream = WriteTimeoutStream::new(stream, write_timeout, streaming.clone());
     serve(stream, streaming, client, surface, cut).await;
 }
 
 /// Serves a connection that must begin with TLS. A client that sends plain HTTP gets an error that says so.
 pub(super) async fn serve_secure(
     stream: TcpStream,
-    mut client: Connected,
+    mut client: AcceptedConnection,
     tls: Acceptor,
     surface: Arc<Surface>,
     cut: CancellationToken,
     tasks: TaskTracker,
 ) {
     let _ = stream.set_nodelay(true);
-    let streaming = Streaming::default();
+    let streaming = StreamingState::default();
     let write_timeout = surface.shared.limits.write_timeout;
-    let wrap = |stream| Progress::new(stream, write_timeout, streaming.clone());
+    let wrap = |stream| WriteTimeoutStream::new(stream, write_timeout, streaming.clone());
     let handshake = tokio::select! {
         handshake = tls.accept(wrap, stream) => handshake,
         () = surface.closing.cancelled() => return,
@@ -89,7 +89,7 @@ pub(super) async fn serve_secure(
             }
         }
         Ok(HandshakeOutcome::Plain(stream)) => {
-            client.welcome = Welcome::Refused(Error::plain_http);
+            client.policy = RequestPolicy::Refused(Error::plain_http);
             Box::pin(serve(stream, streaming, client, surface, cut)).await;
         }
         Err(error) => {
@@ -104,8 +104,8 @@ pub(super) async fn serve_secure(
 /// Serves one connection until it ends. When the client disconnects, its current request is dropped, and with it the invocation.
 async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
     stream: S,
-    streaming: Streaming,
-    client: Connected,
+    streaming: StreamingState,
+    client: AcceptedConnection,
     surface: Arc<Surface>,
     cut: CancellationToken,
 ) {
@@ -134,9 +134,11 @@ async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
             let streaming = &streaming;
             async move {
                 let version = request.version();
-                let mut response = match client.welcome {
-                    Welcome::Served => surface.answer(request, &client.sender).await,
-                    Welcome::Refused(error) => Box::pin(surface.refuse(request, error())).await,
+                let mut response = match client.policy {
+                    RequestPolicy::Served => surface.answer(request, &client.sender).await,
+                    RequestPolicy::Refused(error) => {
+                        Box::pin(surface.refuse(request, error())).await
+                    }
                 };
                 if let AnswerBody::Stream(_) | AnswerBody::Counted(..) = response.body() {
                     response = response.map(|body| streaming.watch(body, version));

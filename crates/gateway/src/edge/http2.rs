@@ -22,14 +22,14 @@ use tokio::time;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::connection::{CLOSE_DELAY, Connected, Welcome};
+use super::connection::{AcceptedConnection, CLOSE_DELAY, RequestPolicy};
 use crate::surface::Surface;
 
 mod pace;
 mod request_body;
 mod streams;
 
-use pace::Paced;
+use pace::PacedBody;
 use request_body::RequestBody;
 use streams::{Executor, RESETS_MAX, Streams};
 
@@ -44,15 +44,15 @@ const GOAWAY_TIMEOUT: Duration = Duration::from_secs(2);
 /// the invocations.
 pub(super) async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
     stream: S,
-    client: Connected,
+    client: AcceptedConnection,
     surface: Arc<Surface>,
     cut: CancellationToken,
     tasks: TaskTracker,
 ) {
     surface.meters.connections.increment(1.0);
-    let Connected {
+    let AcceptedConnection {
         sender,
-        welcome,
+        policy,
         _permits,
     } = client;
     let origin = (surface.listener, sender.address());
@@ -75,9 +75,9 @@ pub(super) async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
             let (surface, sender, close) = &*state;
             let is_head = request.method() == Method::HEAD;
             normalize_head(&mut request);
-            let mut response = match welcome {
-                Welcome::Served => surface.answer(request, sender).await,
-                Welcome::Refused(error) => Box::pin(surface.refuse(request, error())).await,
+            let mut response = match policy {
+                RequestPolicy::Served => surface.answer(request, sender).await,
+                RequestPolicy::Refused(error) => Box::pin(surface.refuse(request, error())).await,
             };
             if let Some(lines) = response.extensions_mut().remove::<FieldLines>() {
                 lines.insert_into(response.headers_mut());
@@ -86,7 +86,7 @@ pub(super) async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
             if response.headers_mut().remove(header::CONNECTION).is_some() {
                 close.cancel();
             }
-            Ok::<_, Infallible>(without_forbidden_body(response, is_head).map(Paced::new))
+            Ok::<_, Infallible>(without_forbidden_body(response, is_head).map(PacedBody::new))
         })
     });
     let mut builder = http2::Builder::new(Executor::new(&streams, tasks, limits.write_timeout));

@@ -16,7 +16,7 @@ use tokio::time::{Instant, Sleep, sleep_until};
 
 /// The state of a connection's streamed response. Clones share the state.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Streaming(Arc<Mutex<State>>);
+pub(super) struct StreamingState(Arc<Mutex<State>>);
 
 #[derive(Debug, Default)]
 struct State {
@@ -27,9 +27,9 @@ struct State {
 }
 
 /// Clears the invocation's deadline on drop.
-struct Run(Streaming);
+struct DeadlineGuard(StreamingState);
 
-impl Streaming {
+impl StreamingState {
     /// Applies the invocation's deadline to the connection, and makes a truncated response detectable. HTTP/1.0 has no
     /// chunked encoding, so without a content length only a TCP reset signals truncation.
     pub(super) fn watch(&self, body: AnswerBody, version: Version) -> AnswerBody {
@@ -45,7 +45,7 @@ impl Streaming {
             deadline: Some(Instant::from_std(stream.deadline().instant())),
             is_open: version == Version::HTTP_10 && stream.length().is_none(),
         };
-        let run = Run(self.clone());
+        let run = DeadlineGuard(self.clone());
         AnswerBody::Stream(stream.on_end(move |ended| {
             if ended.is_ok() {
                 run.0.0.lock().is_open = false;
@@ -54,7 +54,7 @@ impl Streaming {
     }
 }
 
-impl Drop for Run {
+impl Drop for DeadlineGuard {
     fn drop(&mut self) {
         self.0.0.lock().deadline = None;
     }
@@ -62,18 +62,18 @@ impl Drop for Run {
 
 /// A TCP stream whose writes fail when the client stops reading for too long.
 #[derive(Debug)]
-pub(super) struct Progress {
+pub(super) struct WriteTimeoutStream {
     stream: TcpStream,
     timeout: Duration,
-    streaming: Streaming,
+    streaming: StreamingState,
     /// Created when a write first has to wait; most never do.
     write_timer: Option<Pin<Box<Sleep>>>,
     /// When the client stopped reading.
     stalled_at: Option<Instant>,
 }
 
-impl Progress {
-    pub(super) fn new(stream: TcpStream, timeout: Duration, streaming: Streaming) -> Self {
+impl WriteTimeoutStream {
+    pub(super) fn new(stream: TcpStream, timeout: Duration, streaming: StreamingState) -> Self {
         Self {
             stream,
             timeout,
@@ -115,7 +115,7 @@ impl Progress {
     }
 }
 
-impl Drop for Progress {
+impl Drop for WriteTimeoutStream {
     fn drop(&mut self) {
         if self.streaming.0.lock().is_open {
             let _ = self.stream.set_zero_linger();
@@ -123,7 +123,7 @@ impl Drop for Progress {
     }
 }
 
-impl AsyncRead for Progress {
+impl AsyncRead for WriteTimeoutStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -133,7 +133,7 @@ impl AsyncRead for Progress {
     }
 }
 
-impl AsyncWrite for Progress {
+impl AsyncWrite for WriteTimeoutStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

@@ -11,13 +11,13 @@ const HOPS_MAX: usize = 32;
 ///
 /// Most proxies write the former and pass the latter on unchanged, so `Forwarded` would hold the client's own claim.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Claims {
+pub(super) struct ForwardedHops {
     addresses: Vec<Option<IpAddr>>,
     schemes: Vec<String>,
     hosts: Vec<String>,
 }
 
-impl Claims {
+impl ForwardedHops {
     pub(super) fn read(fields: &HeaderMap) -> Self {
         if fields.contains_key(super::FOR) || !fields.contains_key(header::FORWARDED) {
             return Self {

@@ -20,7 +20,7 @@ fn has_type(response: &Response<AnswerBody>, types: [&str; 2]) -> bool {
     content_type.is_some_and(|value| {
         types
             .iter()
-            .any(|it| value.as_bytes().starts_with(it.as_bytes()))
+            .any(|prefix| value.as_bytes().starts_with(prefix.as_bytes()))
     })
 }
 

@@ -114,7 +114,9 @@ fn redact(value: &mut Value) {
                                 (name.as_str(), &mut *field)
                             {
                                 let values = headers.values_mut();
-                                values.filter(|it| !is_secret_reference(it)).for_each(hide);
+                                values
+                                    .filter(|header| !is_secret_reference(header))
+                                    .for_each(hide);
                             } else if !PROVIDER_FIELDS.contains(&name.as_str()) {
                                 hide(field);
                             }

@@ -441,7 +441,9 @@ async fn attention_lists_system_subscriptions_in_spaces_with_members() {
         .await
         .json();
     let records = attention["records"].as_array().unwrap().iter();
-    let found: Vec<_> = records.map(|it| [&it["reason"], &it["space"]]).collect();
+    let found: Vec<_> = records
+        .map(|record| [&record["reason"], &record["space"]])
+        .collect();
     assert_eq!(json!(found), json!([["system_events", "team"]]));
 }
 

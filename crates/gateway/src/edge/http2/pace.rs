@@ -17,12 +17,12 @@ const PIECE_BYTES_MAX: usize = 64 * 1024;
 
 tokio::task_local! {
     /// The read progress of the current task's stream.
-    pub(super) static PACE: Pace;
+    pub(super) static READ_PROGRESS: ReadProgress;
 }
 
 /// Tracks how a client reads one stream's response. Clones share the state.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Pace(Arc<Mutex<State>>);
+pub(super) struct ReadProgress(Arc<Mutex<State>>);
 
 #[derive(Debug, Default, Clone, Copy)]
 struct State {
@@ -33,7 +33,7 @@ struct State {
     deadline: Option<Instant>,
 }
 
-impl Pace {
+impl ReadProgress {
     /// Whether a response was produced before the stream was reset.
     pub(super) fn is_answered(&self) -> bool {
         self.0.lock().is_answered
@@ -72,16 +72,18 @@ impl Pace {
 }
 
 /// A response body that yields each chunk only after the client has accepted the previous one.
-pub(super) struct Paced {
+pub(super) struct PacedBody {
     body: AnswerBody,
     rest: Bytes,
-    pace: Pace,
+    pace: ReadProgress,
 }
 
-impl Paced {
+impl PacedBody {
     /// Wraps the response body of the current task's stream.
     pub(super) fn new(body: AnswerBody) -> Self {
-        let pace = PACE.try_with(Pace::clone).unwrap_or_default();
+        let pace = READ_PROGRESS
+            .try_with(ReadProgress::clone)
+            .unwrap_or_default();
         let mut state = pace.0.lock();
         state.is_answered = true;
         state.deadline = body.deadline();
@@ -94,7 +96,7 @@ impl Paced {
     }
 }
 
-impl Body for Paced {
+impl Body for PacedBody {
     type Data = Bytes;
     type Error = axum::Error;
 
@@ -139,10 +141,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_client_that_stops_reading_is_stalled() {
-        let pace = Pace::default();
+        let pace = ReadProgress::default();
         let timeout = Duration::from_secs(60);
         let whole = AnswerBody::full(vec![7; 3 * PIECE_BYTES_MAX]);
-        let mut body = PACE.sync_scope(pace.clone(), || Paced::new(whole));
+        let mut body = READ_PROGRESS.sync_scope(pace.clone(), || PacedBody::new(whole));
         let begun = Instant::now();
         let taking = async {
             for _ in 0..3 {

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::pace::{PACE, Pace};
+use super::pace::{READ_PROGRESS, ReadProgress};
 use crate::open_files::Idle;
 
 /// By how much a client's reset requests may outnumber those that received a response. Each reset costs a started and
@@ -51,7 +51,7 @@ pub(super) struct Executor {
 /// Counts a stream as open until dropped.
 struct OpenStream {
     streams: Arc<Streams>,
-    pace: Pace,
+    pace: ReadProgress,
 }
 
 impl Streams {
@@ -150,14 +150,14 @@ impl<F: Future<Output = ()> + Send + 'static> rt::Executor<F> for Executor {
         self.streams.state.lock().open += 1;
         let open = OpenStream {
             streams: Arc::clone(&self.streams),
-            pace: Pace::default(),
+            pace: ReadProgress::default(),
         };
         let write_timeout = self.write_timeout;
         self.tasks.spawn(async move {
             let pace = open.pace.clone();
             tokio::select! {
                 biased;
-                () = PACE.scope(pace.clone(), stream) => {}
+                () = READ_PROGRESS.scope(pace.clone(), stream) => {}
                 // Dropping the stream resets it; others go on.
                 () = pace.stalled(write_timeout) => {
                     tracing::debug!(?write_timeout, "client stopped reading its answer (limits.write_timeout)");
@@ -194,7 +194,7 @@ mod tests {
         streams.state.lock().open += 1;
         OpenStream {
             streams: Arc::clone(streams),
-            pace: Pace::default(),
+            pace: ReadProgress::default(),
         }
     }
 

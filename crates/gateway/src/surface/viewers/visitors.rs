@@ -61,7 +61,9 @@ fn redact_value(value: &mut Value, embeddings: u8) {
                 *text = redacted;
             }
         }
-        Value::Array(items) => items.iter_mut().for_each(|it| redact_value(it, embeddings)),
+        Value::Array(items) => items
+            .iter_mut()
+            .for_each(|item| redact_value(item, embeddings)),
         Value::Object(fields) => {
             for (name, sibling) in HIDDEN_BESIDE {
                 if fields.contains_key(sibling)
@@ -94,7 +96,10 @@ fn hide_headers(headers: &mut Value) {
             }
         }
         // A list of strings has only names, as in the rules of CORS.
-        Value::Array(items) => items.iter_mut().filter(|it| !it.is_string()).for_each(hide),
+        Value::Array(items) => items
+            .iter_mut()
+            .filter(|item| !item.is_string())
+            .for_each(hide),
         other => hide(other),
     }
 }

@@ -52,7 +52,7 @@ async fn streams_end_with_user_role_membership_and_key() {
         staying.push((stream, calls.recv().await.unwrap()));
     }
     let key = scene.key(&[Scope::Read, Scope::Emit]).await;
-    let sessions = [&scene.stranger, &scene.admin, &deleted].map(|it| it.1.token.expose());
+    let sessions = [&scene.stranger, &scene.admin, &deleted].map(|user| user.1.token.expose());
     let mut ending = Vec::new();
     for token in sessions.into_iter().chain([key.as_str()]) {
         let follow = Call::get("/v1/spaces/default/functions/f/logs?follow=true");

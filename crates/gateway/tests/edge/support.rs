@@ -179,12 +179,5 @@ impl Drop for Sandbox {
 
 /// Waits until a condition holds.
 pub(crate) async fn eventually(what: &str, holds: impl Fn() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
-    while !holds() {
-        assert!(
-            Instant::now() < deadline,
-            "{what} did not happen within {PATIENCE:?}"
-        );
-        tokio::time::sleep(Duration::from_millis(2)).await;
-    }
+    ::support::testing::until_within(what, PATIENCE, holds).await;
 }

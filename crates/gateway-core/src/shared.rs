@@ -197,9 +197,9 @@ impl GatewayState {
     ) -> FieldLines {
         let mut lines = FieldLines::default();
         if completed.node != *self.node.name() {
-            lines.push(&headers::NODE, &headers::text(&completed.node))
+            lines.push(&headers::NODE, &headers::text(&completed.node));
         } else {
-            lines.push(&headers::NODE, &self.node_name)
+            lines.push(&headers::NODE, &self.node_name);
         }
         lines.push(&headers::START, &headers::start(completed.start));
         lines.push(&headers::ROUTE, &headers::route(completed.is_forwarded));

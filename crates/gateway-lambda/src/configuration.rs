@@ -231,9 +231,9 @@ fn set_metadata(function: &mut Function, name: &str, text: Option<&str>) {
     let Some(text) = text else { return };
     let metadata = function.metadata.get_or_insert_default();
     if text.is_empty() {
-        drop(metadata.remove(name))
+        metadata.remove(name);
     } else {
-        drop(metadata.insert(name.to_owned(), text.to_owned()))
+        metadata.insert(name.to_owned(), text.to_owned());
     }
 }
 

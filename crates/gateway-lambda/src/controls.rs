@@ -46,7 +46,7 @@ const RUNTIME_UPDATES: Choice = Choice {
             .is_some()
     },
     set: |function, qualifier, other| {
-        AttachedSetting::RuntimeUpdates.set(function, qualifier, other)
+        AttachedSetting::RuntimeUpdates.set(function, qualifier, other);
     },
 };
 

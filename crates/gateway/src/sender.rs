@@ -241,9 +241,9 @@ fn forwarded(route: &Route, client_address: &str, scheme: &str) -> String {
 
 fn push_node(text: &mut String, address: &str) {
     if address.contains(':') {
-        text.extend(["for=\"[", address, "]\""])
+        text.extend(["for=\"[", address, "]\""]);
     } else {
-        text.extend(["for=", address])
+        text.extend(["for=", address]);
     }
 }
 

@@ -83,9 +83,9 @@ pub(super) async fn serve_secure(
         Ok(HandshakeOutcome::Secure(stream)) => {
             client.sender = client.sender.over_tls();
             if stream.get_ref().1.alpn_protocol() == Some(HTTP_2) {
-                Box::pin(http2::serve(stream, client, surface, cut, tasks)).await
+                Box::pin(http2::serve(stream, client, surface, cut, tasks)).await;
             } else {
-                Box::pin(serve(stream, streaming, client, surface, cut)).await
+                Box::pin(serve(stream, streaming, client, surface, cut)).await;
             }
         }
         Ok(HandshakeOutcome::Plain(stream)) => {

@@ -176,7 +176,7 @@ async fn compressed_custom_event_is_queued_unchanged() {
                 assert_eq!(
                     (payload, coding.as_deref()),
                     (gzip(JSON.as_bytes()).into(), Some("gzip"))
-                )
+                );
             } else {
                 let text = String::from_utf8(payload.to_vec()).unwrap();
                 assert!(

@@ -28,7 +28,7 @@ use crate::{access, body, headers, qualified, warnings};
 
 pub mod batch;
 
-/// The HTTP path of the warm path.
+/// The path of the invoke endpoint.
 pub const PATH: &str = "/invoke";
 
 /// The start of every successful response's body; the function's result follows.
@@ -42,7 +42,7 @@ const COPY_BYTES_MAX: usize = 8 * 1024;
 pub enum CallerIdentity {
     /// A client; `None` if its access was not checked.
     Client(Option<Caller>),
-    /// A function of this space, and what led to its call.
+    /// A function in this space, with the chain of calls and events that triggered it.
     Function(Space, Option<Arc<Chain>>),
 }
 
@@ -54,7 +54,7 @@ struct ParsedInvokeRequest {
     qualifier: Option<Qualifier>,
 }
 
-/// Answers `POST /invoke`.
+/// Handles `POST /invoke`.
 pub async fn answer(
     shared: &GatewayState,
     id: &InvocationId,
@@ -75,9 +75,10 @@ pub async fn answer(
         match read.and_then(|body| prepare(shared, id, parts, body, &caller, &mut ignored)) {
             Ok((parsed, None)) => parsed,
             // Boxed, to keep the future of a synchronous call small.
-            Ok((parsed, Some(wanted))) => {
+            Ok((parsed, Some(async_options))) => {
                 let request = (parsed.request, parsed.qualifier);
-                let response = Box::pin(executions::answer(shared, request, &wanted, fields)).await;
+                let response =
+                    Box::pin(executions::answer(shared, request, &async_options, fields)).await;
                 return warnings::attach(response, ignored);
             }
             Err(error) => return warnings::attach(fail(&error), ignored),
@@ -122,11 +123,11 @@ fn prepare(
     if let CallerIdentity::Function(_, chain) = caller {
         request.trace.chain.clone_from(chain);
     }
-    let wanted = AsyncOptions::read(fields, &sent, ignored)?;
+    let async_options = AsyncOptions::read(fields, &sent, ignored)?;
     if let Some(qualifier) = &parsed.qualifier {
         resolve_version(shared, request, qualifier, fields)?;
     }
-    Ok((parsed, wanted.map(Box::new)))
+    Ok((parsed, async_options.map(Box::new)))
 }
 
 fn query_warning(uri: &Uri) -> Option<String> {
@@ -193,7 +194,7 @@ impl CallerIdentity {
     }
 }
 
-/// Counts an invocation, and makes its response.
+/// Records an invocation's metrics and builds its response.
 fn respond(
     shared: &GatewayState,
     id: &InvocationId,
@@ -231,10 +232,10 @@ fn respond(
 
 /// Parses the body, and adds warnings about its other fields to `ignored`.
 fn parse_body<'a>(body: &'a [u8], ignored: &mut Vec<String>) -> Result<InvokeRequest<'a>, Error> {
-    // Checking all of it as text at once costs less than checking each of its strings.
+    // Validating the whole body as UTF-8 once is cheaper than validating each string.
     let parsed = std::str::from_utf8(body)
         .map_or_else(|_| serde_json::from_slice(body), serde_json::from_str);
-    let parsed: InvokeBody<'a> = parsed.map_err(|_| explain(body))?;
+    let parsed: InvokeBody<'a> = parsed.map_err(|_| explain_parse_error(body))?;
     if !parsed.unknown.is_empty() {
         let names = parsed.unknown.iter();
         let names = names.map(|name| warnings::with_suggestion(name, InvokeRequest::FIELDS));
@@ -275,9 +276,10 @@ fn build_request(
     Ok(ParsedInvokeRequest { request, qualifier })
 }
 
-/// Names the encoding of a body that is not plain UTF-8. It is not converted, since a payload is handed on byte for byte.
+/// Rejects a body that is not plain UTF-8, naming its encoding. Payloads are forwarded byte for byte, so it is not
+/// converted.
 fn check_encoding(body: &[u8]) -> Result<(), Error> {
-    // The first four bytes determine it.
+    // The first four bytes determine the encoding.
     let start = body.get(..4).unwrap_or(body);
     let found = match protocol::text::decode(start) {
         Ok(Cow::Borrowed(text)) if text.len() == start.len() => return Ok(()),
@@ -290,8 +292,8 @@ fn check_encoding(body: &[u8]) -> Result<(), Error> {
     )))
 }
 
-/// Parses a refused body again, more slowly, to say which field is wrong and what was expected.
-fn explain(body: &[u8]) -> Error {
+/// Parses a rejected body again, more slowly, to report which field is wrong and what was expected.
+fn explain_parse_error(body: &[u8]) -> Error {
     let syntax_error =
         |error: serde_json::Error| Error::invalid(format!("the body is not valid JSON: {error}"));
     if let Err(error) = check_encoding(body) {
@@ -356,7 +358,7 @@ fn answer_body(completed: &CompletedInvocation) -> Result<AnswerBody, Failure> {
     }
     if completed.reply.content_type.as_deref().is_some_and(is_json) {
         let json: &RawValue = serde_json::from_slice(body).map_err(|error| {
-            let message = format!("the function answered with invalid JSON: {error}");
+            let message = format!("the function responded with invalid JSON: {error}");
             Failure::new(
                 ErrorCode::MalformedAnswer,
                 Component::Function,

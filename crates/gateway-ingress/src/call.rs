@@ -12,7 +12,7 @@ use protocol::{Event, Failure, FunctionId, InvocationId, Phases, Space, Version}
 use tokio::time::Instant;
 use tracing::Instrument;
 
-use crate::arrival::Arrival;
+use crate::arrival::BufferedRequest;
 
 pub(crate) mod streamed;
 
@@ -31,12 +31,12 @@ pub(crate) struct FunctionCall<'a> {
     pub(crate) begun: Option<Instant>,
 }
 
-/// What a function is called for.
+/// The trigger of a function call.
 #[derive(Clone, Copy)]
 pub(crate) enum Cause<'a> {
     Event(&'a Event),
     /// A request that arrived while no plugin or subscriber observed calls.
-    Request(&'a Arrival),
+    Request(&'a BufferedRequest),
 }
 
 impl<'a> Cause<'a> {
@@ -56,7 +56,7 @@ impl<'a> Cause<'a> {
 }
 
 impl FunctionCall<'_> {
-    /// The error for the client when a plugin refused the call. Notifies the subscribers of failed calls as well.
+    /// Builds the client's error for a call that a plugin rejected, and notifies the subscribers of failed calls.
     pub(crate) fn refused(&self, failure: Failure) -> Error {
         self.failed(FailedInvocation {
             failure,
@@ -74,7 +74,7 @@ impl FunctionCall<'_> {
         self.run_for(encoded, None).await
     }
 
-    /// Like [`Self::run`]; `http` is the visitor's request, for the list of calls.
+    /// Like [`Self::run`], and records the client's request `http` in the call log.
     pub(crate) async fn run_for(
         &self,
         encoded: EncodedEvent,

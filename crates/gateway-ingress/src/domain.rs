@@ -1,4 +1,5 @@
-//! Domains: host and path select a function, which gets the request whatever its headers say. See docs/adr/0068.
+//! Custom domains. Host and path select a function, which receives the request regardless of event headers. See
+//! docs/adr/0068.
 
 use std::sync::Arc;
 
@@ -17,10 +18,10 @@ use protocol::{Domain, Event, Function, FunctionId, InvocationId, Qualifier, Ver
 use support::clock::now_ms;
 use tokio::time::Instant;
 
-use crate::arrival::Arrival;
+use crate::arrival::BufferedRequest;
 use crate::proxy::{self, ProxyTarget};
 use crate::target::Target;
-use crate::typed::authorizer::{Admitted, Question};
+use crate::typed::authorizer::{AuthorizedCaller, AuthorizerCall};
 use crate::{jwt, response};
 
 mod buffered;
@@ -32,13 +33,13 @@ const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
 #[derive(Debug)]
 pub struct DomainLookup(Arc<HostDomains>);
 
-/// What a request of a domain calls.
+/// The function version that serves a request to a domain.
 struct Callee<'a> {
     domain: &'a Domain,
     /// The record of the version.
     function: Arc<Function>,
     version: Option<Version>,
-    admitted: Admitted,
+    admitted: AuthorizedCaller,
 }
 
 impl DomainLookup {
@@ -62,7 +63,7 @@ impl DomainLookup {
         (parts.method == Method::GET).then_some(token)
     }
 
-    /// Answers a challenge, if the cluster is ordering a certificate with it.
+    /// Responds to an ACME challenge, if it belongs to one of the cluster's certificate orders.
     pub async fn answer_challenge(
         &self,
         shared: &GatewayState,
@@ -99,25 +100,25 @@ impl DomainLookup {
         Some(response)
     }
 
-    /// The domain of a request.
+    /// Finds the domain for a request.
     ///
     /// # Errors
-    /// When no domain covers its path, or the path could lead past an authorizer.
+    /// Fails if no domain covers the path, or the path could bypass an authorizer.
     pub fn domain(&self, parts: &Parts) -> Result<Arc<Domain>, Error> {
         if parts.method == Method::CONNECT {
-            return Err(Error::invalid("a domain opens no tunnel"));
+            return Err(Error::invalid("domains do not support CONNECT"));
         }
         let path = parts.uri.path();
         let domain = self.0.find(path).ok_or_else(Error::plain_not_found)?;
         if self.0.authorizes_by_path() && self.is_ambiguous(path, domain) {
             return Err(Error::invalid(
-                "the path could be read as that of another domain",
+                "the path is ambiguous: after normalization it could match another domain",
             ));
         }
         Ok(Arc::clone(domain))
     }
 
-    /// Whether an application that decodes or normalizes the path could take it for that of another domain, as with `/%61dmin`,
+    /// Whether the path could match another domain once an application decodes or normalizes it, as with `/%61dmin`,
     /// `//admin`, `/public/../admin`, `/admin;a` and `/ADMIN`.
     fn is_ambiguous(&self, path: &str, domain: &Arc<Domain>) -> bool {
         if !path.contains(['%', '\\', ';']) && !path.contains("//") && !path.contains("/.") {
@@ -140,10 +141,10 @@ impl DomainLookup {
     }
 }
 
-/// Answers a request of a domain.
+/// Handles a request to a domain.
 ///
 /// # Errors
-/// When the call is refused or fails.
+/// Fails if the call is rejected or fails.
 pub async fn answer_domain(
     shared: &Arc<GatewayState>,
     id: &InvocationId,
@@ -186,14 +187,15 @@ pub async fn answer_domain(
     answered
 }
 
-/// gRPC-Web has a media type of its own, and works.
+/// Detects native gRPC. gRPC-Web has a different media type, and is supported.
 fn is_grpc(parts: &Parts) -> bool {
     let rest = (parts.headers.get(header::CONTENT_TYPE))
         .and_then(|value| value.as_bytes().strip_prefix(b"application/grpc"));
     matches!(rest, Some([] | [b'+' | b';', ..]))
 }
 
-/// The status `UNIMPLEMENTED`, which clients show with its message. Their request may never end, so it is not read.
+/// Responds with the gRPC status `UNIMPLEMENTED` and a message that clients display. The request body may be endless,
+/// so it is not read.
 fn refuse_grpc() -> Response<AnswerBody> {
     let mut response = response::empty(StatusCode::OK);
     for (name, value) in [
@@ -246,21 +248,21 @@ impl<'a> Callee<'a> {
             domain,
             function,
             version,
-            admitted: Admitted::default(),
+            admitted: AuthorizedCaller::default(),
         })
     }
 
-    /// Calls the authorizer with the head of the request. The function has the time that it leaves.
+    /// Calls the authorizer with the request head. The time spent counts against the function's deadline.
     async fn authorize(
         &self,
         shared: &GatewayState,
         id: &InvocationId,
         authorizer: &FunctionId,
         parts: &Parts,
-    ) -> Result<Admitted, Error> {
+    ) -> Result<AuthorizedCaller, Error> {
         let _permit = shared.enter_in_flight()?;
         let begun = Instant::now();
-        let arrival = Arrival {
+        let arrival = BufferedRequest {
             target: Target::read(parts)?,
             parts: parts.clone(),
             body: Bytes::new(),
@@ -278,7 +280,7 @@ impl<'a> Callee<'a> {
             event.set_request_authorization(token.authorization_json());
         }
         let registry = shared.node.registry();
-        let question = Question {
+        let authorizer_call = AuthorizerCall {
             shared,
             id,
             arrival: &arrival,
@@ -290,8 +292,15 @@ impl<'a> Callee<'a> {
                     + self.function.start_timeout(shared.start_timeout),
             ),
         };
-        let said = question.put(&self.domain.space, authorizer).await;
-        let said = said.ok_or_else(|| Error::not_authorized(HTTP_REQUEST))?;
-        Ok(Admitted::by_authorizer(Some(said), begun, token))
+        let authorizer_result = authorizer_call
+            .authorize(&self.domain.space, authorizer)
+            .await;
+        let authorizer_result =
+            authorizer_result.ok_or_else(|| Error::not_authorized(HTTP_REQUEST))?;
+        Ok(AuthorizedCaller::by_authorizer(
+            Some(authorizer_result),
+            begun,
+            token,
+        ))
     }
 }

@@ -11,25 +11,25 @@ use http::{HeaderMap, HeaderValue, Method, Response, StatusCode};
 use protocol::event::Payload;
 use protocol::{InvocationId, Qualifier, Space, Subscription};
 
-use crate::arrival::{Arrival, Params};
+use crate::arrival::{BufferedRequest, Params};
 use crate::cors::{self, Rules};
 use crate::target::Target;
 use crate::typed::TypedRequest;
 use crate::{jwt, plugins, response};
 
-/// Answers an `http` event.
+/// Handles an `http` event.
 pub(crate) async fn answer(
     shared: &GatewayState,
     id: &InvocationId,
-    arrival: &mut Arrival,
+    arrival: &mut BufferedRequest,
 ) -> Result<Response<AnswerBody>, Error> {
     shared.events.received_http.increment(1);
     let mut payload = None;
     if shared.emitter.is_observed() {
-        payload = Some(Box::pin(announce(shared, id, arrival)).await?);
+        payload = Some(Box::pin(notify_observers(shared, id, arrival)).await?);
     }
     let arrival = &*arrival;
-    let Arrival { parts, target, .. } = arrival;
+    let BufferedRequest { parts, target, .. } = arrival;
     let registry = shared.node.registry();
     if !registry.is_loaded {
         return Err(Error::not_loaded());
@@ -73,7 +73,7 @@ pub(crate) async fn answer(
     if let Some(payload) = payload.as_ref().filter(|_| is_queued) {
         Box::pin(typed_request.queue_request(queued, payload)).await?;
     }
-    let rules = found_rules(&registry, matched.as_ref(), scope, &method, &route_path);
+    let rules = find_cors_rules(&registry, matched.as_ref(), scope, &method, &route_path);
     if requested_method.is_some() {
         let answered = answer_preflight(shared, arrival, matched.as_ref(), rules.as_ref())?;
         if let Some(answer) = answered {
@@ -123,10 +123,10 @@ fn not_found(registry: &Registry, parts: &Parts, space: Option<&Space>, path: &s
 }
 
 /// Passes a request to the plugins and subscribers of received events. Returns its body after their changes.
-async fn announce(
+async fn notify_observers(
     shared: &GatewayState,
     id: &InvocationId,
-    arrival: &mut Arrival,
+    arrival: &mut BufferedRequest,
 ) -> Result<Payload, Error> {
     let mut payload = read_payload(shared, arrival)?;
     if arrival.is_trusted {
@@ -139,9 +139,9 @@ async fn announce(
     Ok(payload)
 }
 
-fn read_payload(shared: &GatewayState, arrival: &Arrival) -> Result<Payload, Error> {
+fn read_payload(shared: &GatewayState, arrival: &BufferedRequest) -> Result<Payload, Error> {
     match arrival.payload() {
-        // The function decides about malformed JSON.
+        // Leave malformed JSON for the function to handle.
         Err(_) if is_taken_as_sent(shared, arrival) => {
             Ok(Payload::Bytes(arrival.plain_body()?.clone()))
         }
@@ -149,15 +149,15 @@ fn read_payload(shared: &GatewayState, arrival: &Arrival) -> Result<Payload, Err
     }
 }
 
-fn is_taken_as_sent(shared: &GatewayState, arrival: &Arrival) -> bool {
+fn is_taken_as_sent(shared: &GatewayState, arrival: &BufferedRequest) -> bool {
     let parts = &arrival.parts;
     let registry = shared.node.registry();
     named_space(&parts.headers)
         .is_ok_and(|space| has_raw_route(shared, &registry, parts, &arrival.target, space.as_ref()))
 }
 
-/// Whether the function that would answer a request as an `http` event takes it as it was sent. The weights of an alias are
-/// ignored, so that equal requests are of the same kind.
+/// Whether the request's route leads to a function that receives requests unchanged. Alias weights are ignored, so that
+/// identical requests are classified alike.
 pub(crate) fn has_raw_route(
     shared: &GatewayState,
     registry: &Registry,
@@ -179,7 +179,7 @@ pub(crate) fn has_raw_route(
     registered.is_some_and(|registered| registered.function.event_format().is_request_as_sent())
 }
 
-/// The subscription that would answer a request as an `http` event.
+/// The subscription that would handle a request as an `http` event.
 pub(crate) fn route_of(
     shared: &GatewayState,
     registry: &Registry,
@@ -216,10 +216,10 @@ fn routed_method<'a>(parts: &'a Parts, requested: Option<&HeaderValue>) -> Cow<'
     }
 }
 
-/// Answers a preflight, unless the function gets it like any other request.
+/// Responds to a preflight. Returns `None` if it should be routed like any other request.
 fn answer_preflight(
     shared: &GatewayState,
-    arrival: &Arrival,
+    arrival: &BufferedRequest,
     matched: Option<&(Arc<Subscription>, Params)>,
     rules: Option<&Rules<'_, String>>,
 ) -> Result<Option<Response<AnswerBody>>, Error> {
@@ -231,8 +231,8 @@ fn answer_preflight(
         )));
     }
     match matched {
-        // Without rules no page is allowed anything. A typed subscription is for another method than that of a preflight, and an
-        // authorizer could not decide, since a preflight has no credentials.
+        // Without CORS rules, allow nothing. The function cannot handle the preflight: a typed subscription is for a
+        // different method, and an authorizer has no credentials to check.
         Some((subscription, _))
             if subscription.is_typed()
                 || subscription.authorizer_id.is_some()
@@ -245,8 +245,8 @@ fn answer_preflight(
     }
 }
 
-/// The rules for pages of other origins: those of the subscription, else those of the CORS configuration for the method and path.
-fn found_rules<'a>(
+/// The subscription's CORS rules, or else the CORS configuration for the method and path.
+fn find_cors_rules<'a>(
     registry: &'a Registry,
     matched: Option<&'a (Arc<Subscription>, Params)>,
     scope: Option<&Space>,
@@ -267,7 +267,7 @@ fn found_rules<'a>(
 
 /// The paths a request may be routed by.
 struct Paths<'a> {
-    /// With the label of a hosted domain before it.
+    /// The path prefixed with the label of a hosted domain.
     with_label: &'a str,
     as_sent: &'a str,
 }

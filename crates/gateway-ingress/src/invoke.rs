@@ -5,15 +5,15 @@ use gateway_core::{AnswerBody, Error, GatewayState, headers, qualified, warnings
 use http::{HeaderMap, Response};
 use protocol::{Event, InvocationId, Qualifier, Space};
 
-use crate::arrival::Arrival;
+use crate::arrival::BufferedRequest;
 use crate::call::{Cause, FunctionCall};
 use crate::{dispatch, response};
 
-/// Answers an `invoke` event. The function must have a subscription for it, on exactly this path.
+/// Handles an `invoke` event. The function must have a subscription for it, on exactly this path.
 pub(crate) async fn answer(
     shared: &GatewayState,
     id: &InvocationId,
-    arrival: &Arrival,
+    arrival: &BufferedRequest,
     event: Event,
 ) -> Result<Response<AnswerBody>, Error> {
     let fields = &arrival.parts.headers;
@@ -42,7 +42,7 @@ pub(crate) async fn answer(
 async fn run(
     shared: &GatewayState,
     id: &InvocationId,
-    arrival: &Arrival,
+    arrival: &BufferedRequest,
     mut event: Event,
     space: &Space,
 ) -> Result<Response<AnswerBody>, Error> {
@@ -56,7 +56,7 @@ async fn run(
         .subscriptions
         .invoke_route(space, &function_id, &path);
     let alias = subscription.ok_or_else(not_found)?.alias.clone();
-    // The subscription of an alias opens only that alias.
+    // A subscription to an alias exposes only that alias.
     let qualifier = match (alias.map(Qualifier::Alias), qualifier) {
         (Some(alias), Some(named)) if alias != named => return Err(not_found()),
         (alias, named) => alias.or(named),

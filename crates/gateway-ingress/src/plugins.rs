@@ -1,5 +1,5 @@
-//! Runs the plugins for requests. They may change the headers and the body of a request that is an event itself, as if the client
-//! had sent it so.
+//! Runs plugins for requests. When a request is itself the event, plugins may change its headers and body, as if the
+//! client had sent the changed request.
 
 use std::collections::BTreeMap;
 
@@ -16,12 +16,12 @@ use protocol::{Event, Failure, FunctionId, InvocationId, Space};
 use serde_json::Value;
 use serde_json::value::{RawValue, to_raw_value};
 
-use crate::arrival::Arrival;
+use crate::arrival::BufferedRequest;
 use crate::request_headers::{connection_options, event_headers, is_event_header};
 
 /// A request and its event, which plugins may change.
 struct RequestSubject<'a> {
-    arrival: &'a mut Arrival,
+    arrival: &'a mut BufferedRequest,
     event: &'a mut Event,
     about: SystemEventDetails<'a>,
 }
@@ -31,14 +31,14 @@ pub(crate) struct InvokingOutcome {
     /// Whether the call may be made.
     pub(crate) outcome: Result<(), Failure>,
     /// The request and the event after the changes of plugins; `None` where no plugin ran.
-    pub(crate) changed: Option<Box<(Arrival, Event)>>,
+    pub(crate) changed: Option<Box<(BufferedRequest, Event)>>,
 }
 
-impl Arrival {
-    /// Runs the plugins for the received events of this request. They may change the data of the events.
+impl BufferedRequest {
+    /// Runs the plugins for this request's received events. Plugins may change the event data.
     ///
     /// # Errors
-    /// When a plugin refuses an event.
+    /// Fails if a plugin rejects an event.
     pub(crate) async fn run_received_plugins(
         &self,
         shared: &GatewayState,
@@ -68,11 +68,11 @@ impl Arrival {
 /// Runs the plugins for a received request, which they may change.
 ///
 /// # Errors
-/// When a plugin refuses the request.
+/// Fails if a plugin rejects the request.
 pub(crate) async fn run_received_plugins(
     shared: &GatewayState,
     id: &InvocationId,
-    arrival: &mut Arrival,
+    arrival: &mut BufferedRequest,
     payload: &mut Payload,
 ) -> Result<(), Failure> {
     let plugins = shared.emitter.plugins();
@@ -91,7 +91,7 @@ pub(crate) async fn run_received_plugins(
         about,
     };
     plugins.run_sync(Stage::Received, &mut subject).await?;
-    // A body that a plugin was allowed to set can be parsed.
+    // A body set by a plugin was already validated, so it parses.
     if let Ok(changed) = arrival.payload() {
         *payload = changed;
     }
@@ -101,7 +101,7 @@ pub(crate) async fn run_received_plugins(
 /// Runs the plugins before a call is made for a request. They may change copies of the request and of its event.
 pub(crate) async fn run_invoking_plugins(
     shared: &GatewayState,
-    arrival: &Arrival,
+    arrival: &BufferedRequest,
     event: &Event,
     space: &Space,
     function_id: &FunctionId,
@@ -166,7 +166,7 @@ impl Subject for RequestSubject<'_> {
             fields.insert(header::CONTENT_LENGTH, bytes.len().into());
             members.insert("body".to_owned(), new_body.to_owned());
             self.arrival.body = bytes;
-            // A body that the plugin got decompressed comes back decompressed.
+            // A plugin that received a decompressed body also returns an uncompressed one.
             if self
                 .arrival
                 .compressed
@@ -188,7 +188,7 @@ impl Subject for RequestSubject<'_> {
 }
 
 impl RequestSubject<'_> {
-    /// The headers of the request, where the plugin's replace those that it got.
+    /// Applies a plugin's changes to the request headers. Headers that the plugin could not see are kept.
     fn fields(&self, new: &RawValue) -> Result<HeaderMap, String> {
         let new: BTreeMap<String, String> = serde_json::from_str(new.get())
             .map_err(|_| "headers must be an object of strings".to_owned())?;
@@ -237,7 +237,7 @@ impl RequestSubject<'_> {
                 .map_err(|why| format!("body: {why}"))?,
             None => sent.clone(),
         };
-        // Malformed JSON has come this far only for a function that decides about it.
+        // The original body can be malformed JSON only if the function is meant to handle that itself.
         if Payload::parse(content_type, bytes.clone()).is_err() && self.arrival.payload().is_ok() {
             return Err("body: the media type is JSON, but the body is not".to_owned());
         }

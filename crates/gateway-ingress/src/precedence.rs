@@ -1,7 +1,8 @@
 //! Decides between an event and a route, for a request that could be either.
 //!
-//! A function that takes requests as they were sent gets those of its route whatever their headers, since senders of webhooks use
-//! CloudEvents and headers named `Event` too. Events win on the path `/`, and where a subscription to the event has the path.
+//! A function that receives requests unchanged is sent all requests on its route, because webhook senders also use
+//! CloudEvents and `Event` headers. Events take precedence on the path `/`, and on paths with a subscription to that
+//! event.
 
 use catalog::Registry;
 use gateway_core::GatewayState;
@@ -12,7 +13,7 @@ use protocol::Space;
 use protocol::event::INVOKE;
 use protocol::event::cloudevents::{self, Invalid, Mode};
 
-use crate::arrival::Arrival;
+use crate::arrival::BufferedRequest;
 use crate::dispatch::{self, Kind};
 use crate::jwt::AdmittedRoute;
 use crate::target::Target;
@@ -36,14 +37,14 @@ pub(crate) fn decide(shared: &GatewayState, parts: &Parts) -> Result<Kind, Inval
 /// Whether a subscription on the path of a request is for one of its CloudEvents.
 pub(crate) fn carries_subscribed_event(
     shared: &GatewayState,
-    arrival: &Arrival,
+    arrival: &BufferedRequest,
     mode: Mode,
 ) -> bool {
     let events = match (mode, arrival.plain_body()) {
         (Mode::Batch, Ok(body)) => {
             cloudevents::read_batch(body, arrival.received_at_ms).unwrap_or_default()
         }
-        _ => Vec::from_iter(typed::carried(arrival, mode)),
+        _ => Vec::from_iter(typed::parse_cloud_event(arrival, mode)),
     };
     let space = named_space(&arrival.parts.headers).ok().flatten();
     let registry = shared.node.registry();
@@ -61,7 +62,7 @@ fn kind_on_route(shared: &GatewayState, parts: &Parts, declared: Option<&Kind>) 
         return None;
     }
     let is_event = match declared {
-        // Their types may be in the body.
+        // The event types may be in the body, which has not been read yet.
         Some(Kind::CloudEvents(mode)) => return Some(Kind::HttpOrCloudEvents(*mode)),
         Some(Kind::Custom(name)) => {
             parts.method == Method::POST && is_subscribed(&registry, space, name, &target)
@@ -86,6 +87,6 @@ fn is_subscribed(registry: &Registry, space: Option<&Space>, name: &str, target:
     }
     let typed = subscriptions.async_subscribers(space, name, "POST", &path);
     let mut queued = subscriptions.subscribers(space, name, &path).chain(typed);
-    let answering = subscriptions.sync_route(space, name, "POST", &route_path);
-    queued.next().is_some() || answering.is_some()
+    let sync_subscriber = subscriptions.sync_route(space, name, "POST", &route_path);
+    queued.next().is_some() || sync_subscriber.is_some()
 }

@@ -11,14 +11,14 @@ use protocol::InvocationId;
 use protocol::event::cloudevents::Mode;
 use support::clock::now_ms;
 
-use crate::arrival::{Arrival, Compressed};
+use crate::arrival::{BufferedRequest, CompressedBody};
 use crate::call::streamed;
 use crate::dispatch::{self, Kind};
 use crate::target::Target;
 use crate::typed::{self, TypedRequest};
 use crate::{cors, custom, http_event, precedence, response};
 
-/// Answers a request. `is_trusted` says whether its credential was checked, which is not so for a preflight.
+/// Handles a request to the events API. `is_trusted` is false if no credential was checked, as for a preflight.
 pub async fn answer(
     shared: &Arc<GatewayState>,
     id: &InvocationId,
@@ -26,7 +26,7 @@ pub async fn answer(
     mut body: Incoming,
     is_trusted: bool,
 ) -> Response<AnswerBody> {
-    // Only a preflight is answered without a credential, since it runs no function.
+    // Only a preflight is served without a credential, since it runs no function.
     if !is_trusted && cors::preflight_method(&parts.method, &parts.headers).is_none() {
         body::discard(&parts.headers, &mut body).await;
         return Error::unauthorized().answer(ErrorFormat::EventGateway, id, shared.node.name());
@@ -89,8 +89,8 @@ async fn read_and_answer(
     };
     let body = body::read_incoming(&parts.headers, &mut body, &shared.limits).await?;
     let received_at_ms = now_ms();
-    let compressed = Compressed::read(&kind, &parts.headers, &body, &shared.limits);
-    let mut arrival = Arrival {
+    let compressed = CompressedBody::read(&kind, &parts.headers, &body, &shared.limits);
+    let mut arrival = BufferedRequest {
         parts,
         target,
         body,
@@ -115,21 +115,22 @@ async fn read_and_answer(
     }
 }
 
-/// Answers a request with an event whose method only typed subscriptions accept. Without such a subscription it is a plain request.
+/// Handles an event whose method only typed subscriptions accept. Without such a subscription, treats it as a plain
+/// request.
 async fn answer_typed(
     shared: &GatewayState,
     id: &InvocationId,
-    mut arrival: Arrival,
+    mut arrival: BufferedRequest,
     mode: Mode,
 ) -> Result<Response<AnswerBody>, Error> {
     let space = named_space(&arrival.parts.headers)?;
     let registry = shared.node.registry();
     let typed_request = TypedRequest::new(shared, id, &arrival, &registry, space.as_ref());
-    let event = typed::carried(&arrival, mode);
+    let event = typed::parse_cloud_event(&arrival, mode);
     match event.filter(|event| typed_request.has_subscribers(event)) {
         Some(event) => {
             let fields = cors::of_typed(&*shared.node, &arrival.parts);
-            let mut answer = custom::take(shared, id, &arrival, event)
+            let mut answer = custom::handle_event(shared, id, &arrival, event)
                 .await
                 .map_err(|error| error.with_fields(fields.clone()))?;
             answer.headers_mut().extend(fields);
@@ -139,17 +140,17 @@ async fn answer_typed(
     }
 }
 
-/// Answers CloudEvents that were sent to the path of a route. Without a subscription to one of them it is a plain request.
+/// Handles CloudEvents sent to a route's path. If none of them has a subscriber, treats the request as a plain one.
 async fn answer_on_route(
     shared: &GatewayState,
     id: &InvocationId,
-    mut arrival: Arrival,
+    mut arrival: BufferedRequest,
     mode: Mode,
 ) -> Result<Response<AnswerBody>, Error> {
     if !precedence::carries_subscribed_event(shared, &arrival, mode) {
         let fields = &arrival.parts.headers;
         let body = &arrival.body;
-        arrival.compressed = Compressed::read(&Kind::Http, fields, body, &shared.limits);
+        arrival.compressed = CompressedBody::read(&Kind::Http, fields, body, &shared.limits);
         return http_event::answer(shared, id, &mut arrival).await;
     }
     let fields = cors::of_custom(&*shared.node, &arrival.parts);
@@ -160,7 +161,7 @@ async fn answer_on_route(
     Ok(answer)
 }
 
-/// Refuses a request by its head alone, if possible.
+/// Runs the checks that need no body.
 fn check_head(parts: &Parts, kind: &Kind) -> Result<Target, Error> {
     if let Kind::Custom(_) = kind {
         custom::check_method(&parts.method)?;

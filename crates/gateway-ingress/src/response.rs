@@ -20,20 +20,20 @@ use crate::sniff;
 
 /// Why a function's response cannot be sent to the client.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Malformed {
-    /// It is no response object of Event Gateway, or its status is invalid.
+pub(crate) enum MalformedReply {
+    /// The response is not an Event Gateway response object, or its status is invalid.
     #[error("HTTP response object malformed")]
     Object,
-    /// AWS would not accept it.
+    /// AWS would reject the response.
     #[error(transparent)]
     OfLambda(#[from] lambda_proxy::MalformedResponse),
 }
 
 /// The format of a function's responses to requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum AnswerFormat {
+pub(crate) enum ResponseFormat {
     /// An HTTP response with status, headers and body.
-    Own,
+    Http,
     /// Event Gateway's response object.
     Object,
     /// A response object that is read as AWS reads it.
@@ -42,7 +42,7 @@ pub(crate) enum AnswerFormat {
     LambdaProxy(Format),
 }
 
-impl AnswerFormat {
+impl ResponseFormat {
     /// The format of a function's responses, which follows from its event format.
     pub(crate) fn of(function: &Function) -> Self {
         match function.event_format() {
@@ -50,7 +50,7 @@ impl AnswerFormat {
             EventFormat::Envelope => Self::Object,
             EventFormat::CloudeventsBinary
             | EventFormat::CloudeventsStructured
-            | EventFormat::Raw => Self::Own,
+            | EventFormat::Raw => Self::Http,
             format => format
                 .lambda_proxy()
                 .map_or(Self::LambdaObject, Self::LambdaProxy),
@@ -66,13 +66,14 @@ impl AnswerFormat {
     }
 }
 
-/// Makes the response of the events API from a function's reply: with a media type, and only the node's timings.
+/// Converts a function's reply to an events API response. Guesses a missing media type, and keeps only the node's
+/// `server-timing`.
 pub(crate) fn from_reply(
-    format: AnswerFormat,
+    format: ResponseFormat,
     reply: Reply,
     fields: HeaderMap,
     is_of_head: bool,
-) -> Result<Response<AnswerBody>, Malformed> {
+) -> Result<Response<AnswerBody>, MalformedReply> {
     let timing = fields.get(headers::SERVER_TIMING).cloned();
     let mut response = for_visitor(format, reply, fields, is_of_head)?;
     let fields = response.headers_mut();
@@ -80,22 +81,25 @@ pub(crate) fn from_reply(
     if let Some(timing) = timing {
         fields.insert(headers::SERVER_TIMING, timing);
     }
-    complete(&mut response);
+    add_sniffed_content_type(&mut response);
     Ok(response)
 }
 
-/// Makes the response of a domain from a function's reply, and guesses nothing. Headers of the function replace those in `fields`.
+/// Converts a function's reply to a domain's response, without guessing a media type. The function's headers replace
+/// those in `fields`.
 pub(crate) fn for_visitor(
-    format: AnswerFormat,
+    format: ResponseFormat,
     reply: Reply,
     fields: HeaderMap,
     is_of_head: bool,
-) -> Result<Response<AnswerBody>, Malformed> {
+) -> Result<Response<AnswerBody>, MalformedReply> {
     match format {
-        AnswerFormat::Own => buffered(reply, fields, is_of_head),
-        AnswerFormat::Object => from_object(reply.body.expect_whole(), fields),
-        AnswerFormat::LambdaObject => from_answer(Answer::read(reply.body.expect_whole())?, fields),
-        AnswerFormat::LambdaProxy(format) => {
+        ResponseFormat::Http => buffered(reply, fields, is_of_head),
+        ResponseFormat::Object => from_object(reply.body.expect_whole(), fields),
+        ResponseFormat::LambdaObject => {
+            from_answer(Answer::read(reply.body.expect_whole())?, fields)
+        }
+        ResponseFormat::LambdaProxy(format) => {
             let content_type = reply.content_type.as_deref();
             let answer = format.decode(reply.body.expect_whole(), content_type)?;
             from_answer(answer, fields)
@@ -113,12 +117,12 @@ struct Object<'a> {
 }
 
 /// Makes the response from a response object. Headers of the object replace those in `fields`.
-fn from_object(body: &[u8], fields: HeaderMap) -> Result<Response<AnswerBody>, Malformed> {
+fn from_object(body: &[u8], fields: HeaderMap) -> Result<Response<AnswerBody>, MalformedReply> {
     let object = Object::read(body)?;
     let body = if object.is_base64 {
         base64::engine::general_purpose::STANDARD
             .decode(object.body.as_bytes())
-            .map_err(|_| Malformed::Object)?
+            .map_err(|_| MalformedReply::Object)?
             .into()
     } else {
         Bytes::from(object.body.into_owned())
@@ -140,12 +144,13 @@ fn from_object(body: &[u8], fields: HeaderMap) -> Result<Response<AnswerBody>, M
     Ok(response)
 }
 
-/// Makes the response from a function's HTTP response. `is_of_head` means that it answers HEAD, with a length and no body.
+/// Converts a function's HTTP response. With `is_of_head`, the response is to a HEAD request and has a length but no
+/// body.
 fn buffered(
     reply: Reply,
     fields: HeaderMap,
     is_of_head: bool,
-) -> Result<Response<AnswerBody>, Malformed> {
+) -> Result<Response<AnswerBody>, MalformedReply> {
     let mut response = with_status(reply.status, reply.body.into(), fields)?;
     let fields = response.headers_mut();
     let headers = reply.headers.iter().filter_map(|(name, value)| {
@@ -161,11 +166,11 @@ fn buffered(
     Ok(response)
 }
 
-/// Makes the response from that of a Lambda function.
+/// Converts a Lambda function's response.
 pub(crate) fn from_answer(
     answer: Answer,
     fields: HeaderMap,
-) -> Result<Response<AnswerBody>, Malformed> {
+) -> Result<Response<AnswerBody>, MalformedReply> {
     let mut response = with_status(answer.status, AnswerBody::full(answer.body), fields)?;
     let headers = answer.headers.iter().filter_map(|(name, value)| {
         Some((
@@ -203,19 +208,19 @@ fn is_merged(name: &HeaderName) -> bool {
 pub(crate) fn bare(body: Bytes, fields: HeaderMap) -> Response<AnswerBody> {
     let mut response = Response::new(AnswerBody::full(body));
     *response.headers_mut() = fields;
-    complete(&mut response);
+    add_sniffed_content_type(&mut response);
     response
 }
 
-/// Makes a response. Refuses statuses below 200, which do not end a request.
+/// Builds a response. Rejects statuses below 200, which are not final.
 fn with_status(
     status: u16,
     body: AnswerBody,
     fields: HeaderMap,
-) -> Result<Response<AnswerBody>, Malformed> {
-    let status = StatusCode::from_u16(status).map_err(|_| Malformed::Object)?;
+) -> Result<Response<AnswerBody>, MalformedReply> {
+    let status = StatusCode::from_u16(status).map_err(|_| MalformedReply::Object)?;
     if status.is_informational() {
-        return Err(Malformed::Object);
+        return Err(MalformedReply::Object);
     }
     // RFC 9110, sections 15.3.5, 15.3.6 and 15.4.5.
     let has_body = !matches!(
@@ -230,7 +235,7 @@ fn with_status(
 }
 
 /// Guesses the media type of a body whose function named none, unless the body is encoded or has not arrived.
-fn complete(response: &mut Response<AnswerBody>) {
+fn add_sniffed_content_type(response: &mut Response<AnswerBody>) {
     let declaring = [CONTENT_TYPE, CONTENT_ENCODING];
     if declaring
         .iter()
@@ -266,11 +271,12 @@ fn one_line(text: &str) -> HeaderValue {
 }
 
 impl<'a> Object<'a> {
-    fn read(body: &'a [u8]) -> Result<Self, Malformed> {
-        let object: Option<Self> = serde_json::from_slice(body).map_err(|_| Malformed::Object)?;
+    fn read(body: &'a [u8]) -> Result<Self, MalformedReply> {
+        let object: Option<Self> =
+            serde_json::from_slice(body).map_err(|_| MalformedReply::Object)?;
         let is_list = body.trim_ascii_start().first() == Some(&b'[');
         if is_list {
-            Err(Malformed::Object)
+            Err(MalformedReply::Object)
         } else {
             Ok(object.unwrap_or_default())
         }
@@ -279,13 +285,13 @@ impl<'a> Object<'a> {
 
 impl<'de> Deserialize<'de> for Object<'de> {
     fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_map(Members)
+        deserializer.deserialize_map(ObjectVisitor)
     }
 }
 
-struct Members;
+struct ObjectVisitor;
 
-impl<'de> Visitor<'de> for Members {
+impl<'de> Visitor<'de> for ObjectVisitor {
     type Value = Object<'de>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -298,7 +304,7 @@ impl<'de> Visitor<'de> for Members {
             match name.0.to_ascii_lowercase().as_str() {
                 "statuscode" => {
                     if let Some(status) = members.next_value::<Option<i64>>()? {
-                        // An impossible status is refused when the response is made.
+                        // An out-of-range status is rejected when the response is built.
                         object.status = Some(u16::try_from(status).unwrap_or(0));
                     }
                 }

@@ -1,6 +1,6 @@
-//! Events of typed subscriptions, as in Event Gateway's last versions: one subscription may answer, any number get the event
-//! queued, and both only when the authorizer of the event type allows it. For plain requests, a subscription of either dialect
-//! may have an authorizer of its own.
+//! Typed subscriptions, as in Event Gateway's last versions. An event can have one synchronous subscriber and any
+//! number of asynchronous ones, and the event type's authorizer guards them all. For plain requests, typed and untyped
+//! subscriptions can also have their own authorizer.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -23,26 +23,26 @@ pub(crate) mod authorizer;
 mod function;
 mod raw;
 
-use self::authorizer::{Admitted, Authorizers, Question, Verdict};
-use crate::arrival::{Arrival, Params};
+use self::authorizer::{AuthorizedCaller, AuthorizerCall, Authorizers, Verdict};
+use crate::arrival::{BufferedRequest, Params};
 use crate::queueing;
-use crate::response::{self, AnswerFormat};
+use crate::response::{self, ResponseFormat};
 
 /// A request whose event typed subscriptions may get.
 pub(crate) struct TypedRequest<'a> {
     pub(crate) shared: &'a GatewayState,
     pub(crate) id: &'a InvocationId,
-    pub(crate) arrival: &'a Arrival,
+    pub(crate) arrival: &'a BufferedRequest,
     pub(crate) registry: &'a Registry,
     /// The space whose subscriptions count; `None` for all spaces.
     pub(crate) space: Option<&'a Space>,
     /// The verified token, if the route requires one.
     pub(crate) token: Option<Arc<oidc::VerifiedToken>>,
     authorizers: Authorizers,
-    /// When the request was read, and the deadline of its authorizers. The function has the time that they leave.
+    /// When the request was read. Time spent in authorizers counts against the function's deadline.
     begun: Instant,
     until: Option<Instant>,
-    /// What answers the request, once it is selected.
+    /// The function version that responds, once selected.
     callee: Option<Callee<'a>>,
 }
 
@@ -58,7 +58,7 @@ impl<'a> TypedRequest<'a> {
     pub(crate) fn new(
         shared: &'a GatewayState,
         id: &'a InvocationId,
-        arrival: &'a Arrival,
+        arrival: &'a BufferedRequest,
         registry: &'a Registry,
         space: Option<&'a Space>,
     ) -> Self {
@@ -76,7 +76,7 @@ impl<'a> TypedRequest<'a> {
         }
     }
 
-    /// Limits the authorizers to the deadline of the request, which is that of the function that answers it.
+    /// Sets the authorizers' deadline from the timeouts of the function that responds.
     pub(crate) fn limit(&mut self, subscription: &Subscription) {
         if self.has_authorizer(subscription)
             && let Ok(callee) = self.select(subscription)
@@ -87,7 +87,7 @@ impl<'a> TypedRequest<'a> {
         }
     }
 
-    /// Selects the version that answers the request, once.
+    /// Selects the version that responds. Later calls return the same version.
     fn select(&mut self, subscription: &Subscription) -> Result<Callee<'a>, Error> {
         if let Some(callee) = self.callee {
             return Ok(callee);
@@ -113,10 +113,10 @@ impl<'a> TypedRequest<'a> {
         Ok(callee)
     }
 
-    /// Answers an emitted event: queues it for its subscribers, and then calls the function that answers it, if there is one.
+    /// Queues an emitted event for its subscribers, and then calls its synchronous subscriber, if any.
     pub(crate) async fn emitted(mut self, event: &Event) -> Result<Response<AnswerBody>, Error> {
-        let answering = self.answering(event);
-        if let Some(subscription) = &answering {
+        let sync_subscriber = self.sync_subscriber(event);
+        if let Some(subscription) = &sync_subscriber {
             self.limit(subscription);
         }
         let emission = Emission {
@@ -130,7 +130,7 @@ impl<'a> TypedRequest<'a> {
         let shared = self.shared;
         let arrival = self.arrival;
         queueing::queue(shared, arrival, &[emission], self.space, &event.event_type).await?;
-        match answering {
+        match sync_subscriber {
             Some(subscription) => {
                 self.answer(&subscription, event, None, HeaderMap::new())
                     .await
@@ -167,9 +167,9 @@ impl<'a> TypedRequest<'a> {
         ))
     }
 
-    /// Whether a function answers an emitted event.
-    pub(crate) fn is_answered(&self, event: &Event) -> bool {
-        self.answering(event).is_some()
+    /// Whether an emitted event has a synchronous subscriber.
+    pub(crate) fn has_sync_subscriber(&self, event: &Event) -> bool {
+        self.sync_subscriber(event).is_some()
     }
 
     /// The subscriptions that an emitted event is queued for, each with the event that it gets.
@@ -183,13 +183,13 @@ impl<'a> TypedRequest<'a> {
 
     /// Whether there are subscriptions for an event that came with another method than POST.
     pub(crate) fn has_subscribers(&self, event: &Event) -> bool {
-        self.is_answered(event) || !self.subscribers(&event.event_type).is_empty()
+        self.has_sync_subscriber(event) || !self.subscribers(&event.event_type).is_empty()
     }
 
     /// Queues a plain request for its subscribers.
     ///
     /// # Errors
-    /// When the queue has no room.
+    /// Fails if the queue is full.
     pub(crate) async fn queue_request(
         &mut self,
         subscribers: Vec<Arc<Subscription>>,
@@ -207,7 +207,7 @@ impl<'a> TypedRequest<'a> {
         emitted.map_err(|error| self.arrival.not_emitted(error))
     }
 
-    /// Answers a plain request with the function of its subscription, of either dialect.
+    /// Handles a plain request by calling the function of a typed or untyped subscription.
     pub(crate) async fn answer_request(
         &mut self,
         subscription: &Subscription,
@@ -215,7 +215,8 @@ impl<'a> TypedRequest<'a> {
         body: Payload,
         fields: HeaderMap,
     ) -> Result<Response<AnswerBody>, Error> {
-        // Authorizers get the same event for both dialects, so that one authorizer works for both.
+        // Authorizers receive the same event for typed and untyped subscriptions, so that one authorizer works for
+        // both.
         let needs_other_event = !subscription.is_typed() && subscription.authorizer_id.is_some();
         let authorizer_event = needs_other_event
             .then(|| Box::new(self.with_claims(self.request_event(&body, params.clone()))));
@@ -256,7 +257,7 @@ impl<'a> TypedRequest<'a> {
         subscribers.cloned().collect()
     }
 
-    fn answering(&self, event: &Event) -> Option<Arc<Subscription>> {
+    fn sync_subscriber(&self, event: &Event) -> Option<Arc<Subscription>> {
         let subscriptions = &self.registry.subscriptions;
         if !subscriptions.knows(&event.event_type) {
             return None;
@@ -280,7 +281,7 @@ impl<'a> TypedRequest<'a> {
         let mut allowed = Vec::with_capacity(subscribers.len());
         for subscription in subscribers {
             match self.verdict(&subscription, event).await {
-                Verdict::Free => allowed.push((subscription, Cow::Borrowed(event))),
+                Verdict::NoAuthorizer => allowed.push((subscription, Cow::Borrowed(event))),
                 Verdict::Authorized(authorization) => {
                     allowed.push((subscription, authorized(event, Some(&authorization))));
                 }
@@ -292,17 +293,17 @@ impl<'a> TypedRequest<'a> {
 
     /// The decision of the event type's authorizer on an event, for the subscriptions of a space.
     async fn verdict(&mut self, subscription: &Subscription, event: &Event) -> Verdict {
-        // Taken out, so that the question can borrow `self`. Only one task handles a request.
+        // Move the cache out, so that the call can borrow `self`. Only one task handles a request.
         let mut authorizers = std::mem::take(&mut self.authorizers);
         let verdict = authorizers
-            .authorize(&self.question(event), &subscription.space)
+            .authorize(&self.authorizer_call(event), &subscription.space)
             .await;
         self.authorizers = authorizers;
         verdict
     }
 
-    fn question<'q>(&'q self, event: &'q Event) -> Question<'q> {
-        Question {
+    fn authorizer_call<'q>(&'q self, event: &'q Event) -> AuthorizerCall<'q> {
+        AuthorizerCall {
             shared: self.shared,
             id: self.id,
             arrival: self.arrival,
@@ -327,17 +328,17 @@ impl<'a> TypedRequest<'a> {
         registered.record.authorizer_id.as_ref()
     }
 
-    /// Calls the authorizers of a subscription: that of its event type, and then its own, which gets the result of the first one.
+    /// Calls the event type's authorizer, and then the subscription's, which receives the first one's result.
     async fn admitted(
         &mut self,
         subscription: &Subscription,
         event: &Event,
-    ) -> Result<Admitted, Error> {
+    ) -> Result<AuthorizedCaller, Error> {
         let refused = || Error::not_authorized(subscription.event.as_str());
         let of_type = self.authorizer_of_type(subscription);
         let mut authorization = match of_type {
             Some(_) => match self.verdict(subscription, event).await {
-                Verdict::Free => None,
+                Verdict::NoAuthorizer => None,
                 Verdict::Authorized(authorization) => Some(authorization),
                 Verdict::Refused => return Err(refused()),
             },
@@ -347,19 +348,21 @@ impl<'a> TypedRequest<'a> {
         let own = subscription.authorizer_id.as_ref();
         if let Some(authorizer) = own.filter(|id| of_type != Some(*id)) {
             let event = authorized(event, authorization.as_deref());
-            let question = self.question(&event);
-            let answer = question.put(&subscription.space, authorizer).await;
+            let authorizer_call = self.authorizer_call(&event);
+            let answer = authorizer_call
+                .authorize(&subscription.space, authorizer)
+                .await;
             authorization = Some(answer.ok_or_else(refused)?);
         }
-        Ok(Admitted::by_authorizer(
+        Ok(AuthorizedCaller::by_authorizer(
             authorization,
             self.begun,
             self.token.as_ref(),
         ))
     }
 
-    /// The response of a subscription's function, if the authorizers allow the call. They get `authorizer_event`, or `event`
-    /// without one.
+    /// Calls a subscription's function if the authorizers allow it. They receive `authorizer_event`, which defaults to
+    /// `event`.
     async fn answer(
         &mut self,
         subscription: &Subscription,
@@ -378,7 +381,7 @@ impl<'a> TypedRequest<'a> {
         &self,
         subscription: &Subscription,
         completed: CompletedInvocation,
-        format: AnswerFormat,
+        format: ResponseFormat,
         fields: HeaderMap,
     ) -> Result<Response<AnswerBody>, Error> {
         let method = &self.arrival.parts.method;
@@ -402,16 +405,16 @@ impl<'a> TypedRequest<'a> {
         subscription: &Subscription,
         event: &Event,
         authorizer_event: Option<&Event>,
-    ) -> Result<(CompletedInvocation, AnswerFormat), Error> {
+    ) -> Result<(CompletedInvocation, ResponseFormat), Error> {
         self.check_token(subscription)?;
         let admitted = if self.has_authorizer(subscription) {
             // Boxed, to keep the future of requests without an authorizer small.
             let event = authorizer_event.unwrap_or(event);
             Box::pin(self.admitted(subscription, event)).await?
         } else {
-            Admitted::by_token(self.token.as_ref())
+            AuthorizedCaller::by_token(self.token.as_ref())
         };
-        let event = authorized(event, admitted.said.as_deref());
+        let event = authorized(event, admitted.authorizer_result.as_deref());
         let callee = self.select(subscription)?;
         function::run(self, subscription, callee, &event, &admitted).await
     }
@@ -452,7 +455,7 @@ fn authorized<'e>(event: &'e Event, authorization: Option<&Value>) -> Cow<'e, Ev
 }
 
 /// The event in a request with another method than POST; `None` when it has no valid one.
-pub(crate) fn carried(arrival: &Arrival, mode: Mode) -> Option<Event> {
+pub(crate) fn parse_cloud_event(arrival: &BufferedRequest, mode: Mode) -> Option<Event> {
     let now = arrival.received_at_ms;
     match mode {
         Mode::Structured => cloudevents::read_structured(arrival.plain_body().ok()?, now).ok(),

@@ -1,4 +1,4 @@
-//! Aliases of functions, whose weights are AWS's routing configuration.
+//! Function aliases. AWS's routing configuration maps to an alias's weights.
 
 use std::collections::BTreeMap;
 
@@ -17,15 +17,15 @@ use serde_json::{Value, json};
 use utoipa::IntoParams;
 
 use crate::context::Context;
-use crate::name::{Named, invalid};
+use crate::name::{FunctionRef, invalid};
 use crate::page::Page;
 use crate::qualified::refused;
-use crate::record::changed_meanwhile;
-use crate::sent::{Sent, mismatch, refuse};
+use crate::record::revision_mismatch;
+use crate::sent::{RequestBody, mismatch, refuse};
 
 const VERSIONS: &str = "the number of a version, or $LATEST";
 
-/// The values of an alias that a client requests.
+/// The alias fields in a request.
 #[derive(Debug)]
 struct RequestedAlias {
     /// The inner `None` is `$LATEST`.
@@ -35,7 +35,7 @@ struct RequestedAlias {
 }
 
 impl RequestedAlias {
-    fn take(sent: &mut Sent) -> Result<Self, Error> {
+    fn take(sent: &mut RequestBody) -> Result<Self, Error> {
         let version = match sent.text("FunctionVersion")? {
             None => None,
             Some(text) if text == LATEST => Some(None),
@@ -52,7 +52,7 @@ impl RequestedAlias {
                 let weights = config.take(member).unwrap_or_else(|| json!({}));
                 config.finish("RoutingConfig.")?;
                 let parsed = serde_json::from_value(weights.clone());
-                let expected = "an object of weights from 0 to 1 by versions";
+                let expected = "an object that maps versions to weights from 0 to 1";
                 Some(parsed.map_err(|_| mismatch(member, &weights, expected))?)
             }
         };
@@ -63,7 +63,7 @@ impl RequestedAlias {
         })
     }
 
-    /// The target of the alias, which keeps what the client did not send.
+    /// Builds the alias's target, keeping the current values of omitted fields.
     fn target(&self, current: Option<&Target>) -> Result<Option<Target>, Error> {
         let weights = self.weights.as_ref();
         let weights = weights.or_else(|| current.map(|target| &target.weights));
@@ -84,8 +84,8 @@ impl RequestedAlias {
 }
 
 /// Parses the function name of a path, which must not have a qualifier.
-fn parse_function(name: &str) -> Result<Named, Error> {
-    let named = Named::read(name, None)?;
+fn parse_function(name: &str) -> Result<FunctionRef, Error> {
+    let named = FunctionRef::read(name, None)?;
     match named.qualifier {
         None => Ok(named),
         Some(_) => Err(invalid("functionName", name, "a name without a qualifier")),
@@ -103,8 +103,8 @@ fn alias_name(text: &str) -> Result<AliasName, Error> {
 }
 
 /// The full name of an alias, for errors.
-fn qualified(named: &Named, name: &AliasName) -> Named {
-    Named::new(named.id.clone(), Some(Qualifier::Alias(name.clone())))
+fn qualified(named: &FunctionRef, name: &AliasName) -> FunctionRef {
+    FunctionRef::new(named.id.clone(), Some(Qualifier::Alias(name.clone())))
 }
 
 fn alias_json(context: &Context, stored: &Versioned<Alias>) -> Value {
@@ -142,7 +142,7 @@ fn version_text(alias: &Alias) -> String {
     responses(
         (status = 201, description = "The alias", body = Value),
         (status = 404, description = "There is no such function or version"),
-        (status = 409, description = "There is an alias of that name"),
+        (status = 409, description = "An alias with this name already exists"),
     ),
 )]
 pub(crate) async fn create(
@@ -152,7 +152,7 @@ pub(crate) async fn create(
 ) -> Result<Response, Error> {
     context.may(Scope::Write)?;
     let named = parse_function(&name)?;
-    let mut sent = Sent::read(&body)?;
+    let mut sent = RequestBody::read(&body)?;
     let name = sent.text("Name")?.unwrap_or_default();
     let name = alias_name(&name)?;
     let requested = RequestedAlias::take(&mut sent)?;
@@ -189,7 +189,7 @@ pub(crate) async fn create(
     responses(
         (status = 200, description = "The alias", body = Value),
         (status = 404, description = "There is no such alias"),
-        (status = 412, description = "`RevisionId` is not that of the alias"),
+        (status = 412, description = "`RevisionId` does not match the alias's current revision"),
     ),
 )]
 pub(crate) async fn update(
@@ -200,7 +200,7 @@ pub(crate) async fn update(
     context.may(Scope::Write)?;
     let named = parse_function(&name)?;
     let name = alias_name(&alias)?;
-    let mut sent = Sent::read(&body)?;
+    let mut sent = RequestBody::read(&body)?;
     let requested = RequestedAlias::take(&mut sent)?;
     let revision_id = sent.text("RevisionId")?;
     sent.finish("")?;
@@ -213,7 +213,7 @@ pub(crate) async fn update(
         if let Some(expected) = &revision_id
             && *expected != stored.revision.0.to_string()
         {
-            return Err(changed_meanwhile());
+            return Err(revision_mismatch());
         }
         let mut alias = Alias::clone(&stored.record);
         alias.target = requested.target(alias.target.as_ref())?;
@@ -262,7 +262,7 @@ pub(crate) async fn get(
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct AliasFilter {
-    /// Only aliases that stand for this version.
+    /// Only aliases that point to this version.
     #[serde(default, rename = "FunctionVersion")]
     function_version: Option<String>,
 }
@@ -313,7 +313,7 @@ pub(crate) async fn list(
     tag = "aws",
     params(("name" = String, Path, description = "A name, a partial ARN or an ARN"), ("alias" = String, Path, description = "The alias")),
     responses(
-        (status = 204, description = "Removed, or there was none"),
+        (status = 204, description = "The alias was deleted, or did not exist"),
         (status = 404, description = "There is no such function"),
     ),
 )]

@@ -11,12 +11,12 @@ use serde_json::{Value, json};
 
 use crate::context::Context;
 use crate::function_request::FunctionRequest;
-use crate::name::Named;
+use crate::name::FunctionRef;
 use crate::provisioned::check_reserved;
 use crate::record::{Image, change, read};
-use crate::sent::{Sent, mismatch};
+use crate::sent::{RequestBody, mismatch};
 
-/// The valid limits. With 0, all calls are refused.
+/// The range of valid limits. A limit of 0 rejects all calls.
 const RANGE: (u32, u32) = (0, 1_000_000);
 
 /// Set the concurrency limit of a function (AWS Lambda's `PutFunctionConcurrency`).
@@ -34,7 +34,7 @@ const RANGE: (u32, u32) = (0, 1_000_000);
 )]
 pub(crate) async fn put(function: FunctionRequest, body: Bytes) -> Result<Json<Value>, Error> {
     let (context, named) = function.authorize(Scope::Write)?;
-    let mut sent = Sent::read(&body)?;
+    let mut sent = RequestBody::read(&body)?;
     let member = "ReservedConcurrentExecutions";
     let max = sent.number(member, RANGE)?;
     let max = max.ok_or_else(|| mismatch(member, &Value::Null, "0 to 1000000"))?;
@@ -51,7 +51,7 @@ pub(crate) async fn put(function: FunctionRequest, body: Bytes) -> Result<Json<V
     tag = "aws",
     params(("name" = String, Path, description = "A name, a partial ARN or an ARN")),
     responses(
-        (status = 204, description = "There is no limit"),
+        (status = 204, description = "The limit was removed, or was not set"),
         (status = 404, description = "There is no such function"),
     ),
 )]
@@ -85,7 +85,7 @@ pub(crate) async fn get(function: FunctionRequest) -> Result<Json<Value>, Error>
     ))
 }
 
-async fn set(context: &Context, named: &Named, max: Option<u32>) -> Result<(), Error> {
+async fn set(context: &Context, named: &FunctionRef, max: Option<u32>) -> Result<(), Error> {
     let edit = |function: &mut Function| {
         reserve_concurrency(function, max);
         check_reserved(function)

@@ -14,7 +14,7 @@ use serde_json::{Map, Value, json};
 
 use crate::code::CodeReference;
 use crate::context::Context;
-use crate::sent::{Sent, refuse};
+use crate::sent::{RequestBody, refuse};
 
 mod package;
 mod stored;
@@ -34,7 +34,7 @@ pub(crate) const TAGS_MAX: usize = 50;
 /// Lambda's default timeout, in seconds.
 const TIMEOUT_SECONDS: u32 = 3;
 
-/// The least `MemorySize`, and its default, in MiB.
+/// The minimum and default `MemorySize`, in MiB.
 const MEMORY_MB_MIN: u32 = 128;
 
 /// The longest description, in characters.
@@ -63,11 +63,11 @@ struct ImageConfig {
 }
 
 impl Changes {
-    /// Takes these members from a request body.
+    /// Takes the configuration members from a request body.
     ///
     /// # Errors
-    /// When a member is invalid, which the error names.
-    pub(crate) async fn take(context: &Context, sent: &mut Sent) -> Result<Self, Error> {
+    /// Names the first invalid member.
+    pub(crate) async fn take(context: &Context, sent: &mut RequestBody) -> Result<Self, Error> {
         let env = match sent.object("Environment")? {
             None => None,
             Some(mut environment) => {
@@ -118,7 +118,7 @@ impl Changes {
         }
     }
 
-    /// Whether they name a runtime, whose base image must be resolved.
+    /// Whether the changes set a runtime, whose base image must be resolved.
     pub(crate) fn has_runtime(&self) -> bool {
         self.package.runtime.is_some()
     }
@@ -135,7 +135,7 @@ impl Changes {
     /// Applies the changes to a function.
     ///
     /// # Errors
-    /// When functions of its type have no such setting.
+    /// Fails if the function's type does not support a setting.
     pub(crate) fn apply(&self, function: &mut Function) -> Result<(), Error> {
         if let Some(seconds) = self.timeout_seconds {
             function.limits.get_or_insert_default().timeout_ms = Some(seconds.saturating_mul(1000));
@@ -192,7 +192,7 @@ impl ImageConfig {
     }
 }
 
-fn take_durable(sent: &mut Sent) -> Result<Option<DurableSpec>, Error> {
+fn take_durable(sent: &mut RequestBody) -> Result<Option<DurableSpec>, Error> {
     let Some(mut config) = sent.object("DurableConfig")? else {
         return Ok(None);
     };
@@ -222,27 +222,27 @@ fn unsupported_setting(function: &Function, member: &str) -> Error {
     let type_name = function.type_name();
     Error::aws(
         AwsKind::InvalidParameterValue,
-        format!("{member} is set, and function {id} is of type {type_name}, which has none"),
+        format!("{member} is not supported for function {id}, which is of type {type_name}"),
     )
 }
 
-/// Stores a text in the metadata. An empty one removes the entry.
+/// Sets a metadata entry. An empty string removes it, and `None` leaves it unchanged.
 fn set_metadata(function: &mut Function, name: &str, text: Option<&str>) {
     let Some(text) = text else { return };
     let metadata = function.metadata.get_or_insert_default();
     if text.is_empty() {
-        drop(metadata.remove(name))
+        metadata.remove(name);
     } else {
-        drop(metadata.insert(name.to_owned(), text.to_owned()))
+        metadata.insert(name.to_owned(), text.to_owned());
     }
 }
 
-/// Stores the current time as that of the function's last change.
+/// Updates the function's modification time.
 pub(crate) fn note_change(function: &mut Function) {
     set_metadata(function, MODIFIED, Some(&time(support::clock::now())));
 }
 
-/// Stores the current time as that of the last change to a function's event invoke configuration, or removes it.
+/// Updates or removes the modification time of the event invoke configuration.
 pub(crate) fn note_delivery(function: &mut Function, is_set: bool) {
     let now = is_set.then(|| time(support::clock::now()));
     set_metadata(function, DELIVERY_MODIFIED, Some(&now.unwrap_or_default()));
@@ -261,7 +261,7 @@ pub(crate) fn time(moment: SystemTime) -> String {
     text.replace('Z', "+0000")
 }
 
-/// The node's architecture by AWS's name; images must have the same.
+/// AWS's name for the node's architecture, which images must match.
 pub(crate) fn architecture() -> &'static str {
     match std::env::consts::ARCH {
         "aarch64" => "arm64",
@@ -273,7 +273,7 @@ pub(crate) fn architecture() -> &'static str {
 ///
 /// # Errors
 /// When a name is empty, or reserved for AWS's own values.
-pub(crate) fn take_tags(sent: &mut Sent) -> Result<BTreeMap<String, String>, Error> {
+pub(crate) fn take_tags(sent: &mut RequestBody) -> Result<BTreeMap<String, String>, Error> {
     let tags = sent.texts("Tags")?.unwrap_or_default();
     match tags
         .keys()
@@ -283,7 +283,7 @@ pub(crate) fn take_tags(sent: &mut Sent) -> Result<BTreeMap<String, String>, Err
         Some(name) => Err(Error::aws(
             AwsKind::InvalidParameterValue,
             format!(
-                "Tags has {name:?}, expected names that are not empty and do not begin with aws:"
+                "Tags contains the invalid name {name:?}: names must not be empty or begin with aws:"
             ),
         )),
     }

@@ -1,4 +1,5 @@
-//! Controls of AWS that deploy tools ask for: loop detection, and code signing and runtime updates, which Hearth does not have.
+//! AWS settings that deploy tools query: loop detection, code signing and runtime updates. Only loop detection has an
+//! effect.
 
 use accounts::Scope;
 use axum::Json;
@@ -12,18 +13,18 @@ use serde_json::{Value, json};
 
 use crate::attached;
 use crate::context::Context;
-use crate::function_request::{FunctionRequest, Qualified};
-use crate::name::Named;
-use crate::sent::{Sent, mismatch};
+use crate::function_request::{FunctionRequest, QualifierQuery};
+use crate::name::FunctionRef;
+use crate::sent::{RequestBody, mismatch};
 
 /// A setting with two values.
 struct Choice {
     member: &'static str,
     default: &'static str,
     other: &'static str,
-    /// Whether a function has the other value.
+    /// Whether a function has the non-default value.
     is_other: fn(&Function, Option<&Qualifier>) -> bool,
-    /// Stores the other value, or with `None` the default.
+    /// Stores the non-default value, or restores the default with `None`.
     set: fn(&mut Function, Option<&Qualifier>, Option<String>),
 }
 
@@ -45,7 +46,7 @@ const RUNTIME_UPDATES: Choice = Choice {
             .is_some()
     },
     set: |function, qualifier, other| {
-        AttachedSetting::RuntimeUpdates.set(function, qualifier, other)
+        AttachedSetting::RuntimeUpdates.set(function, qualifier, other);
     },
 };
 
@@ -59,7 +60,7 @@ const RUNTIME_UPDATES: Choice = Choice {
         ("name" = String, Path, description = "A name, a partial ARN or an ARN"),
     ),
     responses(
-        (status = 200, description = "The function has none", body = Value),
+        (status = 200, description = "The function has no code signing configuration", body = Value),
         (status = 404, description = "There is no such function"),
     ),
 )]
@@ -79,7 +80,7 @@ pub(crate) async fn get_code_signing(function: FunctionRequest) -> Result<Json<V
         ("name" = String, Path, description = "A name, a partial ARN or an ARN"),
     ),
     responses(
-        (status = 204, description = "The function has none"),
+        (status = 204, description = "The function has no code signing configuration"),
         (status = 404, description = "There is no such function"),
     ),
 )]
@@ -156,7 +157,7 @@ pub(crate) async fn put_recursion(
     tag = "aws",
     params(
         ("name" = String, Path, description = "A name, a partial ARN or an ARN"),
-        Qualified,
+        QualifierQuery,
     ),
     responses(
         (status = 200, description = "The setting", body = Value),
@@ -170,7 +171,7 @@ pub(crate) async fn get_runtime_updates(function: FunctionRequest) -> Result<Jso
 
 /// Change the setting for runtime updates (AWS Lambda's `PutRuntimeManagementConfig`).
 ///
-/// It is stored and has no effect.
+/// The setting is stored but has no effect.
 #[utoipa::path(
     put,
     path = "/2021-07-20/functions/{name}/runtime-management-config",
@@ -178,7 +179,7 @@ pub(crate) async fn get_runtime_updates(function: FunctionRequest) -> Result<Jso
     tag = "aws",
     params(
         ("name" = String, Path, description = "A name, a partial ARN or an ARN"),
-        Qualified,
+        QualifierQuery,
     ),
     request_body = Value,
     responses(
@@ -195,7 +196,7 @@ pub(crate) async fn put_runtime_updates(
 }
 
 impl Choice {
-    async fn read(&self, context: &Context, named: &Named) -> Result<Json<Value>, Error> {
+    async fn read(&self, context: &Context, named: &FunctionRef) -> Result<Json<Value>, Error> {
         let stored = attached::read(context, named).await?;
         let is_other = (self.is_other)(&stored.record, named.qualifier.as_ref());
         let value = if is_other { self.other } else { self.default };
@@ -205,10 +206,10 @@ impl Choice {
     async fn write(
         &self,
         context: &Context,
-        named: &Named,
+        named: &FunctionRef,
         body: &Bytes,
     ) -> Result<Json<Value>, Error> {
-        let mut sent = Sent::read(body)?;
+        let mut sent = RequestBody::read(body)?;
         let value = match sent.text(self.member)? {
             Some(value) if value == self.default || value == self.other => value,
             value => {
@@ -232,7 +233,7 @@ impl Choice {
         Ok(self.answer(context, named, &value))
     }
 
-    fn answer(&self, context: &Context, named: &Named, value: &str) -> Json<Value> {
+    fn answer(&self, context: &Context, named: &FunctionRef, value: &str) -> Json<Value> {
         Json(json!({self.member: value, "FunctionArn": attached::arn(context, named)}))
     }
 }

@@ -24,22 +24,22 @@ use tracing::Instrument;
 use crate::answer_headers::{EXECUTED_VERSION, FUNCTION_ERROR};
 use crate::context::Context;
 use crate::durable;
-use crate::function_request::{FunctionRequest, Qualified};
+use crate::function_request::{FunctionRequest, QualifierQuery};
 use crate::log_tail::{self, LOG_RESULT};
-use crate::name::{Named, invalid};
+use crate::name::{FunctionRef, invalid};
 
 /// How the call is made: `RequestResponse`, `Event` or `DryRun`.
 const INVOCATION_TYPE: HeaderName = HeaderName::from_static("x-amz-invocation-type");
-/// JSON in base64, passed to a function of Lambda's contract.
+/// Base64-encoded JSON, passed to functions with the `lambda` contract.
 const CLIENT_CONTEXT: HeaderName = HeaderName::from_static("x-amz-client-context");
 
 /// The longest client context, in bytes of base64.
 const CLIENT_CONTEXT_LEN_MAX: usize = 3583;
 
-/// The ARN that a client called, passed to a function of Lambda's contract if it is not the function's own.
+/// The ARN that the client called, passed to a `lambda` function if it differs from the function's own.
 const INVOKED_ARN: &str = "lambda-runtime-invoked-function-arn";
 
-/// The caller's trace in the form of X-Ray, passed to a function of Lambda's contract.
+/// The caller's X-Ray trace header, passed to `lambda` functions.
 const TRACE_ID: &str = "x-amzn-trace-id";
 
 /// The error of a function that failed without reporting an error itself.
@@ -74,7 +74,7 @@ impl Kind {
 /// Whether a streaming call is a dry run.
 ///
 /// # Errors
-/// For an asynchronous call, which has no answer to stream.
+/// Rejects an asynchronous call, which has no response to stream.
 pub(crate) fn is_dry_stream(fields: &HeaderMap) -> Result<bool, Error> {
     match Kind::read(fields)? {
         Kind::RequestResponse => Ok(false),
@@ -94,16 +94,16 @@ pub(crate) fn is_dry_stream(fields: &HeaderMap) -> Result<bool, Error> {
     operation_id = "aws_invoke",
     tag = "aws",
     params(
-        ("name" = String, Path, description = "A name, a partial ARN or an ARN, with a qualifier or not"),
-        Qualified,
+        ("name" = String, Path, description = "A name, a partial ARN or an ARN, with an optional qualifier"),
+        QualifierQuery,
         ("x-amz-invocation-type" = Option<String>, Header, description = "`RequestResponse`, `Event` (the call is queued) or `DryRun`"),
         ("x-amz-log-type" = Option<String>, Header, description = "`Tail` returns the end of the log in `x-amz-log-result`"),
-        ("x-amz-client-context" = Option<String>, Header, description = "JSON in base64, passed to a function of Lambda's contract"),
+        ("x-amz-client-context" = Option<String>, Header, description = "Base64-encoded JSON, passed to functions with the `lambda` contract"),
         ("x-amz-durable-execution-name" = Option<String>, Header, description = "For a durable function: the name of the execution, which makes the call idempotent"),
     ),
     request_body(content = serde_json::Value, description = "The payload"),
     responses(
-        (status = 200, description = "The answer of the function; `x-amz-function-error` is set if it failed", body = serde_json::Value),
+        (status = 200, description = "The function's response; `x-amz-function-error` is set if it failed", body = serde_json::Value),
         (status = 202, description = "The call is queued"),
         (status = 204, description = "The dry run succeeded: the function could be called"),
         (status = 404, description = "There is no such function"),
@@ -161,13 +161,13 @@ pub(crate) async fn invoke(
 
 /// The target of a call.
 #[derive(Debug)]
-pub(crate) struct Called {
+pub(crate) struct InvocationTarget {
     function: Arc<Function>,
-    /// `None` is the function as it is now.
+    /// `None` stands for `$LATEST`.
     version: Option<Version>,
 }
 
-impl Called {
+impl InvocationTarget {
     /// The version that runs, as a header value.
     pub(crate) fn executed_version(&self) -> HeaderValue {
         match self.version {
@@ -178,7 +178,11 @@ impl Called {
 }
 
 /// Finds the target of a call in this node's registry. An alias is resolved to one of its versions.
-pub(crate) fn find(context: &Context, named: &Named, fields: &HeaderMap) -> Result<Called, Error> {
+pub(crate) fn find(
+    context: &Context,
+    named: &FunctionRef,
+    fields: &HeaderMap,
+) -> Result<InvocationTarget, Error> {
     let registry = context.shared.node.registry();
     if !registry.is_loaded {
         return Err(Error::not_loaded());
@@ -195,12 +199,12 @@ pub(crate) fn find(context: &Context, named: &Named, fields: &HeaderMap) -> Resu
     let function = registry.at(space, id, version);
     let function = function.map(|registered| Arc::clone(&registered.function));
     let function = function.ok_or_else(|| context.not_found(named))?;
-    Ok(Called { function, version })
+    Ok(InvocationTarget { function, version })
 }
 
 impl Context {
     /// The error for a function or version that does not exist.
-    pub(crate) fn not_found(&self, named: &Named) -> Error {
+    pub(crate) fn not_found(&self, named: &FunctionRef) -> Error {
         let arn = self.arn(&named.id, named.sent_qualifier().as_deref());
         Error::aws(
             AwsKind::ResourceNotFound,
@@ -209,7 +213,7 @@ impl Context {
     }
 }
 
-/// Whether a path is that of `Invoke`, which does not stream its answer.
+/// Whether a path belongs to the non-streaming `Invoke`.
 pub(crate) fn is_path(path: &str) -> bool {
     path.ends_with("/invocations")
 }
@@ -245,10 +249,10 @@ fn check_event_size(payload: &Bytes, bytes_max: u64) -> Result<(), Error> {
     }
 }
 
-/// The call of a function. As with AWS, an empty payload becomes an empty object.
+/// Builds the request for the invoker. As on AWS, an empty payload becomes an empty object.
 pub(crate) fn request(
     context: &Context,
-    (called, named): (&Called, &Named),
+    (called, named): (&InvocationTarget, &FunctionRef),
     (fields, payload): (&HeaderMap, Bytes),
 ) -> Result<invoker::Request, Error> {
     let client_context = client_context(fields)?;
@@ -301,7 +305,7 @@ pub(crate) fn request(
 }
 
 /// The ARN with the alias or `$LATEST` that a client called: the instance itself only knows its version.
-fn invoked_by_alias(shared: &GatewayState, named: &Named) -> Option<(String, Bytes)> {
+fn invoked_by_alias(shared: &GatewayState, named: &FunctionRef) -> Option<(String, Bytes)> {
     if matches!(named.qualifier, Some(Qualifier::Version(_))) {
         return None;
     }
@@ -315,8 +319,8 @@ fn invoked_by_alias(shared: &GatewayState, named: &Named) -> Option<(String, Byt
     Some((INVOKED_ARN.to_owned(), arn.into()))
 }
 
-/// The client context, under the header name by which functions of Lambda's contract get it. It is JSON in base64, with AWS's
-/// limit of length.
+/// Validates the client context (base64-encoded JSON within AWS's length limit), and returns it as a header for
+/// `lambda` functions.
 fn client_context(fields: &HeaderMap) -> Result<Option<(String, Bytes)>, Error> {
     let Some(value) = fields.get(CLIENT_CONTEXT) else {
         return Ok(None);
@@ -364,13 +368,13 @@ async fn run(
     }
 }
 
-/// The largest answer that is not streamed: the lower of AWS's limit and this node's.
+/// The maximum size of a buffered response: the lower of AWS's limit and this node's.
 fn answer_bytes_max(shared: &GatewayState) -> usize {
     let max = shared.lambda.answer_max.min(shared.limits.answer_max);
     usize::try_from(max.as_u64()).unwrap_or(usize::MAX)
 }
 
-/// AWS's error for a function whose answer is too large.
+/// AWS's error for an oversized response.
 fn answer_too_large(shared: &GatewayState) -> serde_json::Value {
     let bytes_max = answer_bytes_max(shared);
     json!({
@@ -402,7 +406,8 @@ fn succeeded(shared: &GatewayState, completed: CompletedInvocation) -> Response 
     )
 }
 
-/// Answers a failed call. If the function itself failed, AWS's call succeeds; other failures are errors of the service.
+/// Responds to a failed call. As on AWS, a failure of the function itself returns 200; other failures are service
+/// errors.
 fn failure(
     context: &Context,
     failed: FailedInvocation,
@@ -414,7 +419,7 @@ fn failure(
     let failure = failed.failure;
     let of_runtime =
         protocol::lambda_error::to_object(&(&failure).into(), &context.id).filter(|_| is_lambda);
-    if of_runtime.is_none() && !is_of_function(&failure) {
+    if of_runtime.is_none() && !is_function_failure(&failure) {
         tracing::debug!(code = %failure.code, component = %failure.component, message = failure.message, "invocation failed");
         return Err(Error::from(failure).with_fields(fields));
     }
@@ -429,20 +434,20 @@ fn failure(
     Ok(unhandled(fields, error))
 }
 
-/// The answer for a function that failed without reporting an error itself.
+/// The response for a function that failed without reporting an error itself.
 fn unhandled(mut fields: HeaderMap, error: String) -> Response {
     fields.insert(FUNCTION_ERROR, UNHANDLED);
     answer(fields, headers::JSON, Body::from(error))
 }
 
 /// Whether the function itself failed: it ran, and is not known to have been interrupted from outside.
-pub(crate) fn is_of_function(failure: &Failure) -> bool {
+pub(crate) fn is_function_failure(failure: &Failure) -> bool {
     let is_late = failure.code == ErrorCode::DeadlineExceeded;
     failure.component == Component::Function
         && (failure.effect == Effect::Finished || is_late && failure.effect != Effect::Refused)
 }
 
-/// The error type of a function whose answer is too large.
+/// The error type for an oversized response.
 const ANSWER_TOO_LARGE: &str = "Function.ResponseSizeTooLarge";
 
 /// The error type of a failed function: AWS's own name, if it has one.
@@ -450,7 +455,7 @@ pub(crate) fn error_type(failure: &Failure) -> &'static str {
     match failure.code {
         ErrorCode::DeadlineExceeded => "Sandbox.Timedout",
         ErrorCode::PayloadTooLarge => ANSWER_TOO_LARGE,
-        // The code covers every answer that cannot be passed on.
+        // `MalformedAnswer` covers every unusable response, so only the message identifies an oversized one.
         ErrorCode::MalformedAnswer if failure.message.contains("answer is larger than") => {
             ANSWER_TOO_LARGE
         }
@@ -466,7 +471,7 @@ fn answer(mut fields: HeaderMap, content_type: HeaderValue, body: Body) -> Respo
     response
 }
 
-/// The answer to a successful dry run.
+/// The response to a successful dry run.
 pub(crate) fn dry_run_answer() -> Response {
     empty(StatusCode::NO_CONTENT)
 }

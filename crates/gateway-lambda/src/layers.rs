@@ -16,7 +16,7 @@ use utoipa_axum::router::OpenApiRouter;
 use crate::code::{self, Code, CodeReference};
 use crate::context::Context;
 use crate::download::Endpoint;
-use crate::sent::{Sent, mismatch, refuse};
+use crate::sent::{RequestBody, mismatch, refuse};
 use crate::{configuration, layer_name};
 
 mod list;
@@ -42,7 +42,7 @@ pub(crate) fn routes() -> OpenApiRouter<Arc<GatewayState>> {
     request_body = Value,
     responses(
         (status = 201, description = "The version", body = Value),
-        (status = 409, description = "The space has as many versions of layers as it may have"),
+        (status = 409, description = "The space has reached its limit of layer versions"),
     ),
 )]
 async fn publish(
@@ -53,8 +53,8 @@ async fn publish(
 ) -> Result<(StatusCode, Json<Value>), Error> {
     context.may(Scope::Write)?;
     let name = layer_name::parse(&layer)?.to_owned();
-    let mut sent = Sent::read(&body)?;
-    let mut source = sent.object("Content")?.unwrap_or_else(Sent::empty);
+    let mut sent = RequestBody::read(&body)?;
+    let mut source = sent.object("Content")?.unwrap_or_else(RequestBody::empty);
     let code = Code::take(&context, &mut source, "Content.").await?;
     source.finish("Content.")?;
     let CodeReference::Zip(content) = code.reference() else {
@@ -111,14 +111,14 @@ async fn get(
 
 /// Delete a version of a layer (AWS Lambda's `DeleteLayerVersion`).
 ///
-/// Functions that have it keep it.
+/// Functions that already use the version keep it.
 #[utoipa::path(
     delete,
     path = "/2018-10-31/layers/{name}/versions/{version}",
     operation_id = "aws_delete_layer_version",
     tag = "aws",
     params(("name" = String, Path, description = "The layer's name or ARN"), ("version" = u32, Path, description = "The number of the version")),
-    responses((status = 204, description = "Removed, or there was none")),
+    responses((status = 204, description = "The version was deleted, or did not exist")),
 )]
 async fn delete(
     PathParams((layer, version)): PathParams<(String, String)>,
@@ -181,7 +181,7 @@ async fn read_stored(
     })
 }
 
-/// A version as lists have it.
+/// Formats a layer version as a list item.
 fn summary(context: &Context, layer: &LayerVersion) -> Value {
     json!({
         "LayerVersionArn": format!("{}:{}", context.layer_arn(&layer.name), layer.version),

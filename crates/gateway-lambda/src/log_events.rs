@@ -1,5 +1,5 @@
-//! `FilterLogEvents` of CloudWatch Logs, which `aws logs tail` calls. Its protocol names the operation in a header, so it passes no
-//! router.
+//! `FilterLogEvents` of CloudWatch Logs, which `aws logs tail` calls. The protocol names the operation in a header, so
+//! it bypasses the router.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use serde::Deserialize;
 use support::clock::now_ms;
 
 use crate::context::{Context, LambdaCaller};
-use crate::name::{Named, invalid};
+use crate::name::{FunctionRef, invalid};
 use crate::record;
 
 mod paging;
@@ -26,8 +26,8 @@ use pattern::Pattern;
 const TARGET: &str = "Logs_20140328.FilterLogEvents";
 const EVENTS_MAX: usize = 10_000;
 const STREAM_NAMES_MAX: usize = 100;
-/// Younger lines are held back. A follower goes on from the newest line that it got, so it would miss an older one that another
-/// node stores a moment later.
+/// Lines newer than this are withheld. A client that follows the log resumes from the newest line it received, and
+/// would miss an older line that another node stores a moment later.
 const SETTLE_MS: u64 = 500;
 
 #[derive(Debug, Deserialize)]
@@ -55,10 +55,10 @@ pub fn is_logs_call(parts: &Parts) -> bool {
             .is_some_and(|target| target == TARGET)
 }
 
-/// Answers `FilterLogEvents` with a page of a function's lines.
+/// Handles `FilterLogEvents`, returning a page of a function's log lines.
 ///
 /// # Errors
-/// When the request is invalid, the caller's space has no such function, or a node that is up gives no complete answer.
+/// Fails if the request is invalid, the caller's space has no such function, or a live node returns incomplete results.
 #[boxed_async]
 pub async fn filter_log_events(
     shared: &Arc<GatewayState>,
@@ -69,7 +69,7 @@ pub async fn filter_log_events(
     let context = Context::new(id, caller, shared);
     context.may(Scope::Read)?;
     let request = Request::read(body)?;
-    let named = Named::new(request.function()?, None);
+    let named = FunctionRef::new(request.function()?, None);
     let pattern = Pattern::parse(request.filter_pattern.as_deref().unwrap_or_default())?;
     let cursor = match &request.next_token {
         Some(token) => Cursor::parse(token)?,
@@ -88,7 +88,8 @@ pub async fn filter_log_events(
     let found = shared.monitor()?.oldest_lines(filter).await;
     let found = found.map_err(|missing| {
         let message = format!(
-            "node {} gave no complete answer: {}. Try again or with a shorter period; hearth logs shows the lines of the other nodes",
+            "node {} did not return complete results: {}. Try again, or use a shorter period; hearth logs \
+             shows the lines of the other nodes",
             missing.node, missing.error
         );
         Error::aws(AwsKind::Service, message)
@@ -107,7 +108,7 @@ pub async fn filter_log_events(
 impl Request {
     fn read(body: &[u8]) -> Result<Self, Error> {
         let request: Self = serde_json::from_slice(body).map_err(|error| {
-            let message = format!("the body is no request of FilterLogEvents: {error}");
+            let message = format!("the body is not a valid FilterLogEvents request: {error}");
             Error::aws(AwsKind::InvalidParameterValue, message)
         })?;
         if let Some(limit) = request.limit

@@ -17,10 +17,10 @@ use support::clock::now_ms;
 use utoipa::IntoParams;
 
 use crate::context::Context;
-use crate::name::Named;
+use crate::name::FunctionRef;
 use crate::page::Page;
 use crate::qualified;
-use crate::sent::Sent;
+use crate::sent::RequestBody;
 
 mod fields;
 
@@ -35,7 +35,7 @@ use self::fields::{invalid_value, to_json};
     request_body = Value,
     responses(
         (status = 202, description = "The mapping", body = Value),
-        (status = 409, description = "The function has another mapping of that queue"),
+        (status = 409, description = "The function already has a mapping for this queue"),
     ),
 )]
 pub(crate) async fn create(
@@ -43,7 +43,7 @@ pub(crate) async fn create(
     body: Bytes,
 ) -> Result<(StatusCode, Json<Value>), Error> {
     context.may(Scope::Write)?;
-    let mut mapping = fields::read_new(&context.space, Sent::read(&body)?)?;
+    let mut mapping = fields::read_new(&context.space, RequestBody::read(&body)?)?;
     mapping.modified_at_ms = now_ms();
     check_function_and_queue(&context, &mapping).await?;
     let stored = context.catalog().create(mapping).await?;
@@ -112,7 +112,7 @@ pub(crate) async fn list(
         all.retain(|mapping| mapping.queue.to_string() == queue);
     }
     if let Some(name) = filter.function {
-        let Named { id, qualifier, .. } = Named::read(&name, None)?;
+        let FunctionRef { id, qualifier, .. } = FunctionRef::read(&name, None)?;
         all.retain(|mapping| {
             mapping.function_id == id && (qualifier.is_none() || mapping.qualifier == qualifier)
         });
@@ -139,7 +139,7 @@ pub(crate) async fn list(
     responses(
         (status = 202, description = "The mapping", body = Value),
         (status = 404, description = "There is no such mapping"),
-        (status = 409, description = "The function has another mapping of that queue"),
+        (status = 409, description = "The function already has a mapping for this queue"),
     ),
 )]
 pub(crate) async fn update(
@@ -150,7 +150,7 @@ pub(crate) async fn update(
     context.may(Scope::Write)?;
     let edit = |mapping: &mut EventSourceMapping| {
         mapping.modified_at_ms = now_ms();
-        fields::apply(mapping, Sent::read(&body)?)
+        fields::apply(mapping, RequestBody::read(&body)?)
     };
     let stored = change(&context, &uuid, edit).await?;
     Ok((
@@ -202,7 +202,7 @@ pub(crate) async fn read(
     Ok(context.catalog().get(context.space.as_str(), uuid).await?)
 }
 
-/// Edits a mapping, again if another change came first.
+/// Edits a mapping, retrying on conflict.
 pub(crate) async fn change(
     context: &Context,
     uuid: &str,
@@ -216,7 +216,7 @@ pub(crate) async fn change(
         let mut mapping = EventSourceMapping::clone(&before);
         edit(&mut mapping)?;
         fields::check(&mapping)?;
-        // Other changes need no queue: a mapping can be disabled while SQS is down.
+        // Other changes skip the queue check, so that a mapping can be disabled while SQS is down.
         if mapping.function_id != before.function_id
             || mapping.qualifier != before.qualifier
             || (mapping.enabled && !before.enabled)
@@ -230,12 +230,12 @@ pub(crate) async fn change(
     })
 }
 
-/// Checks that both exist, and that the queue hides a message for as long as the function may run.
+/// Checks that the function and the queue exist, and that the visibility timeout covers the function's timeout.
 async fn check_function_and_queue(
     context: &Context,
     mapping: &EventSourceMapping,
 ) -> Result<(), Error> {
-    let named = Named::new(mapping.function_id.clone(), mapping.qualifier.clone());
+    let named = FunctionRef::new(mapping.function_id.clone(), mapping.qualifier.clone());
     let function = qualified::find(context, &named).await;
     let function = function.map_err(|error| match error.code() {
         protocol::ErrorCode::FunctionNotFound => invalid_value(format!(

@@ -5,15 +5,15 @@ use protocol::{FunctionId, Qualifier};
 
 /// A function, or a version or alias of it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Named {
+pub(crate) struct FunctionRef {
     pub(crate) id: FunctionId,
-    /// A version or an alias. `None` is the function as it is now.
+    /// A version or an alias. `None` stands for `$LATEST`.
     pub(crate) qualifier: Option<Qualifier>,
     /// Whether the client wrote `$LATEST`, which ARNs in the response repeat.
     pub(crate) names_latest: bool,
 }
 
-impl Named {
+impl FunctionRef {
     pub(crate) fn new(id: FunctionId, qualifier: Option<Qualifier>) -> Self {
         Self {
             id,
@@ -92,7 +92,7 @@ impl Named {
     }
 }
 
-const FORMS: &str = "a function's name, its ARN or ACCOUNT:function:NAME, each with :QUALIFIER or not; a name has only letters, digits, '.', '-' and '_'";
+const FORMS: &str = "a function's name, its ARN or ACCOUNT:function:NAME, optionally followed by :QUALIFIER; a name has only letters, digits, '.', '-' and '_'";
 
 const QUALIFIERS: &str = "$LATEST, a version's number or an alias of letters, digits, '-' and '_', at most 128 characters long";
 
@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     fn check(text: &str, query: Option<&str>, expected: Option<(&str, Option<&str>)>) {
-        let read = Named::read(text, query).ok();
+        let read = FunctionRef::read(text, query).ok();
         let read = read.map(|named| (named.id, named.qualifier));
         let expected: Option<(FunctionId, Option<Qualifier>)> = expected.map(|(id, qualifier)| {
             (

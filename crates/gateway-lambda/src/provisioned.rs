@@ -13,10 +13,10 @@ use serde_json::{Value, json};
 use utoipa::IntoParams;
 
 use crate::context::Context;
-use crate::function_request::{FunctionRequest, Qualified};
-use crate::name::Named;
+use crate::function_request::{FunctionRequest, QualifierQuery};
+use crate::name::FunctionRef;
 use crate::page::Page;
-use crate::sent::{Sent, mismatch};
+use crate::sent::{RequestBody, mismatch};
 use crate::{attached, configuration};
 
 /// Selects between the two operations of one path.
@@ -36,7 +36,7 @@ pub(crate) struct Listing {
     tag = "aws",
     params(
         ("name" = String, Path, description = "A name, a partial ARN or an ARN"),
-        Qualified,
+        QualifierQuery,
     ),
     request_body = Value,
     responses(
@@ -54,7 +54,7 @@ pub(crate) async fn put(
     if target.stored.record.version.is_none() {
         return Err(unpublished());
     }
-    let mut sent = Sent::read(&body)?;
+    let mut sent = RequestBody::read(&body)?;
     let member = "ProvisionedConcurrentExecutions";
     let instances = sent.number(member, (1, INSTANCES_MAX))?;
     let instances = instances.ok_or_else(|| mismatch(member, &Value::Null, "1 to 10000"))?;
@@ -66,7 +66,7 @@ pub(crate) async fn put(
     let edit = |function: &mut Function| {
         if !function.is_pooled() {
             let message = format!(
-                "{member} is set, and function {} keeps no instances: expected the contract lambda or http",
+                "{member} is not supported for function {}, which keeps no instances running: expected the contract lambda or http",
                 named.id
             );
             return Err(Error::aws(AwsKind::InvalidParameterValue, message));
@@ -97,7 +97,7 @@ pub(crate) async fn put(
     tag = "aws",
     params(
         ("name" = String, Path, description = "A name, a partial ARN or an ARN"),
-        Qualified,
+        QualifierQuery,
         Listing,
         Page,
     ),
@@ -153,10 +153,10 @@ pub(crate) async fn get(
     tag = "aws",
     params(
         ("name" = String, Path, description = "A name, a partial ARN or an ARN"),
-        Qualified,
+        QualifierQuery,
     ),
     responses(
-        (status = 204, description = "There is none"),
+        (status = 204, description = "The configuration was deleted, or did not exist"),
         (status = 404, description = "There is no such function"),
     ),
 )]
@@ -167,7 +167,7 @@ pub(crate) async fn delete(function: FunctionRequest) -> Result<StatusCode, Erro
         AttachedSetting::Provisioned.set(function, Some(qualifier), None);
         Ok(())
     };
-    // Also for a version or an alias that another API has deleted.
+    // Skip the qualifier lookup, so that this also works for a version or alias that another API has deleted.
     attached::change(&context, &named.unqualified(), None, edit).await?;
     Ok(StatusCode::NO_CONTENT)
 }
@@ -192,7 +192,7 @@ pub(crate) fn check_reserved(function: &Function) -> Result<(), Error> {
     }
 }
 
-fn qualifier_of(named: &Named) -> Result<&Qualifier, Error> {
+fn qualifier_of(named: &FunctionRef) -> Result<&Qualifier, Error> {
     named.qualifier.as_ref().ok_or_else(unpublished)
 }
 
@@ -202,7 +202,7 @@ fn unpublished() -> Error {
     Error::aws(AwsKind::InvalidParameterValue, message)
 }
 
-fn versions_of(context: &Context, named: &Named, qualifier: &Qualifier) -> Vec<Version> {
+fn versions_of(context: &Context, named: &FunctionRef, qualifier: &Qualifier) -> Vec<Version> {
     match qualifier {
         Qualifier::Latest => Vec::new(),
         Qualifier::Version(version) => vec![*version],
@@ -217,7 +217,7 @@ fn versions_of(context: &Context, named: &Named, qualifier: &Qualifier) -> Vec<V
     }
 }
 
-/// The status follows from the instances that run on all nodes. Failed starts are repeated, so it is never `FAILED`.
+/// Derives the status from the instances on all nodes. Failed starts are retried, so the status is never `FAILED`.
 fn describe(
     provisioned: &ProvisionedConcurrency,
     versions: &[Version],

@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use crate::configuration::{self, revision_id};
 use crate::context::Context;
-use crate::name::Named;
+use crate::name::FunctionRef;
 
 /// What a change does to the image of a function.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,8 +25,11 @@ pub(crate) enum Image {
 /// Reads a function from the store.
 ///
 /// # Errors
-/// When there is none.
-pub(crate) async fn read(context: &Context, named: &Named) -> Result<Versioned<Function>, Error> {
+/// Fails if the function does not exist, or the name has a qualifier.
+pub(crate) async fn read(
+    context: &Context,
+    named: &FunctionRef,
+) -> Result<Versioned<Function>, Error> {
     if named.qualifier.is_some() {
         return Err(context.not_found(named));
     }
@@ -40,14 +43,13 @@ pub(crate) async fn read(context: &Context, named: &Named) -> Result<Versioned<F
     }
 }
 
-/// Reads a function, changes it and stores it, and tries again if others changed it meanwhile. With `expected_id`, the function
-/// must have that revision id.
+/// Reads, edits and stores a function, retrying on conflict. With `expected_id`, the function must be at that revision.
 ///
 /// # Errors
-/// When there is no such function, or the change is refused.
+/// Fails if the function does not exist, or the change is rejected.
 pub(crate) async fn change(
     context: &Context,
-    named: &Named,
+    named: &FunctionRef,
     (image, expected_id): (Image, Option<&str>),
     edit: impl Fn(&mut Function) -> Result<(), Error>,
 ) -> Result<Versioned<Function>, Error> {
@@ -55,7 +57,7 @@ pub(crate) async fn change(
     retry_on_conflict!(format!("function {}", named.id), {
         let stored = read(context, named).await?;
         if expected_id.is_some_and(|id| id != revision_id(&stored)) {
-            return Err(changed_meanwhile());
+            return Err(revision_mismatch());
         }
         let revision = stored.revision;
         let mut function = Arc::unwrap_or_clone(stored.record);
@@ -70,7 +72,7 @@ pub(crate) async fn change(
         match written {
             Ok(stored) => return Ok(stored),
             Err(catalog::Error::Changed { .. }) if expected_id.is_some() => {
-                return Err(changed_meanwhile());
+                return Err(revision_mismatch());
             }
             Err(catalog::Error::Changed { .. }) => {}
             Err(error) => return Err(error.into()),
@@ -78,7 +80,7 @@ pub(crate) async fn change(
     })
 }
 
-pub(crate) fn changed_meanwhile() -> Error {
+pub(crate) fn revision_mismatch() -> Error {
     Error::aws(
         AwsKind::PreconditionFailed,
         "The Revision Id provided does not match the latest Revision Id. Call the GetFunction/GetAlias API to retrieve the latest Revision Id",

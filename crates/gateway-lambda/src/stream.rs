@@ -1,4 +1,4 @@
-//! `InvokeWithResponseStream`: streams the answer in frames of `application/vnd.amazon.eventstream`.
+//! `InvokeWithResponseStream`: streams the response in frames of `application/vnd.amazon.eventstream`.
 //!
 //! ```text
 //! frame:  length u32 | length of headers u32 | CRC-32 of both u32 | headers | payload | CRC-32 of all before u32
@@ -26,14 +26,14 @@ use tracing::Instrument;
 
 use crate::answer_headers::{EXECUTED_VERSION, FUNCTION_ERROR};
 use crate::context::Context;
-use crate::function_request::{FunctionRequest, Qualified};
+use crate::function_request::{FunctionRequest, QualifierQuery};
 use crate::invoke;
 use crate::log_tail;
-use crate::name::Named;
+use crate::name::FunctionRef;
 
 const EVENT_STREAM: HeaderValue = HeaderValue::from_static("application/vnd.amazon.eventstream");
 
-/// The headers of frames with a piece of the answer, and of the last frame.
+/// The headers of payload frames and of the final frame.
 const CHUNK: [(&str, &str); 3] = [
     (":event-type", "PayloadChunk"),
     (":content-type", "application/octet-stream"),
@@ -45,7 +45,7 @@ const COMPLETE: [(&str, &str); 3] = [
     (":message-type", "event"),
 ];
 
-/// Longer pieces are split into several frames, because a client buffers a whole one.
+/// Larger chunks are split, because clients buffer a whole frame.
 const CHUNK_BYTES_MAX: usize = 1024 * 1024;
 
 /// Invoke a function and stream its response (AWS Lambda's `InvokeWithResponseStream`).
@@ -55,15 +55,15 @@ const CHUNK_BYTES_MAX: usize = 1024 * 1024;
     operation_id = "aws_invoke_with_response_stream",
     tag = "aws",
     params(
-        ("name" = String, Path, description = "A name, a partial ARN or an ARN, with a qualifier or not"),
-        Qualified,
+        ("name" = String, Path, description = "A name, a partial ARN or an ARN, with an optional qualifier"),
+        QualifierQuery,
         ("x-amz-invocation-type" = Option<String>, Header, description = "`RequestResponse` or `DryRun`"),
         ("x-amz-log-type" = Option<String>, Header, description = "`Tail` returns the end of the log in the last frame"),
-        ("x-amz-client-context" = Option<String>, Header, description = "JSON in base64, passed to a function of Lambda's contract"),
+        ("x-amz-client-context" = Option<String>, Header, description = "Base64-encoded JSON, passed to functions with the `lambda` contract"),
     ),
     request_body(content = serde_json::Value, description = "The payload"),
     responses(
-        (status = 200, description = "Frames with pieces of the answer, and a last one that ends it", body = Vec<u8>, content_type = "application/vnd.amazon.eventstream"),
+        (status = 200, description = "Frames with chunks of the response, followed by a final `InvokeComplete` frame", body = Vec<u8>, content_type = "application/vnd.amazon.eventstream"),
         (status = 404, description = "There is no such function"),
     ),
 )]
@@ -88,7 +88,8 @@ pub(crate) async fn invoke(
     request.call = Some(Arc::new(Call {
         answer: AnswerRule::Whole,
         may_stream: true,
-        // The client sent a payload, not an HTTP request that it could repeat at another address itself.
+        // The node follows redirects, because the client sent only a payload and cannot resend the HTTP request
+        // itself.
         redirects: Some(RedirectRule::Repeat),
         ..call.unwrap_or_default()
     }));
@@ -97,7 +98,7 @@ pub(crate) async fn invoke(
     let outcome = shared.node.invoke(request).instrument(span.clone()).await;
     let start = outcome.as_ref().ok().map(|completed| completed.start);
     shared.invocations.duration(start).record(begun.elapsed());
-    let end = End {
+    let end = FinalFrame {
         context,
         named,
         wants_log,
@@ -110,7 +111,7 @@ pub(crate) async fn invoke(
             let reply = completed.reply;
             let is_error = reply.headers.get(FUNCTION_ERROR.as_str()).is_some();
             match (is_error, reply.body) {
-                // The whole answer is the error.
+                // The whole body is the error object.
                 (true, ReplyBody::Whole(error)) => {
                     let error = String::from_utf8_lossy(&error).into_owned();
                     frames(ReplyBody::default(), Some(parse_error_object(error)), end)
@@ -118,7 +119,8 @@ pub(crate) async fn invoke(
                 (_, body) => {
                     let failed = !(200..300).contains(&reply.status);
                     let failed = failed.then(|| {
-                        let message = format!("the function answered with status {}", reply.status);
+                        let message =
+                            format!("the function responded with status {}", reply.status);
                         ("Function.Failed".to_owned(), message)
                     });
                     frames(body, failed, end)
@@ -129,7 +131,7 @@ pub(crate) async fn invoke(
             note_failure(&span, failed.failure.code);
             gateway_core::headers::describe_failed(&mut response_fields, &failed);
             let of_runtime = end.runtime_error(&failed.failure);
-            if of_runtime.is_none() && !invoke::is_of_function(&failed.failure) {
+            if of_runtime.is_none() && !invoke::is_function_failure(&failed.failure) {
                 return Err(Error::from(failed.failure).with_fields(response_fields));
             }
             let failure = error_type_and_message(&failed.failure, &end);
@@ -159,7 +161,7 @@ fn parse_error_object(text: String) -> (String, String) {
 }
 
 /// The type and message of a failure, for the last frame.
-fn error_type_and_message(failure: &Failure, end: &End) -> (String, String) {
+fn error_type_and_message(failure: &Failure, end: &FinalFrame) -> (String, String) {
     if let Some(object) = end.runtime_error(failure) {
         return parse_error_object(object);
     }
@@ -169,7 +171,7 @@ fn error_type_and_message(failure: &Failure, end: &End) -> (String, String) {
     {
         return parse_error_object(answered.said.clone());
     }
-    let kind = if invoke::is_of_function(failure) {
+    let kind = if invoke::is_function_failure(failure) {
         invoke::error_type(failure).to_owned()
     } else {
         failure.code.to_string()
@@ -177,16 +179,16 @@ fn error_type_and_message(failure: &Failure, end: &End) -> (String, String) {
     (kind, failure.message.clone())
 }
 
-/// What the last frame needs. The request counts as in flight until this is dropped.
-struct End {
+/// Builds the final frame. The request counts as in flight until this is dropped.
+struct FinalFrame {
     context: Context,
-    named: Named,
+    named: FunctionRef,
     wants_log: bool,
     /// Whether the function has the contract `lambda`.
     is_lambda: bool,
 }
 
-impl End {
+impl FinalFrame {
     fn runtime_error(&self, failure: &Failure) -> Option<String> {
         protocol::lambda_error::to_object(&failure.into(), &self.context.id)
             .filter(|_| self.is_lambda)
@@ -207,37 +209,40 @@ impl End {
 }
 
 /// What is still to be sent.
-enum Rest {
+enum StreamState {
     Pieces(ReplyBody, Option<(String, String)>),
     End(Option<(String, String)>),
     Nothing,
 }
 
-/// Streams an answer as frames. `failed` is the type and message of its error, if one is already known.
-fn frames(body: ReplyBody, failed: Option<(String, String)>, end: End) -> Body {
-    let state = (Rest::Pieces(body, failed), end);
+/// Streams a response as frames. `failed` is the type and message of its error, if one is already known.
+fn frames(body: ReplyBody, failed: Option<(String, String)>, end: FinalFrame) -> Body {
+    let state = (StreamState::Pieces(body, failed), end);
     Body::from_stream(stream::unfold(state, |(rest, end)| async move {
         let (frames, rest) = match rest {
-            Rest::Pieces(ReplyBody::Whole(body), failed) => (chunks(&body), Rest::End(failed)),
-            Rest::Pieces(ReplyBody::Stream(mut pieces), failed) => match pieces.next().await {
+            StreamState::Pieces(ReplyBody::Whole(body), failed) => {
+                (chunks(&body), StreamState::End(failed))
+            }
+            StreamState::Pieces(ReplyBody::Stream(mut pieces), failed) => match pieces.next().await
+            {
                 Some(Ok(piece)) => {
-                    let rest = Rest::Pieces(ReplyBody::Stream(pieces), failed);
+                    let rest = StreamState::Pieces(ReplyBody::Stream(pieces), failed);
                     (chunks(&piece), rest)
                 }
                 Some(Err(failure)) => (
                     Bytes::new(),
-                    Rest::End(Some(error_type_and_message(&failure, &end))),
+                    StreamState::End(Some(error_type_and_message(&failure, &end))),
                 ),
-                None => (Bytes::new(), Rest::End(failed)),
+                None => (Bytes::new(), StreamState::End(failed)),
             },
-            Rest::End(failed) => (end.frame(failed).await, Rest::Nothing),
-            Rest::Nothing => return None,
+            StreamState::End(failed) => (end.frame(failed).await, StreamState::Nothing),
+            StreamState::Nothing => return None,
         };
         Some((Ok::<_, std::convert::Infallible>(frames), (rest, end)))
     }))
 }
 
-/// A piece of an answer in frames.
+/// Encodes a chunk of the response as frames.
 fn chunks(piece: &[u8]) -> Bytes {
     let frames: Vec<_> = piece
         .chunks(CHUNK_BYTES_MAX)

@@ -1,4 +1,4 @@
-//! The configurations of function URLs. `events/function_url.rs` serves them.
+//! Manages function URL configurations. `gateway-ingress` serves the URLs.
 
 use accounts::Scope;
 use axum::Json;
@@ -16,8 +16,8 @@ mod requested;
 
 use self::requested::RequestedUrl;
 use crate::context::Context;
-use crate::function_request::{FunctionRequest, Qualified};
-use crate::name::{Named, invalid};
+use crate::function_request::{FunctionRequest, QualifierQuery};
+use crate::name::{FunctionRef, invalid};
 use crate::page::Page;
 use crate::qualified::{find, refused};
 
@@ -27,12 +27,12 @@ use crate::qualified::{find, refused};
     path = "/2021-10-31/functions/{name}/url",
     operation_id = "aws_create_function_url_config",
     tag = "aws",
-    params(("name" = String, Path, description = "A name, a partial ARN or an ARN"), Qualified),
+    params(("name" = String, Path, description = "A name, a partial ARN or an ARN"), QualifierQuery),
     request_body = Value,
     responses(
         (status = 201, description = "The URL and its configuration", body = Value),
         (status = 404, description = "There is no such function or alias"),
-        (status = 409, description = "It has a URL already"),
+        (status = 409, description = "The function or alias already has a URL"),
     ),
 )]
 pub(crate) async fn create(
@@ -66,7 +66,7 @@ pub(crate) async fn create(
     path = "/2021-10-31/functions/{name}/url",
     operation_id = "aws_get_function_url_config",
     tag = "aws",
-    params(("name" = String, Path, description = "A name, a partial ARN or an ARN"), Qualified),
+    params(("name" = String, Path, description = "A name, a partial ARN or an ARN"), QualifierQuery),
     responses(
         (status = 200, description = "The URL and its configuration", body = Value),
         (status = 404, description = "There is no such URL"),
@@ -83,18 +83,18 @@ pub(crate) async fn get(function: FunctionRequest) -> Result<Json<Value>, Error>
     Ok(Json(to_json(&context, &stored.record)))
 }
 
-/// Change the configuration of a URL (AWS Lambda's `UpdateFunctionUrlConfig`). Its address stays.
+/// Change the configuration of a URL (AWS Lambda's `UpdateFunctionUrlConfig`). The address does not change.
 #[utoipa::path(
     put,
     path = "/2021-10-31/functions/{name}/url",
     operation_id = "aws_update_function_url_config",
     tag = "aws",
-    params(("name" = String, Path, description = "A name, a partial ARN or an ARN"), Qualified),
+    params(("name" = String, Path, description = "A name, a partial ARN or an ARN"), QualifierQuery),
     request_body = Value,
     responses(
         (status = 200, description = "The URL and its configuration", body = Value),
         (status = 404, description = "There is no such URL"),
-        (status = 409, description = "Other requests keep changing it"),
+        (status = 409, description = "The update kept conflicting with concurrent changes"),
     ),
 )]
 pub(crate) async fn update(function: FunctionRequest, body: Bytes) -> Result<Json<Value>, Error> {
@@ -121,7 +121,7 @@ pub(crate) async fn update(function: FunctionRequest, body: Bytes) -> Result<Jso
     path = "/2021-10-31/functions/{name}/url",
     operation_id = "aws_delete_function_url_config",
     tag = "aws",
-    params(("name" = String, Path, description = "A name, a partial ARN or an ARN"), Qualified),
+    params(("name" = String, Path, description = "A name, a partial ARN or an ARN"), QualifierQuery),
     responses(
         (status = 204, description = "Removed"),
         (status = 404, description = "There is no such URL"),
@@ -170,7 +170,7 @@ pub(crate) async fn list(
     ))
 }
 
-fn alias(named: &Named) -> Result<Option<&AliasName>, Error> {
+fn alias(named: &FunctionRef) -> Result<Option<&AliasName>, Error> {
     match &named.qualifier {
         None | Some(Qualifier::Latest) => Ok(None),
         Some(Qualifier::Alias(alias)) => Ok(Some(alias)),
@@ -182,7 +182,7 @@ fn alias(named: &Named) -> Result<Option<&AliasName>, Error> {
     }
 }
 
-fn record_id(named: &Named) -> Result<String, Error> {
+fn record_id(named: &FunctionRef) -> Result<String, Error> {
     let alias = alias(named)?.map(AliasName::as_str);
     Ok(FunctionUrl::id_of(named.id.as_str(), alias))
 }

@@ -15,20 +15,20 @@ use serde_json::{Map, Value, json};
 
 use crate::context::Context;
 use crate::function_request::FunctionRequest;
-use crate::name::Named;
+use crate::name::FunctionRef;
 use crate::page::Page;
 use crate::qualified::{QualifiedFunction, find, refused};
-use crate::record::{changed_meanwhile, read};
-use crate::sent::Sent;
+use crate::record::{read, revision_mismatch};
+use crate::sent::RequestBody;
 use crate::{attached, configuration};
 
-/// Publishes the current record of a function, if `check` accepts it. Each record that is read is checked.
+/// Publishes a function's current record if `check` accepts it. The check runs again on each retry.
 ///
 /// # Errors
-/// When there is no such function, `check` refuses it, or it has too many versions.
+/// Fails if the function does not exist, `check` rejects it, or it has too many versions.
 pub(crate) async fn publish_if(
     context: &Context,
-    named: &Named,
+    named: &FunctionRef,
     description: Option<String>,
     check: impl Fn(&Versioned<Function>) -> Result<(), Error>,
 ) -> Result<Map<String, Value>, Error> {
@@ -47,7 +47,7 @@ pub(crate) async fn publish_if(
             Err(error) => return Err(refused(error, context, named)),
         }
     })
-    .map_err(|ContentionError(_)| changed_meanwhile())
+    .map_err(|ContentionError(_)| revision_mismatch())
 }
 
 /// Publish a version of a function (AWS Lambda's `PublishVersion`).
@@ -59,15 +59,15 @@ pub(crate) async fn publish_if(
     params(("name" = String, Path, description = "A name, a partial ARN or an ARN")),
     request_body = Value,
     responses(
-        (status = 201, description = "The version. If the function has not changed since the newest version, that one", body = Value),
+        (status = 201, description = "The new version, or the newest existing one if the function has not changed since", body = Value),
         (status = 404, description = "There is no such function"),
-        (status = 409, description = "The function has as many versions as it may have"),
-        (status = 412, description = "`RevisionId` is not that of the function"),
+        (status = 409, description = "The function has reached its limit of versions"),
+        (status = 412, description = "`RevisionId` does not match the function's current revision"),
     ),
 )]
 pub(crate) async fn publish(function: FunctionRequest, body: Bytes) -> Result<Response, Error> {
     let (context, named) = function.authorize(Scope::Write)?;
-    let mut sent = Sent::read(&body)?;
+    let mut sent = RequestBody::read(&body)?;
     let description = sent.text("Description")?.filter(|text| !text.is_empty());
     let revision_id = sent.text("RevisionId")?;
     let hash = sent.text("CodeSha256")?;
@@ -76,7 +76,7 @@ pub(crate) async fn publish(function: FunctionRequest, body: Bytes) -> Result<Re
         if let Some(expected) = &revision_id
             && *expected != configuration::revision_id(stored)
         {
-            return Err(changed_meanwhile());
+            return Err(revision_mismatch());
         }
         let current = configuration::code_hash(&stored.record).unwrap_or_default();
         match &hash {
@@ -101,7 +101,7 @@ pub(crate) async fn publish(function: FunctionRequest, body: Bytes) -> Result<Re
     tag = "aws",
     params(("name" = String, Path, description = "A name, a partial ARN or an ARN"), Page),
     responses(
-        (status = 200, description = "The function as it is now, then its versions, oldest first", body = Value),
+        (status = 200, description = "`$LATEST`, followed by the published versions, oldest first", body = Value),
         (status = 404, description = "There is no such function"),
     ),
 )]
@@ -127,7 +127,7 @@ pub(crate) async fn list(
     Ok(Json(json!({"Versions": versions, "NextMarker": next})))
 }
 
-/// A text that sorts versions by their number, after the function as it is now.
+/// A key that sorts `$LATEST` first, and then versions by number.
 pub(crate) fn sort_key(function: &Function) -> String {
     match function.version {
         None => LATEST.to_owned(),
@@ -141,7 +141,7 @@ pub(crate) fn sort_key(function: &Function) -> String {
 /// When there is no such function, or an alias uses the version.
 pub(crate) async fn delete(
     context: &Context,
-    named: &Named,
+    named: &FunctionRef,
     version: Version,
 ) -> Result<(), Error> {
     let catalog = context.catalog();

@@ -1,4 +1,4 @@
-//! One API on one listener: from a request's head to the complete response.
+//! Handles a listener's requests: admission, dispatch to an API, and the common response headers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +22,7 @@ use protocol::{ErrorCode, InvocationId};
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
-use crate::auth::{Admission, Callers, Destination, Entrance, Guard};
+use crate::auth::{Admission, Callers, Destination, EntryPoint, Guard};
 use crate::listener::Listener;
 use crate::open_files::OpenFiles;
 use crate::sender::Sender;
@@ -40,10 +40,10 @@ use audit::PendingEntry;
 use meters::ListenerMeters;
 use upgrade::unserved_upgrade;
 
-/// Keeps browsers from taking a function's result for a page or a script.
+/// Prevents browsers from interpreting a function's result as a page or script.
 const NOSNIFF: HeaderValue = HeaderValue::from_static("nosniff");
 
-/// One API on one listener.
+/// The request handler of one listener.
 #[derive(Clone)]
 pub(crate) struct Surface {
     pub(crate) listener: Listener,
@@ -90,7 +90,7 @@ impl Surface {
         }
     }
 
-    /// With an acceptor, accepts TLS only, and tells browsers to use nothing else for the time `hsts`.
+    /// Requires TLS if `tls` is set. `hsts` is then the `max-age` of `Strict-Transport-Security`.
     pub(crate) fn with_tls(self, tls: Option<Acceptor>, hsts: Option<Duration>) -> Self {
         let hsts = hsts.filter(|_| tls.is_some());
         Self {
@@ -100,7 +100,7 @@ impl Surface {
         }
     }
 
-    /// The surface of the inner listener, with the router of this one. It is closed after those of clients.
+    /// Creates the inner listener's handler, which shares this one's router but closes after the client listeners.
     pub(crate) fn inner(&self, callers: Arc<dyn Callers>) -> Self {
         Self {
             listener: Listener::Inner,
@@ -113,8 +113,8 @@ impl Surface {
         }
     }
 
-    /// Answers one request. Handlers find the client in the request's extensions, except that of `POST /invoke`, which forwards
-    /// no headers. Futures beside the warm paths are boxed, to keep this one small.
+    /// Handles one request. Handlers find the client in the request's extensions, except for `POST /invoke`, which
+    /// forwards no headers. Futures off the warm paths are boxed, to keep this one small.
     pub(crate) async fn answer(
         &self,
         request: Request<Incoming>,
@@ -124,11 +124,11 @@ impl Surface {
         let id = InvocationId::random();
         let (mut parts, mut body) = request.into_parts();
         let callers = self.callers.as_deref();
-        let entrance = Entrance::of(shared, self.listener, callers, sender.address(), &parts);
-        let is_domain = matches!(entrance, Entrance::Domain(..));
-        if is_domain || matches!(entrance, Entrance::FunctionUrl(_)) {
+        let entry_point = EntryPoint::of(shared, self.listener, callers, sender.address(), &parts);
+        let is_domain = matches!(entry_point, EntryPoint::Domain(..));
+        if is_domain || matches!(entry_point, EntryPoint::FunctionUrl(_)) {
             sender.forward_client(&mut parts);
-        } else if !matches!(entrance, Entrance::Invoke)
+        } else if !matches!(entry_point, EntryPoint::Invoke)
             && let Some(response) = self.answer_head(&parts, &id)
         {
             Box::pin(body::discard(&parts.headers, &mut body)).await;
@@ -137,7 +137,7 @@ impl Surface {
         let mut admission = Admission::default();
         let admitted = self
             .guard
-            .admit(&entrance, &mut parts, &mut body, &mut admission);
+            .admit(&entry_point, &mut parts, &mut body, &mut admission);
         let mut response = match admitted.await {
             Ok(Destination::Invoke(caller)) => {
                 invoke::answer(shared, &id, &parts, &mut body, caller).await
@@ -159,7 +159,7 @@ impl Surface {
                 sender.name_client(&mut parts);
                 Box::pin(self.route(&id, Request::from_parts(parts, Body::new(body)))).await
             }
-            Ok(Destination::Lambda(call)) if matches!(entrance, Entrance::Logs) => {
+            Ok(Destination::Lambda(call)) if matches!(entry_point, EntryPoint::Logs) => {
                 let (caller, body) = *call;
                 let answered = Box::pin(self.filter_log_events(&id, &body, caller)).await;
                 answered.unwrap_or_else(|error| error.answer_cloudwatch(&id, shared.node.name()))
@@ -176,7 +176,7 @@ impl Surface {
             Ok(Destination::FunctionUrl(call)) => {
                 let answered = Box::pin(call.answer(shared, &id, parts)).await;
                 answered.unwrap_or_else(|error| {
-                    // The error shows no rate limit but its own.
+                    // Report only the error's own rate limit.
                     admission = Admission::default();
                     error.answer(ErrorFormat::Aws, &id, shared.node.name())
                 })
@@ -211,13 +211,15 @@ impl Surface {
                 if !admission.is_body_read {
                     Box::pin(body::discard(&parts.headers, &mut body)).await;
                 }
-                let shape = match &entrance {
-                    Entrance::FunctionUrl(_) | Entrance::InstanceEndpoint(..) => ErrorFormat::Aws,
-                    Entrance::Instance(.., api) => api.shape(),
+                let shape = match &entry_point {
+                    EntryPoint::FunctionUrl(_) | EntryPoint::InstanceEndpoint(..) => {
+                        ErrorFormat::Aws
+                    }
+                    EntryPoint::Instance(.., api) => api.shape(),
                     _ => self.shape(parts.uri.path()),
                 };
-                let response = match &entrance {
-                    Entrance::Logs => error.answer_cloudwatch(&id, shared.node.name()),
+                let response = match &entry_point {
+                    EntryPoint::Logs => error.answer_cloudwatch(&id, shared.node.name()),
                     _ => self.render(&error, &id, shape),
                 };
                 self.audit_refusal(&mut parts, sender, &response);
@@ -239,18 +241,18 @@ impl Surface {
         if admission.share.is_counted() && !response.status().is_informational() {
             response = response.map(|body| admission.share.hold(body));
         }
-        match entrance {
-            Entrance::Lambda | Entrance::Logs | Entrance::InstanceEndpoint(..) => {
+        match entry_point {
+            EntryPoint::Lambda | EntryPoint::Logs | EntryPoint::InstanceEndpoint(..) => {
                 gateway_lambda::add_request_id(response.headers_mut(), &id);
             }
-            Entrance::FunctionUrl(lookup) => lookup.add_headers(response.headers_mut(), &id),
+            EntryPoint::FunctionUrl(lookup) => lookup.add_headers(response.headers_mut(), &id),
             _ => {}
         }
         self.complete(response, &id, admission.origin, is_domain)
     }
 
-    /// Answers requests that need neither a credential nor a body: calls for other services of AWS, upgrades, and webhook
-    /// handshakes of senders of events.
+    /// Handles requests that need neither a credential nor a body: calls for other AWS services, upgrades, and webhook
+    /// handshakes.
     fn answer_head(&self, parts: &Parts, id: &InvocationId) -> Option<Response<AnswerBody>> {
         let fields = &parts.headers;
         let path = parts.uri.path();
@@ -265,7 +267,7 @@ impl Surface {
             Some(protocol) => Err(Error::upgrade(protocol)),
             None if self.listener != Listener::Events => return None,
             None if !webhook::is_handshake(&parts.method, fields) => return None,
-            // A function that is subscribed to the request answers the handshake itself.
+            // A function that is subscribed to the request handles the handshake itself.
             None if self.is_subscribed(parts) => return None,
             None => webhook::answer(&self.shared.webhook_origins, fields),
         };
@@ -285,7 +287,7 @@ impl Surface {
             || gateway_ingress::route_path(parts).is_some_and(|path| has_route(&path))
     }
 
-    /// Answers a request with an error, and closes its connection.
+    /// Responds with an error, and closes the connection.
     pub(crate) async fn refuse(
         &self,
         request: Request<Incoming>,
@@ -324,7 +326,7 @@ impl Surface {
                 .headers_mut()
                 .remove(header::X_CONTENT_TYPE_OPTIONS);
         }
-        // A response with lines is that of an invocation with this id, and they name its node.
+        // `FieldLines` mark the response of an invocation with this ID, and already name its node where required.
         if let Some(lines) = response.extensions_mut().get_mut::<FieldLines>() {
             lines.push_with(&headers::INVOCATION, |value| {
                 value.extend_from_slice(id.as_str().as_bytes());
@@ -360,8 +362,8 @@ impl Surface {
         if let Some(origin) = origin {
             cors::allow(fields, origin);
         }
-        // A draining node still answers, but asks its clients to send the next request elsewhere, so that no connection is in
-        // use when it closes them.
+        // A draining node still responds, but asks clients to reconnect elsewhere, so that no connection is in use
+        // when it closes them.
         let is_ending = self.closing.is_cancelled()
             || matches!(
                 shared.node.readiness(),
@@ -376,7 +378,8 @@ impl Surface {
         response
     }
 
-    /// Sends a request through the router, as all but the warm path need. Client and caller are in the request's extensions.
+    /// Sends a request through the router, with auditing and redaction for viewers. The client and caller must be in
+    /// the request's extensions.
     async fn route(&self, id: &InvocationId, request: Request<Body>) -> Response<AnswerBody> {
         let (mut parts, body) = request.into_parts();
         let shape = self.shape(parts.uri.path());
@@ -443,7 +446,7 @@ impl Surface {
         answer
     }
 
-    /// Records a change that the guard has refused to a caller that it knows.
+    /// Audits a change that the guard denied to an authenticated caller.
     fn audit_refusal(&self, parts: &mut Parts, sender: &Sender, response: &Response<AnswerBody>) {
         if parts.extensions.get::<Caller>().is_some() {
             sender.name_client(parts);

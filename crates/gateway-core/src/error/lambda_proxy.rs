@@ -6,7 +6,7 @@ use protocol::Failure;
 use super::{AwsKind, CALL_FAILED, Error};
 
 impl Error {
-    /// A function URL does not exist, or the caller may not use it. The answer does not tell which.
+    /// A function URL does not exist, or the caller may not use it. The response does not reveal which.
     pub fn url_forbidden() -> Self {
         Self::aws(AwsKind::AccessDenied, "Forbidden")
     }
@@ -14,7 +14,7 @@ impl Error {
     /// The event for a request to a function URL is too large.
     pub fn url_event_too_large(bytes: usize, bytes_max: u64) -> Self {
         let message = format!(
-            "the request has {bytes} bytes as an event, expected at most {bytes_max} (lambda.payload_max)"
+            "the request is {bytes} bytes when encoded as an event, expected at most {bytes_max} (lambda.payload_max)"
         );
         Self::aws(AwsKind::RequestEntityTooLarge, message)
     }

@@ -46,12 +46,12 @@ struct CheckedBatch {
 /// The part of a batch that the rate limit of its user allows.
 #[derive(Default)]
 struct RateAdmission {
-    /// The outcomes of the items beyond the limit, which are the last ones.
+    /// The outcomes of the trailing items that exceed the limit.
     refused: Vec<Outcome>,
     status: Option<RateLimitStatus>,
 }
 
-/// Answers `POST /invoke/batch`.
+/// Handles `POST /invoke/batch`.
 pub async fn answer(
     shared: &GatewayState,
     id: &InvocationId,
@@ -79,7 +79,7 @@ pub async fn answer(
     warnings::attach(response, ignored)
 }
 
-/// Reads a batch, and checks all that does not depend on the state of store and queue.
+/// Parses a batch, and runs all checks that do not depend on the store or the queue.
 fn check(
     shared: &GatewayState,
     id: &InvocationId,
@@ -89,7 +89,7 @@ fn check(
     ignored: &mut Vec<String>,
 ) -> Result<CheckedBatch, Error> {
     if fields.contains_key(IDEMPOTENCY_KEY) {
-        let why = "a batch has the header Idempotency-Key, expected idempotency_key in each item";
+        let why = "a batch does not support the Idempotency-Key header; set idempotency_key in each item instead";
         return Err(Error::invalid(why));
     }
     let BatchRequest {
@@ -128,9 +128,10 @@ fn check(
         if let Some(qualifier) = &qualifier {
             resolve_version(shared, &mut request, qualifier, fields)?;
         }
-        let wanted = AsyncOptions::of_item(item).map_err(|error| error.in_item(index))?;
-        executions::check(shared, &request, &wanted).map_err(|error| error.in_item(index))?;
-        calls.push((request, wanted));
+        let async_options = AsyncOptions::of_item(item).map_err(|error| error.in_item(index))?;
+        executions::check(shared, &request, &async_options)
+            .map_err(|error| error.in_item(index))?;
+        calls.push((request, async_options));
     }
     Ok(CheckedBatch {
         qualifier,
@@ -174,9 +175,9 @@ async fn submit(
     let rate = count_items(shared, caller, batch.items.len(), deadline).await;
     let admitted = &batch.items[..batch.items.len() - rate.refused.len()];
     let submit_item = move |index: usize| {
-        let (request, wanted) = &batch.calls[index];
+        let (request, async_options) = &batch.calls[index];
         let call = (request.clone(), batch.qualifier.clone());
-        executions::submit(shared, call, wanted, fields)
+        executions::submit(shared, call, async_options, fields)
     };
     let in_flight = (&shared.in_flight, shared.limits.in_flight_max);
     let mut outcomes = rounds::submit_all(admitted, in_flight, deadline, submit_item).await;
@@ -188,7 +189,7 @@ async fn submit(
     response
 }
 
-/// Counts the items against the rate limit of their user, up to the first that it refuses. The request has counted for one.
+/// Counts items against the user's rate limit until one is rejected. The request itself already counted as one.
 async fn count_items(
     shared: &GatewayState,
     caller: &CallerIdentity,

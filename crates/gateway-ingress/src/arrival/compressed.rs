@@ -1,5 +1,5 @@
-//! Requests with a compressed body. Functions that learn its coding get the body as it was sent; where JSON or text is needed, it
-//! is decompressed.
+//! Requests with a compressed body. Functions that can see the content encoding receive the original bytes. The body is
+//! decompressed where JSON or text is needed.
 
 use background::emit;
 use bytes::Bytes;
@@ -9,19 +9,19 @@ use http::HeaderMap;
 use protocol::event::{Compression, ContentCoding, EncodedEvent, Payload, is_json};
 use protocol::{Event, Function};
 
-use super::Arrival;
+use super::BufferedRequest;
 use crate::dispatch::Kind;
-use crate::request_headers::{Joined, joined_headers, with_canonical_names};
+use crate::request_headers::{JoinedHeaders, joined_headers, with_canonical_names};
 
 /// A compressed body that an event contains as JSON or text.
 #[derive(Clone)]
-pub(crate) struct Compressed {
+pub(crate) struct CompressedBody {
     coding: ContentCoding,
     /// The body decompressed, or why that is not possible.
     plain: Result<Bytes, Error>,
 }
 
-impl Compressed {
+impl CompressedBody {
     /// Decompresses the body of a request if its event contains it as JSON or text. An `http` event of another media type
     /// contains the compressed bytes, beside the headers that name their coding.
     pub(crate) fn read(
@@ -40,7 +40,7 @@ impl Compressed {
         Some(Self { coding, plain })
     }
 
-    /// Whether it could be decompressed.
+    /// Whether decompression succeeded.
     pub(crate) fn is_readable(&self) -> bool {
         self.plain.is_ok()
     }
@@ -52,7 +52,7 @@ fn is_text_payload(content_type: &str) -> bool {
     is_json(content_type) || empty.form_text(content_type).is_some()
 }
 
-impl Arrival {
+impl BufferedRequest {
     /// The body as JSON or text.
     ///
     /// # Errors
@@ -78,10 +78,10 @@ impl Arrival {
         }
     }
 
-    /// The body as the data of an event. What cannot be decompressed stays as bytes.
+    /// Converts the body to event data. A body that cannot be decompressed stays as bytes.
     ///
     /// # Errors
-    /// When the media type is JSON, but the body is not.
+    /// Fails if the media type is JSON, but the body is not.
     pub(crate) fn payload(&self) -> Result<Payload, Error> {
         let Ok(body) = self.plain_body() else {
             return Ok(Payload::Bytes(self.body.clone()));
@@ -90,10 +90,11 @@ impl Arrival {
         payload.map_err(|error| Error::invalid(error.to_string()))
     }
 
-    /// The headers in the data of an event. If the body was decompressed, they have no coding, and the new length.
-    pub(crate) fn joined_headers(&self) -> Joined<'_> {
+    /// The headers for an event's data. For a decompressed body, `content-encoding` is removed and `content-length` is
+    /// updated.
+    pub(crate) fn joined_headers(&self) -> JoinedHeaders<'_> {
         let mut headers = joined_headers(&self.parts.headers);
-        if let Some(Compressed {
+        if let Some(CompressedBody {
             plain: Ok(plain), ..
         }) = &self.compressed
         {
@@ -108,14 +109,14 @@ impl Arrival {
         headers
     }
 
-    /// The same by canonical name.
+    /// Like [`Self::joined_headers`], with canonical names.
     pub(crate) fn event_headers(&self) -> Vec<(String, String)> {
         with_canonical_names(self.joined_headers())
     }
 
-    /// The event with the body as it was sent, if that is compressed.
+    /// If the body is compressed, makes its original bytes the event's data.
     pub(crate) fn with_sent_data(&self, mut event: Event) -> Event {
-        if let Some(Compressed { coding, plain }) = &self.compressed {
+        if let Some(CompressedBody { coding, plain }) = &self.compressed {
             event.data = Payload::Bytes(self.body.clone());
             event.attributes.compression = Some(Compression {
                 coding: coding.clone(),

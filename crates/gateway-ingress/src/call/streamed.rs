@@ -16,7 +16,7 @@ use tracing::Span;
 
 use super::FunctionCall;
 
-/// Lets a streamed response keep its permit for an invocation in flight until it ends.
+/// Holds the in-flight permit until a streamed response finishes.
 pub(crate) fn hold(
     body: AnswerBody,
     shared: &Arc<GatewayState>,
@@ -29,7 +29,7 @@ pub(crate) fn hold(
     AnswerBody::Stream(stream.on_end(move |_| drop(in_flight)))
 }
 
-/// Reports the outcome of a streamed response when it ends. That of other responses is reported when they arrive.
+/// Reports a streamed response's outcome when it finishes. Buffered responses are reported when they arrive.
 pub(super) fn report_stream_end(
     completed: &mut CompletedInvocation,
     call: &FunctionCall<'_>,
@@ -40,7 +40,7 @@ pub(super) fn report_stream_end(
     completed.reply.body = match body {
         Body::Whole(_) => body,
         Body::Stream(stream) => {
-            let ending = Ending::new(&stream, completed, call, begun, span);
+            let ending = StreamOutcomeReporter::new(&stream, completed, call, begun, span);
             Body::Stream(stream.on_end(move |ended| match ended {
                 Ok(()) => ending.finished(),
                 Err(failure) => ending.cut(failure),
@@ -49,8 +49,8 @@ pub(super) fn report_stream_end(
     };
 }
 
-/// All that is needed to report how a response ended.
-struct Ending {
+/// Reports the outcome of a streamed response, at the latest when dropped.
+struct StreamOutcomeReporter {
     emitter: Arc<Emitter>,
     event: Option<Event>,
     id: InvocationId,
@@ -65,7 +65,7 @@ struct Ending {
     is_reported: bool,
 }
 
-impl Ending {
+impl StreamOutcomeReporter {
     fn new(
         stream: &BodyStream,
         completed: &CompletedInvocation,
@@ -125,7 +125,7 @@ impl Ending {
     }
 }
 
-impl Drop for Ending {
+impl Drop for StreamOutcomeReporter {
     fn drop(&mut self) {
         if self.is_reported {
             return;
@@ -136,7 +136,7 @@ impl Drop for Ending {
                 ErrorCode::DeadlineExceeded,
                 Component::Function,
                 Effect::Interrupted,
-                "the client had not read the whole response when the function's time limit ended",
+                "the function timed out before the client had read the whole response",
             );
             self.report_cut(&failure);
         } else {

@@ -1,4 +1,4 @@
-//! Makes the client's response from a function's reply.
+//! Converts a function's reply to the client's response.
 
 use actors::invoker::CompletedInvocation;
 use gateway_core::{AnswerBody, Error};
@@ -10,14 +10,15 @@ use protocol::{Failure, Reply};
 
 use super::ProxyRequest;
 use crate::call::streamed::count;
-use crate::response::{AnswerFormat, for_visitor, may_set};
+use crate::response::{ResponseFormat, for_visitor, may_set};
 
-/// Counts a streamed response as left by its client, unless it has ended.
-struct Ending {
+/// Counts a streamed response's outcome on drop. The outcome is `left` (the client disconnected) unless the stream
+/// finished or failed.
+struct StreamOutcomeCounter {
     outcome: &'static str,
 }
 
-/// The response as the function made it. Usual ones need no map of headers.
+/// Passes the function's response through. The common case avoids building a header map.
 pub(super) fn response(
     request: &ProxyRequest<'_>,
     mut completed: CompletedInvocation,
@@ -34,7 +35,7 @@ pub(super) fn response(
         request
             .description(&mut fields, &completed)
             .insert_into(&mut fields);
-        return for_visitor(AnswerFormat::Own, reply, fields, is_of_head)
+        return for_visitor(ResponseFormat::Http, reply, fields, is_of_head)
             .map_err(|why| Error::malformed_answer(&why, &completed.node));
     };
     let mut response = Response::new(AnswerBody::from(reply.body));
@@ -71,13 +72,13 @@ fn usual_status(reply: &Reply) -> Option<StatusCode> {
     StatusCode::from_u16(reply.status).ok().filter(|_| is_usual)
 }
 
-/// Counts how a streamed response ends, and logs why it was cut.
+/// Counts a streamed response's outcome, and logs the cause if it was aborted.
 fn report_end(request: &ProxyRequest<'_>, stream: BodyStream) -> BodyStream {
     let target = request.target;
     let invocation = request.id.clone();
     let space = target.space.clone();
     let function = target.function_id.clone();
-    let ending = Ending { outcome: "left" };
+    let ending = StreamOutcomeCounter { outcome: "left" };
     stream.on_end(move |ended: Result<(), &mut Failure>| {
         let Err(failure) = ended else {
             ending.finish("finished");
@@ -91,13 +92,13 @@ fn report_end(request: &ProxyRequest<'_>, stream: BodyStream) -> BodyStream {
     })
 }
 
-impl Ending {
+impl StreamOutcomeCounter {
     fn finish(mut self, outcome: &'static str) {
         self.outcome = outcome;
     }
 }
 
-impl Drop for Ending {
+impl Drop for StreamOutcomeCounter {
     fn drop(&mut self) {
         count(self.outcome);
     }

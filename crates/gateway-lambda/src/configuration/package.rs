@@ -7,7 +7,7 @@ use protocol::package::{Archive, LAYERS_MAX, LayerUse, Package};
 use serde_json::{Value, json};
 
 use crate::context::Context;
-use crate::sent::{Sent, mismatch, refuse};
+use crate::sent::{RequestBody, mismatch, refuse};
 use crate::{code, layer_name};
 
 const HANDLER_LEN_MAX: usize = 128;
@@ -31,7 +31,7 @@ struct NamedLayer {
 }
 
 impl PackageChanges {
-    pub(super) async fn take(context: &Context, sent: &mut Sent) -> Result<Self, Error> {
+    pub(super) async fn take(context: &Context, sent: &mut RequestBody) -> Result<Self, Error> {
         let mut changes = Self {
             handler: sent.text("Handler")?.filter(|text| !text.is_empty()),
             ..Self::default()
@@ -83,7 +83,7 @@ impl PackageChanges {
                 return Ok(());
             }
             return Err(refuse(format!(
-                "Handler, Runtime or Layers is set, and function {} is not of PackageType Zip",
+                "Handler, Runtime and Layers cannot be set, because function {} is not of PackageType Zip",
                 function.function_id
             )));
         };
@@ -104,7 +104,7 @@ impl PackageChanges {
 }
 
 impl NamedLayer {
-    /// A function can keep a version that was deleted.
+    /// Finds the layer's content. A function can keep using a version that was deleted.
     fn resolve(&self, package: &Package) -> Result<LayerUse, Error> {
         let name = self.name.clone();
         let version = self.version;

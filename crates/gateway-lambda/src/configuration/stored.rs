@@ -11,7 +11,7 @@ use protocol::function::Provider;
 use serde_json::{Map, Value, json};
 
 use super::set_metadata;
-use crate::sent::{Sent, is_empty, mismatch, refuse};
+use crate::sent::{RequestBody, is_empty, mismatch, refuse};
 
 /// The valid values of a field.
 enum Shape {
@@ -66,7 +66,7 @@ const KMS_KEY: &str = "KMSKeyArn";
 pub(super) struct StoredMembers(Vec<(&'static str, Value)>);
 
 impl StoredMembers {
-    pub(super) fn take(sent: &mut Sent) -> Result<Self, Error> {
+    pub(super) fn take(sent: &mut RequestBody) -> Result<Self, Error> {
         let mut members = Vec::from_iter(sent.text(KMS_KEY)?.map(|arn| (KMS_KEY, json!(arn))));
         for (member, shapes) in OBJECTS {
             let Some(mut object) = sent.object(member)? else {
@@ -98,7 +98,7 @@ impl StoredMembers {
             if *member == DEAD_LETTERS {
                 let arn = value["TargetArn"].as_str().unwrap_or_default();
                 let target = arn.parse::<MessageArn>().ok();
-                // Released versions accepted any text, so it is not refused.
+                // Released versions accepted any string here, so an invalid ARN is only logged.
                 if target.is_none() && !arn.is_empty() {
                     let space = &function.space;
                     let id = &function.function_id;
@@ -123,7 +123,7 @@ impl StoredMembers {
 }
 
 impl Shape {
-    fn take(&self, object: &mut Sent, name: &str) -> Result<Option<Value>, Error> {
+    fn take(&self, object: &mut RequestBody, name: &str) -> Result<Option<Value>, Error> {
         Ok(match self {
             Self::Choice(choices) => match object.text(name)? {
                 Some(text) if !choices.contains(&text.as_str()) => {
@@ -193,7 +193,7 @@ pub(super) fn log_variables(function: &Function) -> BTreeMap<String, String> {
         .collect()
 }
 
-/// Logs in JSON have both levels, and others have none.
+/// Fills in both log levels for the JSON format, and rejects them for other formats.
 fn complete_log_levels(fields: &mut Map<String, Value>) -> Result<(), Error> {
     let is_json = fields
         .get("LogFormat")

@@ -15,10 +15,10 @@ use workflows::{ErrorObject, Filter, HistoryQuery, Status};
 
 use super::{check_name, page_len, parse_arn, parse_marker, refused};
 use crate::context::Context;
-use crate::function_request::{FunctionRequest, Qualified};
-use crate::name::{Named, invalid};
+use crate::function_request::{FunctionRequest, QualifierQuery};
+use crate::name::{FunctionRef, invalid};
 
-/// Statuses of AWS that no execution has here.
+/// AWS statuses that Hearth never uses.
 const UNUSED_STATUSES: [&str; 3] = ["PAUSING", "PAUSED", "DELETING"];
 
 #[derive(Debug, Deserialize, IntoParams)]
@@ -35,9 +35,9 @@ pub(super) struct WithData {
 pub(super) struct Paging {
     /// Whether events come newest first, and executions oldest first.
     reverse_order: Option<bool>,
-    /// `NextMarker` of the page before.
+    /// The `NextMarker` of the previous page.
     marker: Option<String>,
-    /// The largest number of items; 100 if it is omitted or 0.
+    /// The maximum number of items; 100 if omitted or 0.
     #[param(maximum = 1000)]
     max_items: Option<usize>,
 }
@@ -113,11 +113,11 @@ pub(super) async fn history(
     operation_id = "aws_stop_durable_execution",
     tag = "aws",
     params(("arn" = String, Path, description = "The ARN of the execution")),
-    request_body(content = Value, description = "The error that it ends with"),
+    request_body(content = Value, description = "The error to record for the execution"),
     responses(
-        (status = 200, description = "When it was stopped, now or before", body = Value),
+        (status = 200, description = "The time when the execution was stopped, by this request or an earlier one", body = Value),
         (status = 404, description = "There is no such execution"),
-        (status = 409, description = "It has ended in another way"),
+        (status = 409, description = "The execution has already finished with another status"),
     ),
 )]
 pub(super) async fn stop(
@@ -142,8 +142,8 @@ pub(super) async fn stop(
     operation_id = "aws_list_durable_executions",
     tag = "aws",
     params(
-        ("name" = String, Path, description = "A name, a partial ARN or an ARN, with a qualifier or not"),
-        Qualified,
+        ("name" = String, Path, description = "A name, a partial ARN or an ARN, with an optional qualifier"),
+        QualifierQuery,
         ("Statuses" = Option<Vec<String>>, Query, description = "Only executions with one of these statuses"),
         Selection,
         Paging,
@@ -190,7 +190,7 @@ pub(super) async fn list(
 }
 
 /// The versions that a qualifier stands for now; `None` for all.
-fn versions(context: &Context, named: &Named) -> Result<Option<Vec<Option<Version>>>, Error> {
+fn versions(context: &Context, named: &FunctionRef) -> Result<Option<Vec<Option<Version>>>, Error> {
     let registry = context.shared.node.registry();
     if !registry.is_loaded {
         return Err(Error::not_loaded());
@@ -207,7 +207,10 @@ fn versions(context: &Context, named: &Named) -> Result<Option<Vec<Option<Versio
                 .alias(&context.space, &named.id, name)
                 .ok_or_else(not_found)?;
             let target = alias.record.target.as_ref();
-            Some(target.map_or_else(|| vec![None], |it| it.versions().map(Some).collect()))
+            Some(target.map_or_else(
+                || vec![None],
+                |target| target.versions().map(Some).collect(),
+            ))
         }
     })
 }
@@ -216,7 +219,7 @@ fn statuses(pairs: &[(String, String)]) -> Result<Option<Vec<Status>>, Error> {
     let named: Vec<_> = pairs
         .iter()
         .filter(|(name, _)| name == "Statuses")
-        .map(|(_, it)| it.as_str())
+        .map(|(_, status)| status.as_str())
         .collect();
     let used = named.iter().filter(|name| !UNUSED_STATUSES.contains(name));
     let parsed = used.map(|name| {
@@ -233,7 +236,7 @@ fn parse_time(field: &str, text: Option<&str>) -> Result<Option<u64>, Error> {
             Ok(seconds) => Duration::try_from_secs_f64(seconds).ok(),
             Err(_) => humantime::parse_rfc3339_weak(text)
                 .ok()
-                .and_then(|it| it.duration_since(std::time::UNIX_EPOCH).ok()),
+                .and_then(|time| time.duration_since(std::time::UNIX_EPOCH).ok()),
         };
         since_epoch
             .map(duration_ms)

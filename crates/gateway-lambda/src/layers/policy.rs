@@ -15,8 +15,8 @@ use crate::layer_name;
 use crate::permissions::{
     ExpectedRevision, add_statement, document, remove_statement, take_statement,
 };
-use crate::record::changed_meanwhile;
-use crate::sent::Sent;
+use crate::record::revision_mismatch;
+use crate::sent::RequestBody;
 
 /// Add a statement to the policy of a layer version (AWS Lambda's `AddLayerVersionPermission`).
 ///
@@ -35,8 +35,8 @@ use crate::sent::Sent;
     responses(
         (status = 201, description = "The statement", body = Value),
         (status = 404, description = "There is no such version"),
-        (status = 409, description = "There is a statement with that id"),
-        (status = 412, description = "`RevisionId` is not that of the policy"),
+        (status = 409, description = "A statement with this ID already exists"),
+        (status = 412, description = "`RevisionId` does not match the policy's current revision"),
     ),
 )]
 pub(super) async fn add(
@@ -47,7 +47,7 @@ pub(super) async fn add(
 ) -> Result<(StatusCode, Json<Value>), Error> {
     context.may(Scope::Write)?;
     let (name, version) = parse(&layer, &version)?;
-    let mut sent = Sent::read(&body)?;
+    let mut sent = RequestBody::read(&body)?;
     let arn = format!("{}:{version}", context.layer_arn(name));
     let mut statement = take_statement(&mut sent, &arn)?;
     if let Some(id) = sent.text("OrganizationId")? {
@@ -108,7 +108,7 @@ pub(super) async fn get(
     responses(
         (status = 204, description = "Removed"),
         (status = 404, description = "There is no such version or statement"),
-        (status = 412, description = "`RevisionId` is not that of the policy"),
+        (status = 412, description = "`RevisionId` does not match the policy's current revision"),
     ),
 )]
 pub(super) async fn remove(
@@ -136,7 +136,7 @@ fn statements(layer: &LayerVersion) -> Vec<Value> {
         .collect()
 }
 
-/// Edits the statements, again if another change came first. Returns the new `RevisionId`.
+/// Edits the statements, retrying on conflict. Returns the new `RevisionId`.
 async fn change(
     context: &Context,
     (name, version): (&str, u32),
@@ -148,7 +148,7 @@ async fn change(
         if let Some(id) = &expected.revision_id
             && *id != stored.revision.0.to_string()
         {
-            return Err(changed_meanwhile());
+            return Err(revision_mismatch());
         }
         let mut all = statements(&stored.record);
         edit(&mut all)?;

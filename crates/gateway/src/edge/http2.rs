@@ -1,5 +1,5 @@
-//! Serves one connection of a client that chose HTTP/2 in the TLS handshake. The limits are those of HTTP/1.1: each one that
-//! bounds a connection there bounds a stream or the connection here.
+//! Serves a connection that negotiated HTTP/2 in the TLS handshake. Each HTTP/1.1 connection limit applies here to
+//! either a stream or the connection.
 
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -22,37 +22,37 @@ use tokio::time;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::connection::{CLOSE_DELAY, Connected, Welcome};
+use super::connection::{AcceptedConnection, CLOSE_DELAY, RequestPolicy};
 use crate::surface::Surface;
 
 mod pace;
 mod request_body;
 mod streams;
 
-use pace::Paced;
+use pace::PacedBody;
 use request_body::RequestBody;
 use streams::{Executor, RESETS_MAX, Streams};
 
-/// Bytes that a client may send before they are read: of one request's body, and of all bodies on a connection.
+/// The flow control windows for one request body, and for all bodies on a connection.
 const STREAM_WINDOW_BYTES: u32 = 256 * 1024;
 const CONNECTION_WINDOW_BYTES: u32 = 1024 * 1024;
 
-/// How long a connection without streams may take to end after the node has sent GOAWAY, if the client has all its answers.
+/// How long a connection without streams may stay open after GOAWAY, once the client has received all responses.
 const GOAWAY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Serves one connection until it ends. When the client resets a stream or disconnects, its requests are dropped, and with them
 /// the invocations.
 pub(super) async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
     stream: S,
-    client: Connected,
+    client: AcceptedConnection,
     surface: Arc<Surface>,
     cut: CancellationToken,
     tasks: TaskTracker,
 ) {
     surface.meters.connections.increment(1.0);
-    let Connected {
+    let AcceptedConnection {
         sender,
-        welcome,
+        policy,
         _permits,
     } = client;
     let origin = (surface.listener, sender.address());
@@ -75,9 +75,9 @@ pub(super) async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
             let (surface, sender, close) = &*state;
             let is_head = request.method() == Method::HEAD;
             normalize_head(&mut request);
-            let mut response = match welcome {
-                Welcome::Served => surface.answer(request, sender).await,
-                Welcome::Refused(error) => Box::pin(surface.refuse(request, error())).await,
+            let mut response = match policy {
+                RequestPolicy::Served => surface.answer(request, sender).await,
+                RequestPolicy::Refused(error) => Box::pin(surface.refuse(request, error())).await,
             };
             if let Some(lines) = response.extensions_mut().remove::<FieldLines>() {
                 lines.insert_into(response.headers_mut());
@@ -86,7 +86,7 @@ pub(super) async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
             if response.headers_mut().remove(header::CONNECTION).is_some() {
                 close.cancel();
             }
-            Ok::<_, Infallible>(without_forbidden_body(response, is_head).map(Paced::new))
+            Ok::<_, Infallible>(without_forbidden_body(response, is_head).map(PacedBody::new))
         })
     });
     let mut builder = http2::Builder::new(Executor::new(&streams, tasks, limits.write_timeout));

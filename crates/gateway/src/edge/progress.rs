@@ -1,5 +1,5 @@
-//! A client's connection on which writes must make progress: a client that never reads would hold its answer, and a connection,
-//! for ever. While an answer streams, its invocation has a deadline, which a slow reader does not extend.
+//! Write timeouts for client connections. Without them, a client that never reads would hold its response and
+//! connection forever. A slow reader also cannot extend the deadline of a streaming invocation.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -14,24 +14,24 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep, sleep_until};
 
-/// What a connection must know about an answer that streams; clones share it.
+/// The state of a connection's streamed response. Clones share the state.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Streaming(Arc<Mutex<State>>);
+pub(super) struct StreamingState(Arc<Mutex<State>>);
 
 #[derive(Debug, Default)]
 struct State {
-    /// The deadline of the invocation that writes the answer.
+    /// The deadline of the invocation that writes the response.
     deadline: Option<Instant>,
-    /// Whether closing the connection now would look like the end of the answer.
+    /// Whether closing the connection now would make a truncated response look complete.
     is_open: bool,
 }
 
-/// An invocation whose deadline applies until this is dropped.
-struct Run(Streaming);
+/// Clears the invocation's deadline on drop.
+struct DeadlineGuard(StreamingState);
 
-impl Streaming {
-    /// Applies the deadline of an answer's invocation to the connection, and lets the client notice a cut answer. HTTP/1.0 has no
-    /// chunks: where the answer has no length either, only a reset shows that it is incomplete.
+impl StreamingState {
+    /// Applies the invocation's deadline to the connection, and makes a truncated response detectable. HTTP/1.0 has no
+    /// chunked encoding, so without a content length only a TCP reset signals truncation.
     pub(super) fn watch(&self, body: AnswerBody, version: Version) -> AnswerBody {
         let stream = match body {
             AnswerBody::Stream(stream) => stream,
@@ -45,7 +45,7 @@ impl Streaming {
             deadline: Some(Instant::from_std(stream.deadline().instant())),
             is_open: version == Version::HTTP_10 && stream.length().is_none(),
         };
-        let run = Run(self.clone());
+        let run = DeadlineGuard(self.clone());
         AnswerBody::Stream(stream.on_end(move |ended| {
             if ended.is_ok() {
                 run.0.0.lock().is_open = false;
@@ -54,26 +54,26 @@ impl Streaming {
     }
 }
 
-impl Drop for Run {
+impl Drop for DeadlineGuard {
     fn drop(&mut self) {
         self.0.0.lock().deadline = None;
     }
 }
 
-/// A connection that fails when the client takes no byte of an answer for too long.
+/// A TCP stream whose writes fail when the client stops reading for too long.
 #[derive(Debug)]
-pub(super) struct Progress {
+pub(super) struct WriteTimeoutStream {
     stream: TcpStream,
     timeout: Duration,
-    streaming: Streaming,
+    streaming: StreamingState,
     /// Created when a write first has to wait; most never do.
     write_timer: Option<Pin<Box<Sleep>>>,
-    /// Since when the client has taken nothing.
+    /// When the client stopped reading.
     stalled_at: Option<Instant>,
 }
 
-impl Progress {
-    pub(super) fn new(stream: TcpStream, timeout: Duration, streaming: Streaming) -> Self {
+impl WriteTimeoutStream {
+    pub(super) fn new(stream: TcpStream, timeout: Duration, streaming: StreamingState) -> Self {
         Self {
             stream,
             timeout,
@@ -100,21 +100,22 @@ impl Progress {
             timer.as_mut().reset(deadline);
         }
         ready!(timer.as_mut().poll(context));
-        // Otherwise the kernel would keep offering the bytes that it holds. This fails only on a closed socket.
+        // Reset the connection, or the kernel would keep trying to send its buffer. This fails only on a closed
+        // socket.
         let _ = self.stream.set_zero_linger();
         let why = if deadline == write_deadline {
             format!(
-                "the client read nothing of its answer for {:?} (limits.write_timeout)",
+                "the client stopped reading the response for {:?} (limits.write_timeout)",
                 self.timeout
             )
         } else {
-            "the function's time limit ended before the client had read its answer".to_owned()
+            "the function timed out before the client had read the response".to_owned()
         };
         Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, why)))
     }
 }
 
-impl Drop for Progress {
+impl Drop for WriteTimeoutStream {
     fn drop(&mut self) {
         if self.streaming.0.lock().is_open {
             let _ = self.stream.set_zero_linger();
@@ -122,7 +123,7 @@ impl Drop for Progress {
     }
 }
 
-impl AsyncRead for Progress {
+impl AsyncRead for WriteTimeoutStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -132,7 +133,7 @@ impl AsyncRead for Progress {
     }
 }
 
-impl AsyncWrite for Progress {
+impl AsyncWrite for WriteTimeoutStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

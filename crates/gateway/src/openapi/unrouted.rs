@@ -1,4 +1,4 @@
-//! Describes the operations that pass no router, and are answered elsewhere.
+//! Describes the operations that bypass the router and are handled elsewhere.
 
 use protocol::api::{Accepted, BatchRequest, BatchResults, Errors, InvokeError, InvokeRequest};
 use serde_json::Value;
@@ -25,7 +25,7 @@ struct Invoked {
     message: String,
     /// The function's JSON, or its text as a string, or its bytes in base64.
     result: Value,
-    /// `base64`, where the result is bytes.
+    /// `base64` if the result is binary.
     encoding: Option<String>,
 }
 
@@ -48,7 +48,7 @@ struct Invoked {
         (status = 202, description = "The call is queued; `location` is the path of its execution", body = Accepted, headers(("x-hearth-warning" = Option<String>, description = "Input that was ignored"))),
         (status = 400, description = "The request is invalid, or a synchronous call has a delay", body = InvokeError),
         (status = 404, description = "There is no such function", body = InvokeError),
-        (status = 422, description = "The idempotency key was sent with another payload", body = InvokeError),
+        (status = 422, description = "The idempotency key was already used with a different payload", body = InvokeError),
         (status = 502, description = "The function failed, or could not be started or reached", body = InvokeError),
         (status = 504, description = "The deadline passed", body = InvokeError),
     ),
@@ -58,7 +58,7 @@ fn invoke() {}
 
 /// Queue up to 1,000 invocations of a function.
 ///
-/// If an item is invalid, the whole batch is refused. Otherwise each item is accepted or refused by itself.
+/// If an item is invalid, the whole batch is rejected. Otherwise each item is accepted or rejected individually.
 #[utoipa::path(
     post,
     path = "/invoke/batch",
@@ -77,8 +77,8 @@ fn invoke_batch() {}
 
 /// Emit an event, or call the function that subscribed to this path.
 ///
-/// The header `Event`, or those of CloudEvents 1.0, name the type of an event. A request without them is answered by the function
-/// that is subscribed to `POST` on this path. Paths other than `/` work as well.
+/// The `Event` header or the CloudEvents 1.0 headers specify the event type. A request without them goes to the
+/// function that is subscribed to `POST` on this path. Paths other than `/` work as well.
 #[utoipa::path(
     post,
     path = "/",
@@ -87,15 +87,15 @@ fn invoke_batch() {}
     params(
         ("event" = Option<String>, Header, description = "The type of a custom event"),
         ("space" = Option<String>, Header, description = "The space whose subscribers get the event"),
-        ("ce-specversion" = Option<String>, Header, description = "`1.0`, of an event in CloudEvents' binary mode"),
+        ("ce-specversion" = Option<String>, Header, description = "`1.0`, for a CloudEvent in binary mode"),
         ("ce-type" = Option<String>, Header, description = "The type of the CloudEvent"),
         ("ce-source" = Option<String>, Header, description = "The source of the CloudEvent"),
         ("ce-id" = Option<String>, Header, description = "The id of the CloudEvent"),
     ),
     request_body(content = Value, description = "The event's data"),
     responses(
-        (status = 200, description = "What the subscribed function answers"),
-        (status = 202, description = "The event is queued for each of its subscribers", headers(("x-hearth-warning" = Option<String>, description = "Says that the event has no subscribers"))),
+        (status = 200, description = "The subscribed function's response"),
+        (status = 202, description = "The event is queued for each of its subscribers", headers(("x-hearth-warning" = Option<String>, description = "Set if the event has no subscribers"))),
         (status = 404, description = "No function is subscribed to this request", body = Errors),
     ),
 )]
@@ -110,7 +110,7 @@ fn emit() {}
     tag = "events",
     params(("path" = String, Path, description = "The path, of any number of segments")),
     responses(
-        (status = 200, description = "What the function answers; other statuses are its own too"),
+        (status = 200, description = "The function's response, which can also have another status"),
         (status = 404, description = "No function is subscribed to this request", body = Errors),
     ),
 )]
@@ -126,10 +126,10 @@ fn http_get() {}
     operation_id = "http_post",
     tag = "events",
     params(("path" = String, Path, description = "The path, of any number of segments")),
-    request_body(content = Value, description = "What the function gets"),
+    request_body(content = Value, description = "The request body for the function"),
     responses(
-        (status = 200, description = "What the function answers; other statuses are its own too"),
-        (status = 202, description = "The event is queued, by an asynchronous typed subscription"),
+        (status = 200, description = "The function's response, which can also have another status"),
+        (status = 202, description = "The event is queued for an asynchronous typed subscription"),
         (status = 404, description = "No function is subscribed to this request", body = Errors),
     ),
 )]

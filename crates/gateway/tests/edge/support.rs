@@ -21,7 +21,7 @@ mod node;
 pub(crate) use http::{Answer, Call};
 pub(crate) use node::{ScriptedNode, failed, replied};
 
-/// The bound on every wait of these tests.
+/// The timeout for every wait in these tests.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
 
 /// An edge that is served until it is dropped.
@@ -179,12 +179,5 @@ impl Drop for Sandbox {
 
 /// Waits until a condition holds.
 pub(crate) async fn eventually(what: &str, holds: impl Fn() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
-    while !holds() {
-        assert!(
-            Instant::now() < deadline,
-            "{what} did not happen within {PATIENCE:?}"
-        );
-        tokio::time::sleep(Duration::from_millis(2)).await;
-    }
+    ::support::testing::until_within(what, PATIENCE, holds).await;
 }

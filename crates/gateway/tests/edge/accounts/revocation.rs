@@ -1,4 +1,4 @@
-//! Streamed responses end with the access of their caller.
+//! Streamed responses are aborted when their caller loses access.
 
 use bytes::Bytes;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -23,7 +23,7 @@ async fn open(address: SocketAddr, call: Call, token: &str) -> TcpStream {
 
 async fn rest(mut stream: TcpStream) -> String {
     let mut rest = String::new();
-    // A response that is cut may end with a reset.
+    // An aborted response may cause a connection reset.
     let _ = timeout(PATIENCE, stream.read_to_string(&mut rest))
         .await
         .unwrap();
@@ -52,7 +52,7 @@ async fn streams_end_with_user_role_membership_and_key() {
         staying.push((stream, calls.recv().await.unwrap()));
     }
     let key = scene.key(&[Scope::Read, Scope::Emit]).await;
-    let sessions = [&scene.stranger, &scene.admin, &deleted].map(|it| it.1.token.expose());
+    let sessions = [&scene.stranger, &scene.admin, &deleted].map(|user| user.1.token.expose());
     let mut ending = Vec::new();
     for token in sessions.into_iter().chain([key.as_str()]) {
         let follow = Call::get("/v1/spaces/default/functions/f/logs?follow=true");

@@ -1,4 +1,5 @@
-//! Compressed bodies: unchanged for functions that learn the coding, decompressed for those that need JSON or text.
+//! Compressed bodies: unchanged for functions that see the content encoding, and decompressed where JSON or text is
+//! needed.
 
 use std::io::Write;
 
@@ -175,7 +176,7 @@ async fn compressed_custom_event_is_queued_unchanged() {
                 assert_eq!(
                     (payload, coding.as_deref()),
                     (gzip(JSON.as_bytes()).into(), Some("gzip"))
-                )
+                );
             } else {
                 let text = String::from_utf8(payload.to_vec()).unwrap();
                 assert!(

@@ -93,7 +93,7 @@ async fn answer_batch(
         arrival.notify_received(shared, event);
         emissions.push(Emission {
             event,
-            typed: typed_request.queued(event).await,
+            typed: typed_request.queued_from_batch(event).await,
             is_custom: true,
             is_unreadable: false,
         });

@@ -281,6 +281,7 @@ impl<'a> Callee<'a> {
         }
         let registry = shared.node.registry();
         let authorizer_call = AuthorizerCall {
+            is_batch: false,
             shared,
             id,
             arrival: &arrival,

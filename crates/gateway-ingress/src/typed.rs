@@ -39,6 +39,7 @@ pub(crate) struct TypedRequest<'a> {
     /// The verified token, if the route requires one.
     pub(crate) token: Option<Arc<oidc::VerifiedToken>>,
     authorizers: Authorizers,
+    is_batch: bool,
     /// When the request was read. Time spent in authorizers counts against the function's deadline.
     begun: Instant,
     until: Option<Instant>,
@@ -69,6 +70,7 @@ impl<'a> TypedRequest<'a> {
             registry,
             space,
             authorizers: Authorizers::default(),
+            is_batch: false,
             begun: Instant::now(),
             until: None,
             token: None,
@@ -172,11 +174,18 @@ impl<'a> TypedRequest<'a> {
         self.sync_subscriber(event).is_some()
     }
 
-    /// The subscriptions that an emitted event is queued for, each with the event that it gets.
-    pub(crate) async fn queued<'e>(
+    /// Like [`Self::queued`], for the next event of a batch. Verdicts on earlier events do not apply to it.
+    pub(crate) async fn queued_from_batch<'e>(
         &mut self,
         event: &'e Event,
     ) -> Vec<(Arc<Subscription>, Cow<'e, Event>)> {
+        self.is_batch = true;
+        self.authorizers = Authorizers::default();
+        self.queued(event).await
+    }
+
+    /// The subscriptions that an emitted event is queued for, each with the event that it gets.
+    async fn queued<'e>(&mut self, event: &'e Event) -> Vec<(Arc<Subscription>, Cow<'e, Event>)> {
         let subscribers = self.subscribers(&event.event_type);
         self.authorized(event, subscribers).await
     }
@@ -309,6 +318,7 @@ impl<'a> TypedRequest<'a> {
             arrival: self.arrival,
             registry: self.registry,
             event,
+            is_batch: self.is_batch,
             until: self.until,
         }
     }

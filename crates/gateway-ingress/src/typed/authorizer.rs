@@ -48,6 +48,8 @@ pub(crate) struct AuthorizerCall<'a> {
     pub(crate) arrival: &'a BufferedRequest,
     pub(crate) registry: &'a Registry,
     pub(crate) event: &'a Event,
+    /// Whether the event is part of a batch.
+    pub(crate) is_batch: bool,
     /// The deadline of the authorizers, if a client waits.
     pub(crate) until: Option<Instant>,
 }
@@ -63,7 +65,7 @@ pub(crate) struct AuthorizedCaller {
     pub(crate) token: Option<Arc<VerifiedToken>>,
 }
 
-/// Caches the authorizer's result for each space, so that it is called once per request.
+/// Caches the authorizer's result for each space, so that it is called once per event.
 #[derive(Default)]
 pub(super) struct Authorizers(BTreeMap<Space, Option<Arc<Value>>>);
 
@@ -235,8 +237,15 @@ impl AuthorizerCall<'_> {
     /// Encodes `{"event","request"}`. The request includes its body, as in an `http.request` event.
     fn encoded(&self) -> serde_json::Result<EncodedEvent> {
         let arrival = self.arrival;
-        let body = arrival.payload();
-        let body = body.unwrap_or_else(|_| Payload::Bytes(arrival.body.clone()));
+        let body = if self.is_batch {
+            // Sending the whole batch with each of its events would take quadratic time.
+            let event = self.event.to_structured();
+            Payload::Json([&b"["[..], &event, b"]"].concat().into())
+        } else {
+            arrival
+                .payload()
+                .unwrap_or_else(|_| Payload::Bytes(arrival.body.clone()))
+        };
         let request = arrival.http_event(self.id, body, None).data;
         let event = self.event.to_version_01();
         let authorizer_request = AuthorizerRequest {

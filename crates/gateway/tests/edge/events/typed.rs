@@ -262,6 +262,35 @@ async fn http_request_is_answered_and_queued_for_subscribers() {
     assert_eq!(called(&sandbox).len(), 4);
 }
 
+#[tokio::test]
+async fn each_event_of_a_batch_is_authorized_separately() {
+    let sandbox = sandbox(&[
+        typed("async", "a", "POST", "/", "f"),
+        typed("async", "b", "POST", "/", "g"),
+    ]);
+    authorize(&sandbox, "a", "answers");
+    authorize(&sandbox, "b", "answers");
+    sandbox.node.on_invoke(async |request: Request| {
+        let is_allowed = String::from_utf8_lossy(&request.payload).contains("/trusted");
+        let reply = if is_allowed {
+            r#"{"authorization":{"principalId":"me"}}"#
+        } else {
+            "{}"
+        };
+        Ok(replied(None, reply))
+    });
+    let batch = json!([
+        {"specversion": "1.0", "id": "1", "type": "a", "source": "/trusted"},
+        {"specversion": "1.0", "id": "2", "type": "a", "source": "/other"},
+        {"specversion": "1.0", "id": "3", "type": "b", "source": "/other"},
+    ]);
+    let call = Call::post("/", batch.to_string())
+        .header("content-type", "application/cloudevents-batch+json");
+    assert_eq!(send(&sandbox, call).await.status, 202);
+    delivered(&sandbox).await;
+    assert_eq!(called(&sandbox), ["answers", "answers", "answers", "f"]);
+}
+
 /// Section 12: the authorizer of an event type.
 #[tokio::test]
 async fn authorizer_runs_before_delivery() {

@@ -1,4 +1,5 @@
-//! Sets the cluster time of `support::clock`. Nodes publish their clocks in the store, and each decides by `agreement`.
+//! Maintains the cluster time of `support::clock`. Nodes publish their clocks in the store, and each node computes the
+//! time from them in `agreement`.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -31,16 +32,16 @@ const PREFIX: &str = "scheduler/clocks/";
 /// The file in the data directory with the last time that this node knew.
 const FILE: &str = "clock.json";
 
-/// How often the machine's clock is read.
+/// Interval between reads of the local clock.
 const TICK: Duration = Duration::from_millis(250);
 const SAVE_INTERVAL: Duration = Duration::from_secs(600);
-/// How long the start of a node waits for the store.
+/// How long a starting node waits for the store.
 const LISTING_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long a starting node waits for the clocks of the others, which answer at once if they run.
+/// How long a starting node waits for its peers' clocks. Running peers respond immediately.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-/// Every node gets every record, so a node publishes less often among many.
+/// Every node receives every record, so the publication interval grows with each group of this many peers.
 const PEERS_PER_INTERVAL: usize = 16;
-/// The age from which the record of a node is deleted.
+/// Age at which a node's clock record is deleted.
 const RECORD_AGE_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// The stored clock of a node. Times are milliseconds since 1970.
@@ -52,7 +53,8 @@ struct Record {
     /// The cluster time, if a majority of the clocks has confirmed it to this node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     agreed_ms: Option<u64>,
-    /// Whether the node has started or its clock was set, so that its earlier records are void. The others answer with theirs.
+    /// Whether the node just started or its clock was stepped, which invalidates its earlier readings. Peers respond by
+    /// publishing their own clocks.
     #[serde(default)]
     is_new: bool,
     /// Earlier versions do not write this.
@@ -71,19 +73,19 @@ struct Keeper {
     interval: Duration,
     skew_max: Duration,
     agreement: Agreement,
-    /// Until then the node waits for this many clocks. `None` once the time is known.
+    /// The deadline and the number of peer clocks that a starting node waits for. `None` once the time is known.
     waiting: Option<(Instant, usize)>,
-    /// The offset of the machine's clock in the last record that the store took.
+    /// The local clock's offset in the last successfully published record.
     published_us: Option<i64>,
     publish_at: Option<Instant>,
-    /// When the last write of that record began.
+    /// When the latest publication began.
     publishing_since: Instant,
     save_at: Instant,
     skewed: FailureLog,
     tracker: TaskTracker,
 }
 
-/// Keeps the cluster time until `stop`. Returns when the time is known, or when the store does not answer.
+/// Maintains the cluster time until `stop`. Returns once the time is known, or if the store does not respond.
 pub async fn start(
     settings: &Settings,
     node_id: &NodeId,
@@ -120,7 +122,7 @@ pub async fn start(
     let run = Box::pin(keeper.run(listed));
     tracker.spawn(stop.clone().run_until_cancelled_owned(run));
     if timeout(LISTING_TIMEOUT, has_listed).await.is_ok() {
-        // Otherwise the node is stopping.
+        // This only times out if the node is stopping.
         let _ = timeout(ANSWER_TIMEOUT * 2, clock::wait_until_known()).await;
     }
     heartbeats
@@ -139,7 +141,7 @@ impl Keeper {
             follower = Some(changes);
         }
         self.update();
-        // An error means that the start has gone on.
+        // The receiver is gone if `start` stopped waiting.
         let _ = listed.send(());
         let mut tick = interval(TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -162,7 +164,7 @@ impl Keeper {
         }
     }
 
-    /// Waits for the clocks of the others, unless a recent record of one shows that this machine's is about right.
+    /// Starts waiting for peer clocks, unless a recent peer record shows that the local clock is about right.
     fn on_first_listing(&mut self, listing: &Listing) {
         let others = listing.entries.iter().filter(|entry| entry.key != self.key);
         let own_ms = clock::local_ms();
@@ -180,7 +182,7 @@ impl Keeper {
 
     fn on_event(&mut self, event: WatchEvent) {
         match event {
-            // Its records are of unknown age.
+            // The records of a reset are of unknown age, so ask the peers to publish again.
             WatchEvent::Reset(_) => {
                 (self.published_us, self.publish_at) = (None, Some(Instant::now()));
             }
@@ -218,7 +220,7 @@ impl Keeper {
         }
     }
 
-    /// Writes this node's record, and returns the offset of its clock if the store took it.
+    /// Writes this node's record, and returns the published clock offset on success.
     fn publish(&mut self) -> BoxFuture<'static, Option<i64>> {
         let own_us = clock::local_offset_us();
         let record = Record {
@@ -249,11 +251,11 @@ impl Keeper {
         }
         self.published_us = own_us;
         self.agreement.count_publication();
-        // A node that starts later asks for it.
+        // Without peers, stop publishing. A node that starts later triggers the next publication.
         if self.agreement.peers() == 0 {
             self.publish_at = None;
         }
-        // A write that has waited, as for an election of etcd, makes this clock look behind.
+        // A delayed write, for example during an etcd election, makes this clock appear to be behind.
         if self.publishing_since.elapsed() > self.skew_max / 2 {
             self.publish_at = Some(Instant::now());
         }
@@ -329,7 +331,8 @@ impl Keeper {
     }
 }
 
-/// The store may be unreachable just because the clock is wrong, and with it the node's certificate.
+/// Follows the local clock until the store responds. The store may be unreachable only because a wrong clock makes the
+/// node's certificate invalid.
 async fn follow_own_clock() -> Infallible {
     loop {
         clock::assume(clock::local_offset_us());

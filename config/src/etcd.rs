@@ -1,7 +1,8 @@
-//! The members of the etcd cluster: one client each, tried one after another. The config store and the queue in etcd use them.
+//! The etcd client of the config store and the etcd queue, with failover between members.
 //!
-//! etcd's own client spreads its calls over all members, and those to a dead member fail. Here, every operation begins with the
-//! member that answered last, and moves on to the next one when that fails, until the operation's timeout.
+//! etcd's own client balances calls over all members, so calls to a dead member fail. This module keeps one client per
+//! member. Every operation starts with the member that responded last, and fails over to the next one until the
+//! operation times out.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -42,26 +43,26 @@ pub use member::Member;
 pub use peer_port::endpoints_with_peer_port;
 pub use snapshot::save_snapshot;
 
-/// The largest accepted answer: a page of a listing, or the events of one revision.
+/// Maximum size of a response: a page of a listing, or the events of one revision.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
-/// How long a start waits for an etcd that may refuse this node's user.
+/// How long a starting node waits for etcd to check its credentials.
 const ACCESS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// All members, and the one that answered last.
+/// The clients of all etcd members. Remembers which member responded last.
 #[derive(Debug)]
 pub struct Members {
     clients: Arc<ArcSwap<Clients>>,
     operation_timeout: Duration,
-    /// When one of them answered last.
+    /// When any member last responded.
     answered_at: Mutex<Instant>,
     _stop_reloading: DropGuard,
 }
 
 impl Members {
-    /// Creates the clients. They connect when they are first used, and are replaced when a file of the settings changes.
+    /// Creates the clients. They connect lazily, and are replaced when the endpoints file or a TLS file changes.
     ///
     /// # Errors
-    /// When there is no endpoint, or a file of the settings is unreadable or invalid.
+    /// Fails if there is no endpoint, or one of those files is unreadable or invalid.
     pub async fn new(settings: &EtcdSettings) -> Result<Self, Error> {
         let reloader = Box::pin(Reloader::new(settings)).await.map_err(refused)?;
         let clients = reloader.clients();
@@ -89,22 +90,22 @@ impl Members {
         Arc::clone(&clients.all[index % clients.all.len()])
     }
 
-    /// The index of the member that answered last; 0 after the endpoints have changed.
+    /// The index of the member that responded last; 0 after the endpoints have changed.
     pub fn preferred(&self) -> usize {
         self.clients.load().preferred.load(Ordering::Relaxed)
     }
 
-    /// How long one operation may take, retries over members included.
+    /// The timeout of one operation, including retries on other members.
     pub fn operation_timeout(&self) -> Duration {
         self.operation_timeout
     }
 
-    /// Records that a member answered.
+    /// Records that a member responded.
     pub(crate) fn record_answer(&self) {
         *self.answered_at.lock() = Instant::now();
     }
 
-    /// Whether a member has answered since then.
+    /// Whether any member has responded since `moment`.
     pub(crate) fn has_answered_since(&self, moment: Instant) -> bool {
         *self.answered_at.lock() > moment
     }
@@ -118,10 +119,10 @@ impl Members {
         Attempts::new(self, time)
     }
 
-    /// Runs an idempotent operation on one member after another, until one answers.
+    /// Runs an idempotent operation on one member after another, until one responds.
     ///
     /// # Errors
-    /// When none answers in time, or one returns an error that all would return.
+    /// Fails if no member responds in time, or one returns an error that all would return.
     pub async fn read<T, F>(&self, operation: impl Fn(Arc<Member>) -> F) -> Result<T, Error>
     where
         F: Future<Output = Result<T, etcd_client::Error>>,
@@ -154,11 +155,11 @@ impl Members {
         Err(attempts.exhausted(Effect::Refused))
     }
 
-    /// Checks whether etcd lets this node read the keys with this prefix, if it answers soon. A wrong user or password should
-    /// fail the start, not leave a node that never gets ready.
+    /// Checks that this node may read the keys under `prefix`, provided that etcd responds quickly. Wrong credentials
+    /// should fail startup instead of leaving a node that never becomes ready.
     ///
     /// # Errors
-    /// When etcd denies access.
+    /// Fails if etcd denies access.
     pub async fn check_access(&self, prefix: &str) -> Result<(), Error> {
         let mut attempts = self.attempts_within(ACCESS_TIMEOUT.min(self.operation_timeout));
         while let Some(attempt) = attempts.next().await {

@@ -1,6 +1,7 @@
-//! The secrets of the cluster: nodes encrypt with the first one and decrypt with all of them. So a secret is replaced without a
-//! restart: every node can decrypt with the new one before any node encrypts with it, and drops the old one when no node uses it
-//! any more.
+//! The cluster secrets. Nodes encrypt with the first secret and decrypt with any of them.
+//!
+//! This allows rotation without a restart: every node learns the new secret before any node encrypts with it, and drops
+//! the old one once no node uses it.
 
 use std::fmt;
 use std::io;
@@ -21,7 +22,7 @@ const OWN_FILE: &str = "secret";
 #[cfg(test)]
 mod tests;
 
-/// The cluster's secrets, as a node has them; cheap to clone. Never printed.
+/// This node's copy of the cluster secrets. Cheap to clone, and never printed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Keyring(Arc<[ClusterSecret]>);
 
@@ -61,10 +62,10 @@ impl Keyring {
         Self(secrets.iter().map(secret).collect())
     }
 
-    /// A keyring with these secrets, for tests.
+    /// Creates a keyring for tests.
     ///
     /// # Panics
-    /// Without any.
+    /// Panics if `texts` is empty.
     #[cfg(any(test, feature = "test-util"))]
     pub fn with(texts: &[&str]) -> Self {
         assert!(!texts.is_empty());
@@ -145,12 +146,12 @@ impl Keyring {
 pub struct ClusterSecret(Arc<[u8]>);
 
 impl ClusterSecret {
-    /// Creates a secret from a text, whose length was checked when it was read. White space around it does not count.
+    /// Creates a secret, ignoring surrounding whitespace. The length was checked when the file was read.
     fn new(text: &str) -> Self {
         Self(text.trim().as_bytes().into())
     }
 
-    /// Its id in this cluster, which does not reveal it.
+    /// The secret's ID in this cluster, which does not reveal the secret.
     pub fn id(&self, cluster_id: &str) -> String {
         protocol::secret_id(cluster_id, &self.0)
     }

@@ -1,6 +1,7 @@
-//! The settings of one node, read at start. Each section has its own struct and file.
+//! The settings of one node, read at startup. Each section has its own struct and file.
 //!
-//! Later sources override earlier ones: defaults, the TOML file, `HEARTH_SECTION__KEY`, flags. Unknown keys are refused.
+//! Later sources override earlier ones: defaults, the TOML file, `HEARTH_SECTION__KEY`, flags. Unknown keys are
+//! rejected.
 
 mod agreed;
 mod auth;
@@ -98,19 +99,19 @@ section! {
         pub tls: TlsSettings = TlsSettings::default(),
         /// Authentication, accounts, sessions and API keys.
         pub auth: AuthSettings = AuthSettings::default(),
-        /// The identity provider through which people sign in, by OpenID Connect.
+        /// Single sign-on through an OpenID Connect identity provider.
         pub oidc: OidcSettings = OidcSettings::default(),
         /// The config store: etcd if it has endpoints, otherwise the embedded store of this node.
         pub store: StoreSettings = StoreSettings::default(),
         /// Cluster membership, gossip and connections to peers.
         pub cluster: ClusterSettings = ClusterSettings::default(),
-        /// What a node does for a cluster that `hearth cluster init` made.
+        /// Managed etcd, certificates and joining, in a cluster created with `hearth cluster init`.
         pub machine: MachineSettings = MachineSettings::default(),
         /// Limits on requests and connections of clients.
         pub limits: LimitsSettings = LimitsSettings::default(),
         /// Default limits of users and spaces, and how nodes share limits. A limit of 0 means no limit.
         pub quotas: QuotasSettings = QuotasSettings::default(),
-        /// Instances of functions.
+        /// Capacity, startup and autoscaling of function instances.
         pub executor: ExecutorSettings = ExecutorSettings::default(),
         /// The runtime of functions of type `container`.
         pub containers: ContainersSettings = ContainersSettings::default(),
@@ -134,7 +135,7 @@ section! {
         pub executions: ExecutionsSettings = ExecutionsSettings::default(),
         /// Workflows, which are the executions of durable functions.
         pub workflows: WorkflowsSettings = WorkflowsSettings::default(),
-        /// Reports of finished executions and deliveries to callbacks, `onSuccess` and `onFailure`.
+        /// Notifications to callbacks, `onSuccess` and `onFailure` when an execution or delivery finishes.
         pub destinations: DestinationsSettings = DestinationsSettings::default(),
         /// Restrictions on URLs from users: webhooks and their redirects, callbacks, destinations.
         pub outbound: OutboundSettings = OutboundSettings::default(),
@@ -148,7 +149,7 @@ section! {
         pub versions: VersionsSettings = VersionsSettings::default(),
         /// Limits on domains.
         pub domains: DomainsSettings = DomainsSettings::default(),
-        /// Plugins, which are WebAssembly modules that observe, change or refuse events.
+        /// Plugins, which are WebAssembly modules that observe, change or reject events.
         pub plugins: PluginsSettings = PluginsSettings::default(),
         /// Logs of the node and output of functions.
         pub logs: LogsSettings = LogsSettings::default(),

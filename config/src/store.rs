@@ -42,14 +42,14 @@ pub use memory::MemoryStore;
 #[serde(transparent)]
 pub struct Revision(pub u64);
 
-/// A record as the store has it.
+/// A stored record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
-    /// Its key, without the cluster's prefix.
+    /// The key, without the cluster's prefix.
     pub key: String,
-    /// Its value.
+    /// The stored bytes.
     pub value: Bytes,
-    /// The revision of its last change.
+    /// The revision at which the record last changed.
     pub revision: Revision,
 }
 
@@ -70,18 +70,18 @@ impl Entry {
 pub struct Listing {
     /// The records, by key.
     pub entries: Vec<Entry>,
-    /// The store's revision as of which they are complete.
+    /// The store revision at which the records were read.
     pub revision: Revision,
 }
 
 /// A condition on a key that a transaction requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Precondition {
-    /// No record.
+    /// The record does not exist.
     Absent,
-    /// A record, whatever its revision.
+    /// The record exists, at any revision.
     Present,
-    /// A record last changed at this revision.
+    /// The record last changed at this revision.
     At(Revision),
     /// Fewer records than this have the key as their prefix. Only for a store that [checks counts](Store::checks_counts).
     FewerThan(usize),
@@ -92,7 +92,7 @@ pub enum Precondition {
 pub enum Write {
     /// Stores a value.
     Put(String, Bytes),
-    /// Removes the record; nothing when there is none.
+    /// Removes the record if it exists.
     Delete(String),
 }
 
@@ -148,7 +148,7 @@ pub enum WatchEvent {
     Reset(Listing),
 }
 
-/// A running watch; dropping it ends it.
+/// A running watch, which stops when dropped.
 pub type Watch = mpsc::Receiver<WatchEvent>;
 
 /// How many events a watch buffers before its source waits.
@@ -157,29 +157,30 @@ pub const WATCH_BUFFER: usize = 256;
 /// The default limit of etcd on the operations in a transaction. Batches for a [`Store`] use [`OPERATIONS_MAX`].
 pub const ETCD_OPERATIONS_MAX: usize = 128;
 
-/// The operations that every store accepts in one request. They are nested in a request to etcd, which then accepts 125 by default.
+/// The number of operations that every store accepts in one request. They are nested in the etcd request, which lowers
+/// etcd's default limit to 125.
 pub const OPERATIONS_MAX: usize = 120;
 
 /// The cluster's records. Every backend passes the same conformance suite.
 #[boxed_async]
 pub trait Store: Send + Sync + std::fmt::Debug + 'static {
-    /// Reads one record, the newest.
+    /// Reads the latest version of a record.
     ///
     /// # Errors
-    /// When the store does not answer in time.
+    /// Fails if the store does not respond in time.
     async fn get(&self, key: &str) -> Result<Option<Entry>, Error>;
 
     /// Reads all records under a prefix, at one revision.
     ///
     /// # Errors
-    /// When the store does not answer in time.
+    /// Fails if the store does not respond in time.
     async fn list(&self, prefix: &str) -> Result<Listing, Error>;
 
-    /// Reads up to `max` records under a prefix, in the order of their keys, with `after` only those whose keys are greater. For
-    /// records that are too many for [`Store::list`]. Each page has the records as of the time it is read.
+    /// Reads up to `max` records under a prefix in key order, starting after the key `after`. Use this when there are
+    /// too many records for [`Store::list`]. Separate pages may reflect different revisions.
     ///
     /// # Errors
-    /// When the store does not answer in time.
+    /// Fails if the store does not respond in time.
     async fn list_page(
         &self,
         prefix: &str,
@@ -187,17 +188,18 @@ pub trait Store: Send + Sync + std::fmt::Debug + 'static {
         max: usize,
     ) -> Result<Vec<Entry>, Error>;
 
-    /// Like [`Store::list_page`], for the keys between two others. etcd visits all keys up to the end, however few it returns.
+    /// Like [`Store::list_page`], with an exclusive upper bound. The bound matters because etcd visits every key in the
+    /// range, however few it returns.
     ///
     /// # Errors
-    /// When the store does not answer in time.
+    /// Fails if the store does not respond in time.
     async fn list_range(
         &self,
         prefix: &str,
         (after, before): (Option<&str>, &str),
         max: usize,
     ) -> Result<Vec<Entry>, Error> {
-        // The usual answer is none, which the first record shows.
+        // The range is usually empty, and reading one record is enough to see that.
         let is_before = |entry: &Entry| entry.key.as_str() < before;
         if !self
             .list_page(prefix, after, 1)
@@ -212,11 +214,11 @@ pub trait Store: Send + Sync + std::fmt::Debug + 'static {
         Ok(entries)
     }
 
-    /// Reads the first page of each prefix, up to its length, in one request. For at most [`OPERATIONS_MAX`] short pages of small
-    /// records.
+    /// Reads the first page of each `(prefix, length)` in one request. Intended for at most [`OPERATIONS_MAX`] short
+    /// pages of small records.
     ///
     /// # Errors
-    /// When the store does not answer in time.
+    /// Fails if the store does not respond in time.
     async fn list_first_pages(&self, pages: &[(String, usize)]) -> Result<Vec<Vec<Entry>>, Error> {
         let mut listed = Vec::with_capacity(pages.len());
         for (prefix, max) in pages {
@@ -225,10 +227,10 @@ pub trait Store: Send + Sync + std::fmt::Debug + 'static {
         Ok(listed)
     }
 
-    /// Counts the records under a prefix that is not empty. The stores do so without reading them.
+    /// Counts the records under a non-empty prefix. The backends do this without reading the values.
     ///
     /// # Errors
-    /// When the store does not answer in time.
+    /// Fails if the store does not respond in time.
     async fn count(&self, prefix: &str) -> Result<usize, Error> {
         Ok(self.list(prefix).await?.entries.len())
     }
@@ -238,25 +240,25 @@ pub trait Store: Send + Sync + std::fmt::Debug + 'static {
         false
     }
 
-    /// The most writes, and again preconditions, of a commit that several transactions share.
+    /// The maximum number of writes, and separately of preconditions, in a group commit.
     fn operations_max(&self) -> usize {
         OPERATIONS_MAX
     }
 
-    /// Reads one record for a caller that can do without it. Fails after `timeout` if the store answers no requests at all, and
-    /// at once while that is known. Waits for a store that is only slow.
+    /// Reads a record for a caller that has a fallback. Fails after `timeout` if the store responds to no requests at
+    /// all, and immediately during a known outage. Keeps waiting if the store is merely slow.
     ///
     /// # Errors
-    /// As [`Store::get`].
+    /// See [`Store::get`].
     async fn get_within(&self, key: &str, timeout: Duration) -> Result<Option<Entry>, Error> {
         let _ = timeout;
         self.get(key).await
     }
 
-    /// Reads all records under a prefix for a caller that can do without them, like [`Store::get_within`].
+    /// Reads all records under a prefix, with the timeout behaviour of [`Store::get_within`].
     ///
     /// # Errors
-    /// As [`Store::list`].
+    /// See [`Store::list`].
     async fn list_within(&self, prefix: &str, timeout: Duration) -> Result<Listing, Error> {
         let _ = timeout;
         self.list(prefix).await
@@ -265,8 +267,8 @@ pub trait Store: Send + Sync + std::fmt::Debug + 'static {
     /// Writes if every precondition holds, and returns the revision of the write.
     ///
     /// # Errors
-    /// [`Error::Precondition`] when one does not hold, and [`Error::TooLarge`]; nothing is written then. [`Error::Unavailable`] when the
-    /// store does not answer in time: its `effect` says whether the write may have happened.
+    /// After [`Error::Precondition`] or [`Error::TooLarge`], nothing was written. [`Error::Unavailable`] means that the
+    /// store did not respond in time; its `effect` says whether the write may have happened.
     async fn commit(&self, transaction: Transaction) -> Result<Revision, Error>;
 
     /// Watches the records under a prefix for changes after a revision. The watch survives outages, and only ends with its
@@ -276,7 +278,7 @@ pub trait Store: Send + Sync + std::fmt::Debug + 'static {
     /// Outside of a tokio runtime, which its task runs on.
     fn watch(&self, prefix: &str, after: Revision) -> Watch;
 
-    /// How long ago the watch last got an answer from the store; zero for a store within the process.
+    /// Time since the watch last heard from the store. Zero for an in-process store.
     fn staleness(&self) -> Duration;
 
     /// The clients of etcd, if that is the store.
@@ -284,15 +286,15 @@ pub trait Store: Send + Sync + std::fmt::Debug + 'static {
         None
     }
 
-    /// What this node knows of the store's history. By default nothing, which suits a store that ends with the process.
+    /// What this node knows of the store's history. The default is empty, which suits a store that is not persistent.
     fn history(&self) -> History {
         History::default()
     }
 
-    /// Reads the current checkpoint, and whether the store's history contains a known one. For [`History`].
+    /// Reads the current checkpoint for [`History`], and checks whether the store's history contains `known`.
     ///
     /// # Errors
-    /// When the store does not answer in time.
+    /// Fails if the store does not respond in time.
     async fn compare_history(&self, known: Option<Checkpoint>) -> Result<Comparison, Error> {
         // No record has this prefix: only the revision is needed.
         let current = Checkpoint {
@@ -397,7 +399,7 @@ pub enum Error {
         /// The store's error.
         why: String,
     },
-    /// The store did not answer in time, or refused.
+    /// The store did not respond in time, or rejected the request.
     #[error("the config store cannot be reached: {why}")]
     Unavailable {
         /// What was tried, and its result.
@@ -408,7 +410,7 @@ pub enum Error {
     /// The data of the store cannot be read.
     #[error("the config store is damaged: {why}")]
     Damaged {
-        /// What was found where.
+        /// The location and kind of the damage.
         why: String,
     },
 }

@@ -14,19 +14,21 @@ mod tests;
 const SECOND_US: i64 = 1_000_000;
 const DAY_US: i64 = 24 * 3600 * SECOND_US;
 
-/// A reading that arrives late is too early, so a clock counts with the latest of this many.
+/// A delayed reading makes a clock appear to be behind, so each clock votes with the highest of this many readings.
 const READINGS_KEPT: usize = 3;
-/// A silent node keeps its vote for this many publications of this node, by default an hour. They stop while this node is cut off.
+/// A silent peer keeps its vote for this many local publications, an hour by default. The count pauses while this node
+/// is partitioned.
 const SILENT_PUBLICATIONS_MAX: u32 = 720;
-/// How long others must be earlier before a node leaves its own clock. After an outage, their old readings arrive first.
+/// How long peers must be behind before a node abandons its own clock. After an outage, their stale readings arrive
+/// first.
 const SET_BACK_DELAY_US: i64 = SECOND_US;
-/// Smaller differences are errors of reading.
+/// Smaller differences are measurement noise.
 const PRECISION_US: i64 = 1000;
-/// A jump ahead from this size on is suspect, unless three or more clocks vote on it.
+/// A larger forward jump is suspect, unless at least three clocks vote on it.
 const JUMP_MIN_US: i64 = 60 * SECOND_US;
-/// The same between two runs of the node, which may have been off.
+/// Like `JUMP_MIN_US`, for the gap between two runs of the node, whose machine may have been off.
 const OFF_MAX_US: i64 = 7 * DAY_US;
-/// How long old records are deleted by the time before a suspect jump.
+/// How long retention keeps using the old time after a suspect jump.
 const DOUBT_US: i64 = DAY_US;
 /// The end of the year 9999. Sums of such times do not overflow.
 const TIME_MS_MAX: u64 = 253_402_300_799_000;
@@ -40,27 +42,27 @@ pub(super) struct Agreement {
     time_us: Option<i64>,
     /// Whether that time comes from a majority.
     is_confirmed: bool,
-    /// Since when the others are earlier than this node.
+    /// Since when the voted time has been behind this node's clock.
     outvoted_since_us: Option<i64>,
     doubt: Option<Doubt>,
 }
 
-/// What a node has published.
+/// A clock reading that a peer published.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Reading {
     pub(super) offset_us: i64,
-    /// Its cluster time, if that is confirmed.
+    /// The peer's cluster time, if a majority confirmed it.
     pub(super) agreed_us: Option<i64>,
-    /// Whether its earlier readings are void.
+    /// Whether the peer's earlier readings are invalid.
     pub(super) is_new: bool,
 }
 
-/// What a node keeps for its next run. Times are milliseconds since 1970.
+/// State that survives a restart. Times are milliseconds since 1970.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Saved {
     retention_ms: u64,
-    /// By the clock after the jump.
+    /// When a suspect jump is accepted, according to the clock after the jump.
     doubt_until_ms: Option<u64>,
 }
 
@@ -71,11 +73,11 @@ struct Peer {
     silent_publications: u32,
 }
 
-/// A suspect jump.
+/// A forward jump of the time that retention does not trust yet.
 #[derive(Debug, Clone, Copy)]
 struct Doubt {
     before_us: i64,
-    /// Since the boot.
+    /// When the jump is accepted, as time since boot.
     until_us: i64,
 }
 
@@ -120,7 +122,7 @@ impl Agreement {
         one_us.abs_diff(other_us) <= self.tolerance_us
     }
 
-    /// Notes the clock of another node, and returns whether that node needs this one's.
+    /// Records a peer's reading, and returns whether the peer needs this node's clock.
     pub(super) fn record(&mut self, node: &str, reading: Reading) -> bool {
         let peer = self.peers.entry(node.to_owned()).or_default();
         if reading.is_new {
@@ -132,7 +134,7 @@ impl Agreement {
         peer.offsets_us.len() == 1
     }
 
-    /// Notes that this node has published its clock, and forgets the nodes that have not done so for long.
+    /// Counts a local publication, and removes peers that have been silent for too long.
     pub(super) fn count_publication(&mut self) {
         self.peers.retain(|_, peer| {
             peer.silent_publications += 1;
@@ -140,7 +142,7 @@ impl Agreement {
         });
     }
 
-    /// Decides the time.
+    /// Recomputes the cluster time and the retention time.
     pub(super) fn update(&mut self, own_us: i64, boot_us: i64) -> Offsets {
         let was_confirmed = self.is_confirmed;
         let (voted_us, has_majority) = self.vote(own_us);
@@ -177,7 +179,7 @@ impl Agreement {
         }
     }
 
-    /// The time, and whether most of several clocks show it.
+    /// Returns the voted time, and whether a majority of at least two clocks agrees on it.
     fn vote(&mut self, own_us: i64) -> (i64, bool) {
         let peers = self.peers.values();
         let others = peers.filter_map(|peer| peer.offsets_us.iter().copied().max());
@@ -193,13 +195,14 @@ impl Agreement {
             self.is_confirmed = true;
             return (median_us, true);
         }
-        // The last majority knew better than any one clock. Without one, an earlier time ends nothing too soon.
+        // The last majority is more reliable than any single clock. Failing that, use the lower median, because an
+        // earlier time expires nothing too soon.
         let agreed_us = self.time_us.filter(|_| self.is_confirmed);
         let agreed_us = agreed_us.or_else(|| self.peers.values().find_map(|peer| peer.agreed_us));
         (agreed_us.unwrap_or(median_us), false)
     }
 
-    /// Prefers the machine's own clock, which is read without delay, and then the time so far.
+    /// Prefers the local clock, which is read without delay, and then the current cluster time.
     fn smooth(&mut self, voted_us: i64, own_us: i64, boot_us: i64) -> i64 {
         let is_own = self.is_near(voted_us, own_us);
         let outvoted_since_us = self.outvoted_since_us.take().unwrap_or(boot_us);

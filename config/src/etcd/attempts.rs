@@ -1,4 +1,4 @@
-//! The attempts of one operation: member after member, round after round, until one answers or the time is up.
+//! Retries an operation on each etcd member in turn, until one responds or the deadline passes.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -11,22 +11,22 @@ use tokio::time::{Instant, sleep_until, timeout};
 use super::{Clients, Fault, FaultKind, Member, Members, refused};
 use crate::store::Error;
 
-/// The pauses between rounds in which all members failed.
+/// Backoff between rounds in which all members failed.
 const ROUND_BACKOFF: Backoff =
     Backoff::capped(Duration::from_millis(15), Duration::from_millis(400));
 
-/// The attempts of one operation: member after member, round after round, until its time is up.
+/// The retry state of one operation.
 #[derive(Debug)]
 pub struct Attempts<'a> {
     members: &'a Members,
     /// The clients as of the last attempt.
     clients: Arc<Clients>,
-    /// With `tried` added, the index of the next member.
+    /// `index + tried` selects the next member.
     index: usize,
     tried: usize,
-    /// Attempts in a row that found no server to connect to.
+    /// Consecutive attempts that could not connect.
     unconnected: usize,
-    /// Attempts whose token was refused.
+    /// Attempts whose token was rejected.
     tokens_refused: usize,
     /// The time limit of all attempts together.
     time: Duration,
@@ -44,10 +44,10 @@ pub struct Attempt {
 }
 
 impl Attempt {
-    /// Runs the attempt's call within its share of the operation's time.
+    /// Runs the call within this attempt's share of the operation timeout.
     ///
     /// # Errors
-    /// What went wrong, and what that means for the next attempt.
+    /// Returns the failure, classified for the retry decision.
     pub async fn run<T>(
         &self,
         call: impl Future<Output = Result<T, etcd_client::Error>>,
@@ -63,7 +63,7 @@ impl Attempt {
     }
 }
 
-/// Rounds to milliseconds, for messages: the rest of a timeout is always slightly less than a round number.
+/// Rounds to milliseconds for messages, because the remaining time is always slightly below a round number.
 fn rounded(time: Duration) -> Duration {
     let millis = (time + Duration::from_micros(500)).as_millis();
     Duration::from_millis(u64::try_from(millis).unwrap_or(u64::MAX))
@@ -96,7 +96,7 @@ impl<'a> Attempts<'a> {
             sleep_until((Instant::now() + pause).min(self.deadline)).await;
         }
         let left = self.deadline.saturating_duration_since(Instant::now());
-        // No server runs at any address, in two rounds: fail now instead of making the caller wait.
+        // After two rounds without any connection, fail now instead of making the caller wait.
         if left.is_zero() || self.unconnected >= 2 * count {
             return None;
         }
@@ -110,7 +110,7 @@ impl<'a> Attempts<'a> {
         })
     }
 
-    /// Continues with the preferred one of the new clients, if they were replaced.
+    /// If the clients were reloaded, continues with the new preferred member.
     fn follow_reload(&mut self) {
         let current = self.members.clients.load();
         if !Arc::ptr_eq(&current, &self.clients) {
@@ -122,7 +122,7 @@ impl<'a> Attempts<'a> {
         }
     }
 
-    /// Records that the last tried member answered. The next operation begins with it.
+    /// Records that the last member tried has responded, so that the next operation starts with it.
     pub fn answered(&self) {
         self.members.record_answer();
         self.clients.preferred.store(
@@ -150,7 +150,7 @@ impl<'a> Attempts<'a> {
             attempt.member.forget_token().await;
             self.tokens_refused += 1;
         }
-        // One new token for each member is enough: when those are refused as well, further ones will be, too.
+        // Refresh the token once per member. If those tokens are rejected too, further ones will not help.
         let is_exhausted =
             attempt.member.user.is_none() || self.tokens_refused > self.clients.all.len();
         if kind.is_final() || (kind == FaultKind::Token && is_exhausted) {

@@ -21,7 +21,7 @@ mod tests;
 
 /// etcd closes connections that are pinged more often than every 5 s, and those pinged without a call on them.
 const KEEP_ALIVE: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(5));
-/// The pause between two readings of the files.
+/// Interval at which the files are polled.
 const RELOAD_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A client for each endpoint.
@@ -29,11 +29,11 @@ const RELOAD_INTERVAL: Duration = Duration::from_millis(500);
 pub(super) struct Clients {
     /// Never empty.
     pub(super) all: Vec<Arc<Member>>,
-    /// The index of the member that answered last.
+    /// The index of the member that responded last.
     pub(super) preferred: AtomicUsize,
 }
 
-/// Keeps the clients in line with the files.
+/// Rebuilds the clients when the files change.
 pub(super) struct Reloader {
     settings: EtcdSettings,
     /// What the current clients were made from.
@@ -41,7 +41,7 @@ pub(super) struct Reloader {
     clients: Arc<ArcSwap<Clients>>,
 }
 
-/// What clients are made from, besides the settings that never change.
+/// The reloadable part of the client configuration.
 #[derive(PartialEq, Eq)]
 struct Inputs {
     endpoints: Vec<String>,
@@ -120,7 +120,7 @@ impl Reloader {
             preferred: AtomicUsize::new(preferred),
         });
         self.clients.store(Arc::clone(&current));
-        // Only now, so that a watch that moves finds the new clients.
+        // Retire old members only after the swap, so that a reconnecting watch finds the new clients.
         for member in &previous.all {
             if !current.all.iter().any(|kept| Arc::ptr_eq(kept, member)) {
                 member.retired.cancel();
@@ -235,7 +235,7 @@ fn has_certificate(pem: &[u8]) -> bool {
     valid > 0
 }
 
-/// The client reports a bad certificate or key only as "transport error", and has the reason as the source of that.
+/// The client reports a bad certificate or key only as "transport error". The reason is in the error's source.
 fn describe_client_error(url: &str, error: &etcd_client::Error) -> String {
     if let etcd_client::Error::TransportError(transport) = error
         && let Some(reason) = std::error::Error::source(transport)

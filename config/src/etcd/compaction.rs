@@ -1,4 +1,4 @@
-//! Removes old history from etcd, in which changed and deleted records use space.
+//! Compacts etcd's history, in which overwritten and deleted records still use disk space.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -9,21 +9,21 @@ use tokio::time::Instant;
 use super::{Member, Members};
 use crate::store::Error;
 
-/// A compaction visits every key. From this size on, that takes so long that it waits for a reason.
+/// Compaction visits every key. At this size it is slow enough to be postponed while usage is steady.
 const LARGE_BYTES: u64 = 64 << 20;
 
-/// The pause between compactions of a large etcd whose size has not changed by a twentieth for as long.
+/// The compaction interval of a large etcd whose size has not changed by 5% for this long.
 const STEADY_INTERVAL: Duration = Duration::from_secs(600);
 
-/// Remembers when etcd had which revision, and tells when to compact.
+/// Tracks the age of etcd's revisions, and decides when to compact.
 #[derive(Debug, Default)]
 pub struct CompactionSchedule {
     /// Revisions and their times, oldest first.
     revisions: VecDeque<(Instant, i64)>,
     due_at: Option<Instant>,
-    /// The used bytes at their last change by a twentieth.
+    /// Bytes in use when usage last changed by more than 5%.
     used: Option<u64>,
-    /// When there was last a reason to compact often.
+    /// When usage last changed by more than 5%, or etcd was last full.
     changed_at: Option<Instant>,
     compacted_at: Option<Instant>,
 }
@@ -31,14 +31,14 @@ pub struct CompactionSchedule {
 /// The space that a member uses, in bytes.
 #[derive(Debug, Clone, Copy)]
 pub struct StorageUsage {
-    /// Of records and their history.
+    /// Size of the records and their history.
     pub used: u64,
-    /// Of its files, which is what the quota limits.
+    /// Size of the database files, which is what the quota limits.
     pub size: u64,
 }
 
 impl CompactionSchedule {
-    /// Records the bytes that etcd uses, and whether it lacks room.
+    /// Records how many bytes etcd uses, and whether it is full.
     pub fn record_size(&mut self, now: Instant, used: u64, is_full: bool) {
         let before = *self.used.get_or_insert(used);
         if is_full || used.abs_diff(before) > before / 20 {
@@ -46,13 +46,13 @@ impl CompactionSchedule {
         }
     }
 
-    /// Records the current revision. Returns the newest one that is as old as `after`, at most twice within that time, and never if
-    /// it is zero.
+    /// Records the current revision. If compaction is due, returns the newest revision that is at least `after` old.
+    /// Compaction is due at most twice per `after`, and never if `after` is zero.
     pub fn advance(&mut self, now: Instant, revision: i64, after: Duration) -> Option<i64> {
         if after.is_zero() {
             return None;
         }
-        // Higher revisions are those of a history that was replaced.
+        // Higher revisions belong to a history that was replaced.
         self.revisions.retain(|(_, earlier)| *earlier <= revision);
         self.revisions.push_back((now, revision));
         let is_recent = |at: Instant| now - at < STEADY_INTERVAL;
@@ -83,10 +83,10 @@ impl Members {
         }
     }
 
-    /// Asks a member how much space it uses.
+    /// Asks a member how much disk space it uses.
     ///
     /// # Errors
-    /// When none answers in time.
+    /// Fails if no member responds in time.
     pub async fn storage(&self) -> Result<StorageUsage, Error> {
         let status = async |member: Arc<Member>| member.maintenance().await?.status().await;
         let status = self.read(status).await?;

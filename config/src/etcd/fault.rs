@@ -1,4 +1,4 @@
-//! What an error of etcd's client means for the next attempt.
+//! Classifies errors of the etcd client for retry decisions.
 
 use std::error::Error as _;
 
@@ -7,18 +7,18 @@ use tonic::{Code, Status};
 /// Why an attempt failed.
 #[derive(Debug)]
 pub struct Fault {
-    /// What it means for the next attempt.
+    /// The classification that decides whether to retry.
     pub kind: FaultKind,
     /// What went wrong.
     pub why: String,
 }
 
-/// What a failed attempt means for the next.
+/// Whether a failed attempt may have written anything, and whether a retry can help.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FaultKind {
-    /// No server was found to connect to, so nothing was written.
+    /// The connection failed, so nothing was written.
     Unconnected,
-    /// Nothing was written; another member may answer.
+    /// Nothing was written; another member may succeed.
     NotDone,
     /// Nothing was written; a new token may help.
     Token,
@@ -45,7 +45,7 @@ impl FaultKind {
 }
 
 impl Fault {
-    /// What an error of the client means.
+    /// Classifies an error of the etcd client.
     pub fn of(error: &etcd_client::Error) -> Self {
         let etcd_client::Error::GRpcStatus(status) = error else {
             return Self {
@@ -63,7 +63,7 @@ impl Fault {
                 why = format!("{why}: {error}");
             }
         }
-        // Never sent: no connection, or none was ready.
+        // The request was never sent, because no connection was ready.
         let kind = if !connected || status.message().starts_with("Service was not ready") {
             FaultKind::Unconnected
         } else {
@@ -86,10 +86,10 @@ fn kind(status: &Status) -> FaultKind {
         Code::PermissionDenied => FaultKind::Denied,
         Code::InvalidArgument if says("authentication failed") => FaultKind::Denied,
         Code::Unavailable if status.message() == "etcdserver: no leader" => FaultKind::NotDone,
-        // It has not yet applied the requests that it accepted before.
+        // etcd has not yet applied the requests that it accepted earlier.
         Code::ResourceExhausted if says("too many requests") => FaultKind::NotDone,
         Code::ResourceExhausted if says("space exceeded") => FaultKind::OutOfSpace,
-        // The first message is from the transport, whose limit is slightly higher than that of etcd.
+        // The first message comes from the transport, whose limit is slightly higher than etcd's.
         Code::ResourceExhausted if says("message larger than max") => FaultKind::TooLarge,
         Code::InvalidArgument if says("request is too large") => FaultKind::TooLarge,
         Code::InvalidArgument
@@ -102,7 +102,7 @@ fn kind(status: &Status) -> FaultKind {
     }
 }
 
-/// What an operator can do about it.
+/// Returns a hint for operators if the error is a known one.
 fn advice(message: &str) -> Option<&'static str> {
     let known = [
         (
@@ -126,7 +126,7 @@ fn advice(message: &str) -> Option<&'static str> {
     entry.map(|(_, advice)| *advice)
 }
 
-/// Whether this client refused an answer because it exceeds the size limit.
+/// Whether this client rejected a response because it exceeds the size limit.
 pub(super) fn is_answer_too_large(error: &etcd_client::Error) -> bool {
     let etcd_client::Error::GRpcStatus(status) = error else {
         return false;

@@ -1,4 +1,4 @@
-//! Asks each member of etcd how it is.
+//! Queries the health of each etcd member.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,32 +13,32 @@ use crate::store::Error;
 /// A member of etcd, as one node sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberHealth {
-    /// Its ID in etcd.
+    /// The member's ID in etcd.
     pub id: u64,
-    /// Its name, which is empty until it has started. A member that a node runs has the name of that node.
+    /// The member's name, empty until it has started. A managed member is named after its node.
     pub name: String,
-    /// Its URLs for other members.
+    /// The URLs at which other members reach this one.
     pub peer_urls: Vec<String>,
-    /// Whether it only copies the data, and has no vote.
+    /// Whether the member only replicates data, and does not vote.
     pub is_learner: bool,
-    /// What it reports. `None` if it does not answer, or is none of this node's endpoints.
+    /// The reported status. `None` if the member does not respond, or is not among this node's endpoints.
     pub status: Option<MemberStatus>,
-    /// Whether this node has no endpoint for it, so that its health is unknown.
+    /// Whether this node has no endpoint for the member, so that its health is unknown.
     pub is_unasked: bool,
 }
 
 /// What a member reports about itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberStatus {
-    /// Its version of etcd.
+    /// The etcd version.
     pub version: String,
-    /// Whether it is the leader.
+    /// Whether the member is the leader.
     pub is_leader: bool,
-    /// The size of its file in bytes, which is what the quota limits.
+    /// Size of the database file in bytes, which is what the quota limits.
     pub size: u64,
     /// The bytes of that file that are in use.
     pub used: u64,
-    /// Its alarms and other errors, such as a missing leader.
+    /// Alarms and other errors, such as a missing leader.
     pub errors: Vec<String>,
 }
 

@@ -1,4 +1,4 @@
-//! Lists a range of records in pages, whose length adapts to the size limit and the timeout of an answer.
+//! Lists a key range in pages, adapting the page length to the response size limit and the timeout.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,15 +9,15 @@ use super::fault::{is_answer_too_large, is_revision_gone};
 use super::{ANSWER_BYTES_MAX, Member, Members, refused};
 use crate::store::Error;
 
-/// Records of the first page: at most 12 MiB, with the largest records that etcd accepts by default.
+/// Length of the first page. With the largest records that etcd accepts by default, this is 12 MiB.
 const FIRST_LEN: usize = 8;
-/// The most records of a page.
+/// Maximum number of records per page.
 const LEN_MAX: usize = 1_000;
 /// The factor by which a page may be longer than the one before.
 const GROWTH: usize = 8;
 /// The target size of a page, in bytes.
 const PAGE_BYTES: usize = 4 << 20;
-/// How often a listing is tried, since its revision may be compacted meanwhile.
+/// Maximum attempts for a listing, whose revision may be compacted between pages.
 const TRIES_MAX: usize = 5;
 
 /// Records of a range, in the order of their keys, as they were at one revision.
@@ -25,7 +25,7 @@ const TRIES_MAX: usize = 5;
 pub struct Listed {
     /// The records.
     pub records: Vec<KeyValue>,
-    /// The header of the first answer; `None` when no page was requested.
+    /// The header of the first response; `None` if no page was requested.
     pub header: Option<ResponseHeader>,
     /// The key at which the omitted records begin, if there are any.
     pub next: Option<Vec<u8>>,
@@ -39,11 +39,10 @@ enum Answer {
 }
 
 impl Members {
-    /// Lists at most `max` records from the key `from` up to, but not including, the key `end`. `time` is the timeout of each
-    /// page.
+    /// Lists at most `max` records in the key range `from..end`. `time` is the timeout of each page.
     ///
     /// # Errors
-    /// When etcd does not answer in time.
+    /// Fails if etcd does not respond in time.
     pub async fn list(
         &self,
         from: &[u8],
@@ -93,7 +92,7 @@ impl Members {
                         "the record at {from} or after it has more than {ANSWER_BYTES_MAX} bytes"
                     )));
                 }
-                // etcd answered earlier pages, so this one may have been too long for the timeout.
+                // etcd returned earlier pages, so this one may have been too long for the timeout.
                 Err(_) if limit > 1 && !listed.records.is_empty() => {
                     len = (limit / GROWTH).max(1);
                 }

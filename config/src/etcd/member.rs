@@ -12,15 +12,15 @@ use crate::settings::Secret;
 /// A process logs this once, however many members and clients it has.
 static AUTHENTICATION_OFF: Once = Once::new();
 
-/// One member.
+/// The clients of one etcd member.
 pub struct Member {
-    /// Its client URL.
+    /// The member's client URL.
     pub url: String,
     pub(super) client: Client,
     pub(super) kv: KvClient,
     pub(super) watch: WatchClient,
     pub(super) user: Option<(String, Secret)>,
-    /// Whether the client has a token, or needs none. It renews one that expired by itself.
+    /// Whether the client has a token, or needs none. The client refreshes expired tokens by itself.
     pub(super) authenticated: Mutex<bool>,
     pub(super) retired: CancellationToken,
 }
@@ -34,46 +34,46 @@ impl std::fmt::Debug for Member {
 }
 
 impl Member {
-    /// The client of records, with a token where one is needed.
+    /// Returns the key-value client, authenticating first if necessary.
     ///
     /// # Errors
-    /// When the node cannot authenticate.
+    /// Fails if the node cannot authenticate.
     pub async fn kv(&self) -> Result<KvClient, etcd_client::Error> {
         self.authenticate().await?;
         Ok(self.kv.clone())
     }
 
-    /// The client of leases, with a token where one is needed.
+    /// Returns the lease client, authenticating first if necessary.
     ///
     /// # Errors
-    /// As [`Member::kv`].
+    /// See [`Member::kv`].
     pub async fn leases(&self) -> Result<LeaseClient, etcd_client::Error> {
         self.authenticate().await?;
         Ok(self.client.lease_client())
     }
 
-    /// The client for the status of the member, with a token where one is needed.
+    /// Returns the maintenance client, authenticating first if necessary.
     ///
     /// # Errors
-    /// As [`Member::kv`].
+    /// See [`Member::kv`].
     pub async fn maintenance(&self) -> Result<MaintenanceClient, etcd_client::Error> {
         self.authenticate().await?;
         Ok(self.client.maintenance_client())
     }
 
-    /// The client that lists and changes the members, with a token where one is needed.
+    /// Returns the membership client, authenticating first if necessary.
     ///
     /// # Errors
-    /// As [`Member::kv`].
+    /// See [`Member::kv`].
     pub async fn cluster(&self) -> Result<ClusterClient, etcd_client::Error> {
         self.authenticate().await?;
         Ok(self.client.cluster_client())
     }
 
-    /// The client of watches, with a token where one is needed.
+    /// Returns the watch client, authenticating first if necessary.
     ///
     /// # Errors
-    /// As [`Member::kv`].
+    /// See [`Member::kv`].
     pub async fn watches(&self) -> Result<WatchClient, etcd_client::Error> {
         self.authenticate().await?;
         Ok(self.watch.clone())
@@ -84,8 +84,8 @@ impl Member {
         self.retired.cancelled().await;
     }
 
-    /// Gets a token. When authentication is off in etcd, none is used, as in etcd's own client. When it is turned on later, etcd
-    /// refuses a call, and the node gets a token then.
+    /// Fetches a token. Like etcd's own client, continues without one if authentication is disabled. If it is enabled
+    /// later, etcd rejects a call and the node fetches a token then.
     async fn authenticate(&self) -> Result<(), etcd_client::Error> {
         let Some((user, password)) = &self.user else {
             return Ok(());
@@ -108,7 +108,7 @@ impl Member {
         Ok(())
     }
 
-    /// Gets a new token before the next call: etcd refused the old one in a way its client does not notice.
+    /// Forces a new token before the next call, for rejections that the etcd client does not notice itself.
     pub async fn forget_token(&self) {
         *self.authenticated.lock().await = false;
     }

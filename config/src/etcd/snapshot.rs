@@ -1,4 +1,4 @@
-//! Saves a snapshot of a member's data, in the format of `etcdctl snapshot save`: its database, then the SHA-256 of that.
+//! Saves a member's data in the format of `etcdctl snapshot save`: the database followed by its SHA-256.
 
 use std::io;
 use std::path::Path;
@@ -15,14 +15,15 @@ use crate::store::Error;
 
 /// Enough for etcd's largest recommended quota, 8 GiB, at 5 MiB a second.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30 * 60);
-/// How long the member may send nothing.
+/// Idle timeout of the snapshot stream.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 const CHECKSUM_BYTES: usize = 32;
 
-/// Saves a snapshot as a file that only its owner can read. The file appears, or is replaced, when it is complete and verified.
+/// Saves a snapshot to a file that only its owner can read. The file is created or replaced only after verification.
 ///
 /// # Errors
-/// When the member refuses, is silent for 30 seconds or needs more than 30 minutes, or the file cannot be written.
+/// Fails if the member rejects the request, is silent for 30 seconds or needs more than 30 minutes, or if the file
+/// cannot be written.
 pub async fn save_snapshot(member: &Member, file: &Path) -> Result<(), Error> {
     let why = match timeout(SNAPSHOT_TIMEOUT, Box::pin(save(member, file))).await {
         Ok(Ok(())) => return Ok(()),

@@ -6,7 +6,7 @@ use etcd_client::Client;
 
 use crate::settings::EtcdSettings;
 
-/// Settings with short times.
+/// Settings with short timeouts.
 pub fn settings(endpoints: impl IntoIterator<Item = String>) -> EtcdSettings {
     EtcdSettings {
         endpoints: endpoints.into_iter().collect(),
@@ -18,10 +18,10 @@ pub fn settings(endpoints: impl IntoIterator<Item = String>) -> EtcdSettings {
     }
 }
 
-/// A client that reads and changes keys past the store and the queue.
+/// Returns a client that accesses keys directly, bypassing the store and the queue.
 ///
 /// # Panics
-/// When the URL is invalid.
+/// Panics if the URL is invalid.
 pub async fn plain_client(url: String) -> Client {
     Client::connect([url], None).await.expect("a valid URL")
 }

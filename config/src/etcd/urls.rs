@@ -9,10 +9,10 @@ use super::{Member, Members, refused};
 use crate::store::Error;
 
 impl Members {
-    /// The client and peer URLs of each member of etcd, from the first endpoint that answers. Each is asked once.
+    /// Returns the client and peer URLs of each member, from the first endpoint that responds. Does not retry.
     ///
     /// # Errors
-    /// When none answers in time.
+    /// Fails if no endpoint responds in time.
     pub async fn announced_urls(&self, timeout: Duration) -> Result<Vec<Vec<String>>, Error> {
         let urls =
             |member: &etcd_client::Member| [member.client_urls(), member.peer_urls()].concat();

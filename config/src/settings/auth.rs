@@ -20,22 +20,23 @@ section! {
         pub origins: Vec<String> = Vec::new(),
         /// Who may create accounts: `open` (everybody) or `admin`.
         pub sign_up: SignUp = SignUp::default(),
-        /// Whether people can sign up and log in with a password. Without passwords, they sign in through `oidc.issuer`; the password that `hearth admin recover` sets works for an hour.
+        /// Whether users can sign up and log in with a password. If disabled, they sign in through `oidc.issuer`, and a
+        /// password set by `hearth admin recover` works for one hour.
         pub passwords: bool = true,
         /// Lifetime of a token. Clients refresh it afterwards.
         #[serde(with = "humantime_serde")]
         pub token_ttl: Duration = Duration::from_secs(15 * 60),
-        /// Lifetime of a session without a refresh.
+        /// Time after which a session expires unless it is refreshed.
         #[serde(with = "humantime_serde")]
         pub refresh_ttl: Duration = Duration::from_secs(30 * 24 * 3600),
-        /// Age at which the cluster replaces the key that signs tokens.
+        /// Age at which the cluster rotates its token signing key.
         #[serde(with = "humantime_serde")]
         pub signing_key_age: Duration = Duration::from_secs(30 * 24 * 3600),
         /// Maximum number of verified tokens in this node's cache.
         pub tokens_cached_max: usize = 10_000,
         /// Maximum concurrent lookups in the config store for credentials that this node does not know yet. Further requests get 503.
         pub asks_max: usize = 16,
-        /// Maximum sessions per user, at most 50. A further login ends the oldest session.
+        /// Maximum sessions per user, at most 50. Another login revokes the oldest session.
         pub sessions_per_user_max: usize = 20,
         /// Maximum API keys per user, at most 50.
         pub keys_per_user_max: usize = 50,
@@ -45,27 +46,30 @@ section! {
         pub hashes_waiting_max: usize = 32,
         /// Failed logins of one account or address before further logins are delayed.
         pub login_failures_max: u32 = 5,
-        /// Delay of the first delayed login. Each further failure doubles it.
+        /// Initial delay of a throttled login. It doubles with each further failure.
         #[serde(with = "humantime_serde")]
         pub login_delay: Duration = Duration::from_secs(1),
         /// Maximum delay of a login.
         #[serde(with = "humantime_serde")]
         pub login_delay_max: Duration = Duration::from_secs(60),
-        /// Time after the last failed login until the failed logins are forgotten.
+        /// Time after the last failed login at which the failure count resets.
         #[serde(with = "humantime_serde")]
         pub login_memory: Duration = Duration::from_secs(15 * 60),
-        /// Maximum accounts and addresses with remembered failed logins. Beyond it, only those of addresses are remembered, and the oldest are forgotten first.
+        /// Maximum number of accounts and addresses whose failed logins are tracked. Above this limit, only addresses
+        /// are tracked, and the oldest entries are evicted first.
         pub login_subjects_max: usize = 20_000,
         /// Interval at which a node removes expired sessions, signing keys and failed logins.
         #[serde(with = "humantime_serde")]
         pub sweep_interval: Duration = Duration::from_secs(60),
-        /// Interval at which a node removes what deleted users left: deletions that another node did not complete, and records from requests that were authorised before the deletion.
+        /// Interval at which a node cleans up after deleted users. It completes interrupted deletions, and removes
+        /// records created by requests that were authorized before the deletion.
         #[serde(with = "humantime_serde")]
         pub deletion_interval: Duration = Duration::from_secs(5),
-        /// Time for which the audit log keeps an entry.
+        /// Retention period of audit log entries.
         #[serde(with = "humantime_serde")]
         pub audit_max_age: Duration = Duration::from_secs(90 * 24 * 3600),
-        /// Maximum entries of the audit log, at most 200,000. Beyond it, the user with most entries in one space loses the oldest.
+        /// Maximum number of audit log entries, at most 200,000. Above this limit, the oldest entries of the user with
+        /// the most entries in one space are deleted.
         pub audit_entries_max: usize = 20_000,
     }
 }
@@ -74,10 +78,10 @@ section! {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum AuthMode {
-    /// No request does. Client listeners must be on loopback.
+    /// No request needs a credential. Client listeners must be on loopback.
     #[default]
     Off,
-    /// All requests do, except those for status and readiness.
+    /// All requests need a credential, except status and readiness checks.
     Required,
 }
 
@@ -100,7 +104,8 @@ impl Setting for SignUp {
     const KIND: Kind = Kind::Choice(&["open", "admin"]);
 }
 
-/// Maximum sessions or keys per user. One transaction deletes all of them, and etcd allows 128 writes per transaction.
+/// Maximum sessions or keys per user. One transaction deletes all of them, so together they must fit within
+/// [`crate::store::OPERATIONS_MAX`].
 const OWNED_MAX: usize = 50;
 
 /// A node reads the whole audit log to trim it.

@@ -15,11 +15,12 @@ section! {
         pub secret_access_key: Option<Secret> = None,
         /// Session token of a temporary access key. `AWS_SESSION_TOKEN` also sets it.
         pub session_token: Option<Secret> = None,
-        /// Shared credentials file in the format of AWS, used if `aws.access_key_id` is not set. The node reads it again when AWS refuses the credentials, so renewed credentials need no restart. `AWS_SHARED_CREDENTIALS_FILE` also sets it.
+        /// AWS shared credentials file, used if `aws.access_key_id` is not set. The node rereads it when AWS rejects
+        /// the credentials, so renewing them needs no restart. `AWS_SHARED_CREDENTIALS_FILE` also sets it.
         pub credentials_file: Option<PathBuf> = None,
         /// Profile in the shared config and credentials files. `AWS_PROFILE` also sets it.
         pub profile: String = "default".to_owned(),
-        /// URL that replaces the AWS endpoints, for records without one. `AWS_ENDPOINT_URL` also sets it.
+        /// URL that overrides the AWS endpoints, unless a function sets its own. `AWS_ENDPOINT_URL` also sets it.
         pub endpoint: Option<String> = None,
         /// URL of S3, if it differs from `aws.endpoint`. `AWS_ENDPOINT_URL_S3` also sets it.
         pub s3_endpoint: Option<String> = None,
@@ -27,7 +28,8 @@ section! {
         pub sqs_endpoint: Option<String> = None,
         /// URL of SNS for destinations, if it differs from `aws.endpoint`. `AWS_ENDPOINT_URL_SNS` also sets it.
         pub sns_endpoint: Option<String> = None,
-        /// Region of S3 and STS; by default that of the profile, else `us-east-1`. `AWS_REGION` and `AWS_DEFAULT_REGION` also set it.
+        /// Region for S3 and STS. Defaults to the profile's region, or `us-east-1`. `AWS_REGION` and
+        /// `AWS_DEFAULT_REGION` also set it.
         pub region: Option<String> = None,
         /// Spaces that may use the node's credentials, with `auth.mode = "required"`; `*` means all. Without auth, all spaces may.
         pub spaces: Vec<String> = Vec::new(),

@@ -11,10 +11,10 @@ section! {
     pub struct CloudSettings {
         /// Maximum retries of an invocation that was not accepted, because there was no connection or the provider throttled it.
         pub retries_max: u32 = 2,
-        /// Pause before the first retry. It doubles each time, plus a random part of up to half of it.
+        /// Delay before the first retry. Retries use exponential backoff with up to 50% jitter.
         #[serde(with = "humantime_serde")]
         pub backoff: Duration = Duration::from_millis(100),
-        /// Maximum pause between retries.
+        /// Maximum delay between retries.
         #[serde(with = "humantime_serde")]
         pub backoff_max: Duration = Duration::from_secs(2),
     }

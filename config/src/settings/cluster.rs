@@ -26,10 +26,12 @@ section! {
         pub secret_reload_interval: Duration = Duration::from_secs(2),
         /// Addresses of peers, `HOST:PORT`, through which the node joins the cluster. Optional with etcd and `secret_file`: nodes then find each other in the store.
         pub seeds: Vec<String> = Vec::new(),
-        /// Interval between rounds of gossip. With more than 8 nodes, rounds become longer by themselves: up to 4 intervals, but not beyond 800 ms.
+        /// Interval between gossip rounds. In clusters of more than 8 nodes, it automatically grows to up to 4 times
+        /// this value, but not beyond 800 ms.
         #[serde(with = "humantime_serde")]
         pub gossip_interval: Duration = Duration::from_millis(200),
-        /// Threshold of the phi accrual failure detector: with a higher value, a silent node counts as dead later.
+        /// Threshold of the phi accrual failure detector. With a higher value, it takes longer to declare a silent node
+        /// dead.
         pub phi_threshold: f64 = 8.0,
         /// Time for which the state of a dead node is kept.
         #[serde(with = "humantime_serde")]

@@ -11,18 +11,25 @@ use super::field::{Kind, Setting, section, size};
 section! {
     /// The runtime of functions of type `container`.
     pub struct ContainersSettings {
-        /// What runs containers: `native` is the node itself, `engine` is Docker or Podman. `auto` takes the native runtime if the node has the rights for it and neither `docker.host` nor `docker.network` is set, otherwise the engine.
+        /// Container runtime: `native` is built into the node, and `engine` is Docker or Podman. `auto` selects the
+        /// native runtime if the node has the required privileges and neither `docker.host` nor `docker.network` is
+        /// set, and the engine otherwise.
         pub runtime: ContainerRuntime = ContainerRuntime::Auto,
-        /// Number of network sandboxes that the node prepares for future instances, for each network in use. 0 prepares none.
+        /// Number of network sandboxes that the node creates in advance for each network in use. 0 disables this.
         pub spare_sandboxes: usize = 4,
-        /// Maximum number of containers that the native runtime creates ahead for functions that started an instance within the last minute. Their program has not started. 0 creates none.
+        /// Maximum number of containers that the native runtime creates in advance, without starting their program, for
+        /// functions that started an instance within the last minute. 0 disables this.
         pub spare_containers_max: usize = 8,
-        /// Disk space that the node keeps free, by stopping the containers that wrote most. Stored logs stop growing at it. Without it, a tenth of the disk, at most 2 GiB. 0 keeps none.
+        /// Disk space that the node keeps free by stopping the containers that have written the most. Stored logs also
+        /// stop growing when only this much is free. Defaults to 10% of the disk, at most 2 GiB. 0 disables the
+        /// reserve.
         #[serde(with = "size::option")]
         pub disk_reserve: Option<ByteSize> = None,
-        /// IPv4 addresses from which the native runtime takes a free /22 subnet for each of its networks. Functions cannot reach other machines in these subnets.
+        /// IPv4 range from which the native runtime allocates a free /22 subnet for each of its networks. Functions
+        /// cannot reach other machines in these subnets.
         pub address_pool: String = "10.213.0.0/16".into(),
-        /// Maximum number of connections to private names (`NAME.internal`) that one space has through this node, from its instances here or to its workers here. 0 refuses all.
+        /// Maximum connections to private names (`NAME.internal`) per space on this node, counting both those from
+        /// local instances and those to local workers. 0 rejects all connections.
         pub private_connections_max: usize = 2048,
         /// Registries that the native runtime calls without TLS, such as `["registry.internal:5000"]`. Registries on loopback need no entry.
         pub insecure_registries: Vec<String> = Vec::new(),
@@ -31,8 +38,8 @@ section! {
     }
 }
 
-/// What a server such as nginx needs to prepare its files, change its user and signal its workers. They act only on the files and
-/// processes of the container.
+/// The capabilities that a server such as nginx needs to prepare its files, change its user and signal its workers.
+/// They affect only the container's own files and processes.
 const HARMLESS_CAPABILITIES: [&str; 7] = [
     "CHOWN",
     "DAC_OVERRIDE",
@@ -59,7 +66,7 @@ impl Setting for ContainerRuntime {
     const KIND: Kind = Kind::Choice(&["auto", "engine", "native"]);
 }
 
-/// Spares take addresses from a subnet of 1,021, which instances need too.
+/// Spares share a subnet of 1,021 addresses with running instances.
 const SPARES_MAX: usize = 128;
 
 impl ContainersSettings {

@@ -1,4 +1,4 @@
-//! `[destinations]`: reports of finished executions and deliveries.
+//! `[destinations]`: notifications about finished executions and deliveries.
 
 use std::time::Duration;
 
@@ -12,14 +12,16 @@ use super::field::{section, size};
 const VALUE_MAX: ByteSize = ByteSize::kib(64);
 
 section! {
-    /// Reports of finished executions and deliveries to callbacks, `onSuccess` and `onFailure`.
+    /// Notifications to callbacks, `onSuccess` and `onFailure` when an execution or delivery finishes.
     pub struct DestinationsSettings {
-        /// Maximum length of a chain of reports, for example when a function is its own `onSuccess`. The next report becomes a dead letter.
+        /// Maximum length of a chain of notifications, for example when a function is its own `onSuccess`. The next
+        /// notification becomes a dead letter.
         pub depth_max: u32 = 8,
-        /// Maximum size of a payload, and of a result, in a report, at most 64 KiB. Longer ones are truncated.
+        /// Maximum size of the payload and of the result in a notification, at most 64 KiB each. Larger values are
+        /// truncated.
         #[serde(with = "size")]
         pub value_max: ByteSize = ByteSize::kib(16),
-        /// Time limit for the response of a URL.
+        /// Time limit for a destination URL to respond.
         #[serde(with = "humantime_serde")]
         pub timeout: Duration = Duration::from_secs(5),
     }

@@ -13,7 +13,9 @@ use super::{Error, FirewallException, Secret};
 section! {
     /// Functions of type `container`.
     pub struct DockerSettings {
-        /// URL of the container engine: `unix:///PATH` or `tcp://HOST:PORT`. Without it, the first that is found: `DOCKER_HOST`, the current Docker context, `/var/run/docker.sock`, the socket of rootless Docker, a socket of Podman. `hearth node` prefers `/var/run/docker.sock`.
+        /// URL of the container engine: `unix:///PATH` or `tcp://HOST:PORT`. Defaults to the first of these that
+        /// exists: `DOCKER_HOST`, the current Docker context, `/var/run/docker.sock`, the rootless Docker socket, a
+        /// Podman socket. `hearth node` prefers `/var/run/docker.sock`.
         pub host: Option<String> = None,
         /// Time limit for a request to the engine, except pulls.
         #[serde(with = "humantime_serde")]
@@ -28,7 +30,9 @@ section! {
         pub resolve_timeout: Duration = Duration::from_secs(10),
         /// Network of function containers, created if missing. The cluster's ID is appended to its name.
         pub network: String = "hearth".into(),
-        /// Whether `iptables` rules block connections from function containers to services on this machine except the node itself, to the store, the queue and the peer ports of the cluster, and with `auth.mode = "required"` to link-local addresses. The node logs a warning if it may not set rules.
+        /// Whether to restrict function containers with `iptables` rules. The rules block services on this machine
+        /// except the node itself, the store, the queue, and the cluster's peer ports. With `auth.mode = "required"`,
+        /// they also block link-local addresses. The node logs a warning if it lacks permission to set rules.
         pub firewall: bool = true,
         /// Destinations on other machines that function containers may reach despite the firewall, as `ADDRESS[/BITS][:PORT]`, such as `["10.0.0.5:4222", "[fd00::5]:4222"]`. `169.254.0.0/16` opens all link-local addresses.
         pub firewall_allow: Vec<String> = Vec::new(),
@@ -39,7 +43,7 @@ section! {
         pub host_ports: Vec<String> = Vec::new(),
         /// Maximum processes and threads per instance.
         pub pids_max: i64 = 256,
-        /// Disk space for images that this node pulled. Beyond it, unused images are removed.
+        /// Maximum disk space for images that this node pulled. Above this limit, unused images are removed.
         #[serde(with = "size")]
         pub image_disk_max: ByteSize = ByteSize::gib(20),
         /// Interval between connection attempts after the engine was unreachable or failed.
@@ -49,7 +53,8 @@ section! {
         pub credentials_file: Option<PathBuf> = None,
         /// Credentials by registry host. Docker Hub is `docker.io`.
         pub registries: BTreeMap<String, RegistrySettings> = BTreeMap::new(),
-        /// Spaces that may use imported images and the node's registry credentials, with `auth.mode = "required"`; `*` means all. Without it, all spaces except the personal spaces of users who are not admins.
+        /// Spaces that may use imported images and the node's registry credentials, with `auth.mode = "required"`; `*`
+        /// means all. Defaults to all spaces except the personal spaces of non-admin users.
         pub spaces: Vec<String> = Vec::new(),
     }
 }

@@ -9,9 +9,11 @@ use super::field::section;
 section! {
     /// Limits on domains.
     pub struct DomainsSettings {
-        /// Maximum domains per space. Further ones are refused with 409.
+        /// Maximum domains per space. Further ones are rejected with 409.
         pub per_space_max: usize = 100,
-        /// Host names that cannot become domains, such as that of a load balancer before the APIs; `*.example.com` means all names below. The names of `node.advertise` and `lambda.url_domain` are always reserved.
+        /// Host names that cannot be added as domains, such as the name of a load balancer in front of the APIs.
+        /// `*.example.com` matches all subdomains. The names in `node.advertise` and `lambda.url_domain` are always
+        /// reserved.
         pub reserved: Vec<String> = Vec::new(),
     }
 }

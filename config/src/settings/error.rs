@@ -3,7 +3,7 @@
 use std::fmt;
 use std::path::PathBuf;
 
-/// Replaces the value of a setting that is not set.
+/// Shown in place of the value of an unset setting.
 pub(super) const NOT_SET: &str = "not set";
 
 /// An invalid setting or settings file. The process exits with 64.

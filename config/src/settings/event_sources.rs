@@ -9,10 +9,11 @@ use super::field::section;
 section! {
     /// Polling of SQS queues for event source mappings.
     pub struct EventSourcesSettings {
-        /// Time without a heartbeat of a dead node, after which other nodes take over its mappings. A node writes four heartbeats in this time.
+        /// Time without a heartbeat from a node after which other nodes take over its mappings. A node writes four
+        /// heartbeats in this time.
         #[serde(with = "humantime_serde")]
         pub lease_timeout: Duration = Duration::from_secs(10),
-        /// Time that a request for messages waits at an empty queue, 1 to 20 seconds.
+        /// Long polling wait time for an empty queue, 1 to 20 seconds.
         #[serde(with = "humantime_serde")]
         pub poll_wait: Duration = Duration::from_secs(20),
         /// Maximum concurrent invocations of a mapping. Its `MaximumConcurrency` and the limits of its function also apply.

@@ -11,7 +11,7 @@ use super::field::{section, size};
 /// A record must fit into an etcd request, which has at most 1.5 MiB by default.
 const RESULT_MAX: ByteSize = ByteSize::mib(1);
 
-/// The quota of etcd that has room for the default sizes of waiting work beside that of workflows.
+/// The etcd quota that fits the default limits for delayed and grouped work, in addition to workflows.
 const ETCD_QUOTA: ByteSize = ByteSize::gib(8);
 
 section! {
@@ -20,23 +20,28 @@ section! {
         /// Maximum size of a stored result, at most 1 MiB. Longer results are truncated.
         #[serde(with = "size")]
         pub result_max: ByteSize = ByteSize::kib(16),
-        /// Maximum number of finished executions that the cluster keeps. A tenth beyond it, the space that has most loses its oldest.
+        /// Maximum number of finished executions that the cluster keeps. Once this is exceeded by 10%, the oldest
+        /// executions of the space with the most are deleted.
         pub keep_len_max: usize = 10_000,
-        /// Time for which a finished execution is kept.
+        /// Retention period of finished executions.
         #[serde(with = "humantime_serde")]
         pub keep_age_max: Duration = Duration::from_secs(7 * 24 * 3600),
-        /// Maximum number of failed executions whose payloads the cluster keeps, for `hearth execution retry`. Beyond it, the space that has most loses its oldest payload. These executions do not count towards `keep_len_max`.
+        /// Maximum number of failed executions whose payloads the cluster keeps for `hearth execution retry`. Above
+        /// this limit, the oldest payload of the space with the most is deleted. These executions do not count towards
+        /// `keep_len_max`.
         pub payloads_len_max: usize = 10_000,
-        /// Maximum size of these payloads together. With 0, none is kept.
+        /// Maximum total size of the retained payloads of failed executions. 0 keeps none.
         #[serde(with = "size")]
         pub payloads_bytes_max: ByteSize = ByteSize::mib(64),
         /// Interval at which one of the nodes removes old executions.
         #[serde(with = "humantime_serde")]
         pub sweep_interval: Duration = Duration::from_secs(60),
-        /// Time for which an `Idempotency-Key` refers to its first execution or event.
+        /// How long an `Idempotency-Key` deduplicates executions or events.
         #[serde(with = "humantime_serde")]
         pub key_window: Duration = Duration::from_secs(24 * 3600),
-        /// Maximum number of idempotency keys that the cluster keeps for executions, and again for events. A tenth beyond it, the space that has most loses its oldest before `key_window` ends.
+        /// Maximum number of idempotency keys that the cluster keeps, counted separately for executions and events.
+        /// Once this is exceeded by 10%, the oldest keys of the space with the most are deleted before `key_window`
+        /// expires.
         pub keys_max: usize = 50_000,
         /// Time that a request with a repeated idempotency key waits for the first request to queue the execution, before it queues the execution itself.
         #[serde(with = "humantime_serde")]
@@ -44,10 +49,14 @@ section! {
         /// Maximum delay that a request may set.
         #[serde(with = "humantime_serde")]
         pub delay_max: Duration = Duration::from_secs(30 * 24 * 3600),
-        /// Maximum size of the delayed executions of all spaces in the config store. One space may use four fifths of what the others leave. An execution with a payload of 200 bytes counts for 1 to 1.5 KiB. With etcd, the default shrinks in proportion if `queue.storage_max` is below 8 GiB.
+        /// Maximum total size of delayed executions in the config store. One space may use up to 80% of the capacity
+        /// that other spaces are not using. An execution with a 200-byte payload counts as 1 to 1.5 KiB. With etcd, the
+        /// default shrinks proportionally if `queue.storage_max` is below 8 GiB.
         #[serde(with = "size")]
         pub delayed_bytes_max: ByteSize = ByteSize::mib(384),
-        /// Maximum size of the jobs and events of all spaces that wait or run in groups, in the config store. One space may use four fifths of what the others leave. They count like delayed executions, and the default shrinks likewise.
+        /// Maximum total size of waiting and running grouped jobs and events in the config store. One space may use up
+        /// to 80% of the capacity that other spaces are not using. Sizes are counted, and the default shrinks, as for
+        /// `delayed_bytes_max`.
         #[serde(with = "size")]
         pub grouped_bytes_max: ByteSize = ByteSize::mib(256),
         /// Time for which a node tries to store the result of an execution while the config store is unreachable. Afterwards, the attempt counts as interrupted.
@@ -57,8 +66,8 @@ section! {
 }
 
 impl ExecutionsSettings {
-    /// Shrinks the sizes that were not given to a smaller quota of etcd. A queue there refuses deliveries from half of the quota,
-    /// also those that would free the room of waiting work.
+    /// Scales the default size limits down to a smaller etcd quota. The etcd queue rejects deliveries once half of the
+    /// quota is used, including those that would free the storage of waiting work.
     pub(super) fn fit_defaults(&mut self, quota: ByteSize, is_given: impl Fn(&str) -> bool) {
         for (name, bytes_max) in [
             ("delayed_bytes_max", &mut self.delayed_bytes_max),

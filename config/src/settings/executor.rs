@@ -9,28 +9,32 @@ use super::error::{above_zero, require};
 use super::field::{section, size};
 
 section! {
-    /// Instances of functions.
+    /// Capacity, startup and autoscaling of function instances.
     pub struct ExecutorSettings {
-        /// Maximum memory of all instances together. Without it, three quarters of the machine's memory.
+        /// Maximum total memory of all instances. Defaults to 75% of the machine's memory.
         #[serde(with = "size::option")]
         pub memory_max: Option<ByteSize> = None,
         /// Maximum number of instances on this node.
         pub instances_max: usize = 500,
-        /// Maximum number of instances that start concurrently. The container engine slows down with more than a few. A space that has no start under way may begin one beyond it, up to twice this number in all.
+        /// Maximum number of instances that start concurrently. The container engine slows down with more than a few. A
+        /// space with no start in progress may exceed this limit by one, up to twice the limit in total.
         pub starts_max: usize = 4,
         /// Maximum invocations that wait for a free slot, per function. Further ones get 429.
         pub waiters_max: usize = 256,
-        /// Share of `memory_max` in use up to which a node counts as lightly loaded. Cold starts are packed onto lightly loaded nodes.
+        /// Fraction of `memory_max` up to which a node counts as lightly loaded. Cold starts are packed onto lightly
+        /// loaded nodes.
         pub pack_until: f64 = 0.7,
-        /// Memory for functions without `scaling.idleSeconds`, as a multiple of what their instances would use if each stopped after 10 minutes without an invocation. `hearth simulate` shows what other values would change.
+        /// Memory budget for functions without `scaling.idleSeconds`, as a multiple of what their instances would use
+        /// with a fixed idle timeout of 10 minutes. `hearth simulate` shows the effect of other values.
         pub memory_share: f64 = 1.0,
         /// Idle time after which an instance of a function with `scaling.freeze` is frozen.
         #[serde(with = "humantime_serde")]
         pub freeze_after: Duration = Duration::from_secs(2),
-        /// Pause after a failed start of an instance, before the function's next start. It doubles up to 30 s.
+        /// Delay before a function's next start after an instance failed to start. It grows with exponential backoff up
+        /// to 30 s.
         #[serde(with = "humantime_serde")]
         pub start_backoff: Duration = Duration::from_secs(1),
-        /// Time that an instance has to stop before it is killed.
+        /// Grace period for a stopping instance to exit before it is killed.
         #[serde(with = "humantime_serde")]
         pub stop_grace: Duration = Duration::from_secs(2),
         /// Interval at which the node stops idle instances and starts missing ones for `scaling.min`.

@@ -193,7 +193,7 @@ pub(super) mod size {
         ByteSize::deserialize(deserializer)
     }
 
-    /// The same for an optional size.
+    /// Serializes an optional size without rounding.
     pub(in crate::settings) mod option {
         use bytesize::ByteSize;
         use serde::{Deserialize, Deserializer, Serializer};

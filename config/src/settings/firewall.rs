@@ -10,12 +10,12 @@ pub struct FirewallException {
     pub address: IpAddr,
     /// The length of the network's prefix in bits.
     pub prefix_len: u8,
-    /// The only port; `None` stands for all.
+    /// The allowed port; `None` allows all ports.
     pub port: Option<NonZeroU16>,
 }
 
 impl FirewallException {
-    /// Reads `ADDRESS[/BITS][:PORT]`. Before a port, an IPv6 network stands in brackets.
+    /// Parses `ADDRESS[/BITS][:PORT]`. An IPv6 network needs brackets if a port follows.
     pub fn parse(text: &str) -> Option<Self> {
         let (network, port) = match text.rsplit_once(':') {
             Some((network, port)) if network.ends_with(']') || !network.contains(':') => {

@@ -9,9 +9,10 @@ use super::field::section;
 section! {
     /// Functions of type `http`.
     pub struct HttpSettings {
-        /// Consecutive connection failures and timeouts after which a function is ejected, at least 5.
+        /// Consecutive connection failures and timeouts after which the circuit breaker ejects a function, at least 5.
         pub failures_max: u32 = 5,
-        /// Time for which invocations of an ejected function are refused, before one invocation tries it again. It doubles up to ten times this value.
+        /// How long invocations of an ejected function are rejected before one is let through as a probe. The time
+        /// doubles after each failed probe, up to ten times this value.
         #[serde(with = "humantime_serde")]
         pub ejection: Duration = Duration::from_secs(5),
         /// Time limit for connecting.

@@ -15,8 +15,8 @@ section! {
         pub account_id: String = "000000000000".to_owned(),
         /// Region in the environment of functions with the `lambda` contract, and in ARNs if the request was not signed for a region.
         pub region: String = "us-east-1".to_owned(),
-        /// Time limit for a runtime to request an invocation for a free slot. Afterwards, the instance is replaced. After a response, it has
-        /// the rest of the function's timeout instead.
+        /// Time limit for a runtime to request the next invocation for a free slot, after which the instance is
+        /// replaced. After a response, the limit is the remainder of the function's timeout instead.
         #[serde(with = "humantime_serde")]
         pub next_timeout: Duration = Duration::from_secs(10),
         /// Time limit for a runtime to send a complete request, except for streamed responses.
@@ -36,7 +36,7 @@ section! {
         /// Maximum difference between the time in a signed request and the node's clock.
         #[serde(with = "humantime_serde")]
         pub clock_skew_max: Duration = Duration::from_secs(5 * 60),
-        /// Time that an invocation with log output in the response waits for another line.
+        /// How long an invocation that returns its log output waits for another log line.
         #[serde(with = "humantime_serde")]
         pub log_wait: Duration = Duration::from_millis(100),
         /// Maximum `Timeout` that a client may set.
@@ -45,17 +45,20 @@ section! {
         /// Maximum `MemorySize` that a client may set.
         #[serde(with = "size")]
         pub memory_max: ByteSize = ByteSize::gib(10),
-        /// Give functions that are created through the Lambda API the defaults of AWS: a user who is not root, a processor for each 1,769 MB, 1,024 threads, and three attempts for asynchronous calls. With `false` they get those of other functions.
+        /// Whether functions created through the Lambda API use AWS's defaults: a non-root user, one CPU per 1,769 MB,
+        /// 1,024 threads, and three attempts for asynchronous calls. With `false`, they use the same defaults as other
+        /// functions.
         pub aws_defaults: bool = true,
-        /// Maximum `limits.threads` that a container gets, unless `docker.pids_max` is higher.
+        /// Upper bound on a container's `limits.threads`, unless `docker.pids_max` is higher.
         pub threads_max: u32 = 1024,
         /// Maximum number of items in a list response.
         pub page_len_max: usize = 50,
         /// Domain of function URLs. The events listener serves each URL at `ID.DOMAIN`.
         pub url_domain: String = "lambda-url.localhost".to_owned(),
-        /// Scheme in function URLs, `http` or `https`, if a proxy makes it differ from that of the events listener.
+        /// Scheme in function URLs, `http` or `https`. Set this if a proxy uses a different scheme than the events
+        /// listener.
         pub url_scheme: Option<String> = None,
-        /// Port in function URLs, if a proxy makes it differ from that of the events listener.
+        /// Port in function URLs. Set this if a proxy uses a different port than the events listener.
         pub url_port: Option<u16> = None,
         /// Allow function URLs with the auth type `NONE`, which need no credential even with `auth.mode = "required"`.
         pub public_urls: bool = true,

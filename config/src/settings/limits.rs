@@ -8,7 +8,7 @@ use super::Error;
 use super::error::{above_zero, require};
 use super::field::{section, size};
 
-/// A lower limit would refuse requests of browsers. A higher one would not fit into one buffer.
+/// A lower limit would reject ordinary browser requests. A higher one would not fit into one buffer.
 const HEAD_MIN: ByteSize = ByteSize::kib(4);
 const HEAD_MAX: ByteSize = ByteSize::kib(256);
 
@@ -18,30 +18,32 @@ section! {
         /// Maximum size of a request body. A function's `bodyBytes` can set a lower limit.
         #[serde(with = "size")]
         pub body_max: ByteSize = ByteSize::mib(6),
-        /// Maximum size of the bodies of all requests in flight together, without bodies of up to 64 KiB. Further requests get 503.
+        /// Maximum total size of all request bodies in flight, not counting bodies of up to 64 KiB. Further requests
+        /// get 503.
         #[serde(with = "size")]
         pub bodies_max: ByteSize = ByteSize::mib(512),
         /// Maximum size of the request line and all headers of a request, from 4 to 256 KiB. A request may have at most 100 headers.
         #[serde(with = "size")]
         pub head_max: ByteSize = ByteSize::kib(64),
-        /// Maximum size of a function's response that is not streamed. The default is that of AWS Lambda: 6 MiB and 100 bytes.
+        /// Maximum size of a function's response that is not streamed. The default matches AWS Lambda: 6 MiB plus 100
+        /// bytes.
         #[serde(with = "size")]
         pub answer_max: ByteSize = ByteSize::b(6_291_556),
         /// Maximum size of a streamed response.
         #[serde(with = "size")]
         pub stream_max: ByteSize = ByteSize::gib(1),
-        /// Maximum pause of a function during a streamed response.
+        /// How long a function may send nothing during a streamed response.
         #[serde(with = "humantime_serde")]
         pub stream_idle_timeout: Duration = Duration::from_secs(60),
         /// Maximum size of a request body that a domain streams to a web server. A function's `bodyBytes` can set a lower limit.
         #[serde(with = "size")]
         pub upload_max: ByteSize = ByteSize::gib(5),
-        /// Time for which such a body may pause, or fall behind a rate of 1 kB/s.
+        /// How long a streamed request body may stall, or fall behind a rate of 1 kB/s.
         #[serde(with = "humantime_serde")]
         pub upload_idle_timeout: Duration = Duration::from_secs(60),
-        /// Maximum open WebSockets of this node's clients; at most three quarters of `connections_max` apply. Further ones get 503.
+        /// Maximum open client WebSockets on this node, capped at 75% of `connections_max`. Further ones get 503.
         pub websockets_max: usize = 3072,
-        /// Maximum open WebSockets of this node's clients to the functions of one space. Further ones get 429.
+        /// Maximum open client WebSockets per space on this node. Further ones get 429.
         pub websockets_per_space_max: usize = 2048,
         /// Time without a byte in either direction after which a WebSocket is closed.
         #[serde(with = "humantime_serde")]
@@ -51,7 +53,8 @@ section! {
         pub websocket_grace: Duration = Duration::from_secs(10),
         /// Maximum client invocations in flight on this node. Further ones get 503.
         pub in_flight_max: usize = 2048,
-        /// Maximum concurrent requests of one user to the config API of this node, such as followed logs. Further ones get 429. Admins have no such limit.
+        /// Maximum concurrent requests per user to this node's config API, including log streams. Further ones get 429.
+        /// Admins are exempt.
         pub config_requests_per_user_max: usize = 128,
         /// Maximum open client connections per listener. Further clients replace the connection that was idle longest, or wait.
         pub connections_max: usize = 4096,
@@ -67,7 +70,7 @@ section! {
         /// proxies and clients, so that they do not send a request on a connection that the node is closing.
         #[serde(with = "humantime_serde")]
         pub idle_timeout: Duration = Duration::from_secs(120),
-        /// Time for which the body of a request may pause, or fall behind a rate of 1 kB/s.
+        /// How long a request body may stall, or fall behind a rate of 1 kB/s.
         #[serde(with = "humantime_serde")]
         pub body_timeout: Duration = Duration::from_secs(30),
         /// Time without progress after which a connection is closed, if the client does not read the response.
@@ -76,7 +79,7 @@ section! {
         /// Time that a write to the config API waits until this node has applied it.
         #[serde(with = "humantime_serde")]
         pub apply_timeout: Duration = Duration::from_secs(2),
-        /// Maximum number of further peers that are tried after a peer refused an invocation.
+        /// Maximum number of other peers to try after a peer rejects an invocation.
         pub refusals_max: u32 = 2,
     }
 }

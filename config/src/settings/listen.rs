@@ -23,7 +23,9 @@ section! {
         pub peer: SocketAddr = loopback(7400),
         /// Port at which functions reach their node (`HEARTH_URL`), on 127.0.0.1 and on the gateway of the containers' network. 0 selects a port from 28000 to 32699 that depends on the node's ID.
         pub inner_port: u16 = 0,
-        /// Addresses and networks (`10.0.0.0/8`) of trusted proxies and load balancers. Only from them does the node accept client details in `X-Forwarded-For`, `-Proto` and `-Host`, or in `Forwarded` if there is no `X-Forwarded-For`.
+        /// Addresses and networks (`10.0.0.0/8`) of trusted proxies and load balancers. The node accepts
+        /// `X-Forwarded-For`, `-Proto` and `-Host` only from these. It falls back to `Forwarded` if there is no
+        /// `X-Forwarded-For`.
         pub trusted_proxies: Vec<String> = Vec::new(),
         /// Origins of CloudEvents senders whose webhook handshake (`OPTIONS` with `WebHook-Request-Origin`) the events API accepts; `*` means any. This grants no access: events still need a credential.
         pub webhook_origins: Vec<String> = vec!["*".to_owned()],
@@ -44,7 +46,7 @@ impl ListenSettings {
         ]
     }
 
-    /// The listeners that serve only domains, by key, as far as they are set.
+    /// The configured listeners that serve only domains, by key.
     pub fn domain_listeners(&self) -> Vec<(&'static str, SocketAddr)> {
         let http = self.http.map(|address| ("listen.http", address));
         let https = self.https.map(|address| ("listen.https", address));

@@ -37,7 +37,7 @@ impl Settings {
     /// Like [`Settings::load`], with this default data directory.
     ///
     /// # Errors
-    /// Those of [`Settings::load`].
+    /// See [`Settings::load`].
     pub fn load_in(data_dir: &Path, file: Option<&Path>, flags: &Flags) -> Result<Self, Error> {
         let variables = std::env::vars_os().map(|(name, value)| {
             (
@@ -48,10 +48,10 @@ impl Settings {
         Self::merge(Some(data_dir), file, variables, flags)
     }
 
-    /// Reads the text of a settings file alone, without the environment.
+    /// Parses the text of a settings file, ignoring the environment.
     ///
     /// # Errors
-    /// Those of [`Settings::load`], with this origin.
+    /// See [`Settings::load`]. Errors name `origin` as their source.
     pub fn parse(text: &str, origin: Origin) -> Result<Self, Error> {
         let unreadable = |why: String| Error::new("settings", "not readable", why);
         let table: toml::Table = text
@@ -73,8 +73,7 @@ impl Settings {
         table.map_err(|error| Error::new(key, "not readable", error.to_string()))
     }
 
-    /// The directory for the data of a node that runs here, unless `node.data_dir` is set: `.hearth` in the project's root, or an existing
-    /// `hearth-data`.
+    /// The default of `node.data_dir`: `.hearth` in the project root, or an existing `hearth-data`.
     pub fn project_data_dir() -> PathBuf {
         project::data_dir()
     }
@@ -300,8 +299,9 @@ fn nest(path: &[String], value: Value) -> Dict {
     Dict::from([(first.clone(), value)])
 }
 
-/// Converts the text of a variable or flag to the type of its setting. Settings of type text are not converted, so a password of digits does
-/// not become a number. Values of the wrong type are refused later, together with those from other sources.
+/// Converts the text of a variable or flag to the type of its setting. String settings are not converted, so a password
+/// of digits does not become a number. Values of the wrong type are rejected later, together with those from other
+/// sources.
 fn from_variable(text: &str, path: &[String]) -> Value {
     let parsed = || text.parse::<Value>().unwrap_or_else(|never| match never {});
     let kind = path
@@ -412,7 +412,7 @@ impl Layers {
     }
 
     fn origin(&self, value: &Value) -> Origin {
-        // A table that was merged from several sources has no source itself, so use that of its first value.
+        // A table merged from several sources has no origin of its own, so use its first value's.
         if let Some(first) = value.as_dict().and_then(|table| table.values().next()) {
             return self.origin(first);
         }
@@ -470,7 +470,8 @@ impl Layers {
     }
 }
 
-/// The known key that is most similar to an unknown one, as a key or as an environment variable, like the unknown one.
+/// Suggests the known key that is most similar to an unknown one. If that came from the environment, suggests a
+/// variable name.
 fn nearest(key: &str, fields: &[Field], origin: &Origin) -> Option<String> {
     if let Origin::Environment(variable) = origin {
         let known = variables::names();

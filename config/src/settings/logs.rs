@@ -16,22 +16,26 @@ section! {
         pub level: String = "info".into(),
         /// Log format: `text` or `json`.
         pub format: LogFormat = LogFormat::Text,
-        /// Maximum output that this node keeps in memory per function, for reads without a search. Beyond it, the oldest lines are removed. It is also the most that an instance may write in a second.
+        /// Maximum output per function that this node keeps in memory, for reads without a search. Above this limit,
+        /// the oldest lines are dropped. This is also the most that an instance may write per second.
         #[serde(with = "size")]
         pub function_max: ByteSize = ByteSize::mib(1),
-        /// Maximum output that this node keeps in memory of all functions. Beyond it, the space with the most output loses lines, first of the function that was not read for the longest time.
+        /// Maximum total function output that this node keeps in memory. Above this limit, lines are dropped from the
+        /// space with the most output, starting with its least recently read function.
         #[serde(with = "size")]
         pub total_max: ByteSize = ByteSize::mib(64),
-        /// Maximum length of a line. The rest of a longer line is cut.
+        /// Maximum length of a line. Longer lines are truncated.
         #[serde(with = "size")]
         pub line_max: ByteSize = ByteSize::kib(16),
-        /// Maximum output per second that this node reads from the instances of one space. Beyond it, their writes wait. Each read counts as at least 2 KiB, and each line that is kept as 1 KiB more, plus four times its length.
+        /// Maximum output per second that this node reads from the instances of one space. Above this rate, their
+        /// writes block. Each read counts as at least 2 KiB. Each retained line adds 1 KiB plus four times its length.
         #[serde(with = "size")]
         pub space_rate: ByteSize = ByteSize::mib(128),
-        /// How long this node keeps output, calls and the counts of charts on its disk.
+        /// Retention period of function output, call records and chart data on this node's disk.
         #[serde(with = "humantime_serde")]
         pub disk_age_max: Duration = Duration::from_secs(7 * 24 * 3600),
-        /// Maximum size of these records on this node's disk. Beyond it, the space with the most loses records, first the oldest of its function with the most.
+        /// Maximum disk space for function output, call records and chart data on this node. Above this limit, the
+        /// oldest records are deleted from the function that uses the most, in the space that uses the most.
         #[serde(with = "size")]
         pub disk_max: ByteSize = ByteSize::gib(1),
     }

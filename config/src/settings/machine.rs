@@ -1,4 +1,4 @@
-//! `[machine]`: what a node does for a cluster that `hearth cluster init` made.
+//! `[machine]`: managed etcd, certificates and joining, in a cluster created with `hearth cluster init`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -8,19 +8,20 @@ use super::error::{above_zero, require};
 use super::field::section;
 
 section! {
-    /// What a node does for a cluster that `hearth cluster init` made. That command and `hearth cluster join` write these settings.
+    /// Managed etcd, certificates and joining. `hearth cluster init` and `hearth cluster join` write these settings.
     pub struct MachineSettings {
-        /// Whether the node admits other machines, renews its certificate and runs a member of etcd, with the files in `cluster/` of its data directory.
+        /// Whether the node lets other machines join, renews its certificate and runs an etcd member, using the files
+        /// in `cluster/` in its data directory.
         pub managed: bool = false,
         /// Port at which machines join and exchange their credentials, on the host of `listen.peer`.
         pub port: u16 = 7401,
-        /// Port of etcd for clients, on the host of `listen.peer`.
+        /// etcd client port, on the host of `listen.peer`.
         pub etcd_client_port: u16 = 7402,
-        /// Port of etcd for its other members, on the host of `listen.peer`.
+        /// etcd peer port, on the host of `listen.peer`.
         pub etcd_peer_port: u16 = 7403,
-        /// Name or path of the program `etcd`, version 3.4 or later.
+        /// Name or path of the `etcd` executable, version 3.4 or later.
         pub etcd_program: PathBuf = "etcd".into(),
-        /// File in which the node keeps the certificate of the cluster's authority for clients, in PEM format.
+        /// File to which the node writes the cluster's CA certificate for clients, in PEM format.
         pub ca_file: Option<PathBuf> = None,
         /// Time for which the node's certificate is valid. The node renews it after half of that time.
         #[serde(with = "humantime_serde")]

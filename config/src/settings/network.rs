@@ -32,7 +32,7 @@ impl FromStr for Network {
         };
         let address: IpAddr = address.parse().map_err(|_| InvalidNetwork)?;
         let prefix_len: u8 = prefix_len.parse().map_err(|_| InvalidNetwork)?;
-        // As `contains` does with the other address.
+        // Canonicalize IPv4-mapped addresses, as `contains` does.
         let network = match address.to_canonical() {
             mapped if mapped != address && prefix_len >= 96 => IpNet::new(mapped, prefix_len - 96),
             _ => IpNet::new(address, prefix_len),

@@ -16,15 +16,19 @@ section! {
     pub struct NodeSettings {
         /// Name of the node in headers and logs: letters, digits, '.', '-' and '_'.
         pub name: String = "node".into(),
-        /// Directory for the node's ID, generation, snapshot and embedded store, created if missing. Without it, `.hearth` in the project's root, which is the nearest directory upwards with `.hearth` or `hearth.toml`, otherwise the current one. An existing `hearth-data` in the current directory or the root is used instead.
+        /// Directory for the node's ID, generation, snapshot and embedded store, created if missing. Defaults to
+        /// `.hearth` in the project root: the nearest enclosing directory that contains `.hearth` or `hearth.toml`, or
+        /// else the current directory. An existing `hearth-data` in the current directory or the project root takes
+        /// precedence.
         pub data_dir: PathBuf = ".hearth".into(),
-        /// Host at which peers reach the node. Without it, the host of `listen.peer`.
+        /// Host at which peers reach the node. Defaults to the host of `listen.peer`.
         pub advertise: Option<String> = None,
         /// Failure domain of the node, such as a rack or an availability zone: up to 63 letters, digits, '.', '-' and '_'. The instances of `scaling.min` are spread over zones.
         pub zone: Option<String> = None,
         /// Labels of the node, which the `placement` of a function selects: at most 16, with names and values of up to 63 letters, digits, '.', '-' and '_'. Names are lower case, and may have '/'.
         pub labels: BTreeMap<String, String> = BTreeMap::new(),
-        /// Number of processors that the node offers, such as 1.5. It guides placement and limits nothing. Without it, the lower of the node's CPU affinity and the CPU quota of its cgroup.
+        /// Number of CPUs that the node advertises, such as 1.5. This guides placement and is not a limit. Defaults to
+        /// the lower of the node's CPU affinity and its cgroup's CPU quota.
         pub processors: Option<f64> = None,
         /// Time limit for the start of an instance. It is added to the deadline of each request.
         #[serde(with = "humantime_serde")]
@@ -35,7 +39,7 @@ section! {
         /// Time for which a draining node still accepts requests, so that peers and load balancers can learn that it is draining.
         #[serde(with = "humantime_serde")]
         pub drain_delay: Duration = Duration::from_secs(1),
-        /// Whether to serve `POST /debug/actors/{name}/kill`, for fault tests.
+        /// Whether to serve `POST /debug/actors/{name}/kill`, for fault injection tests.
         pub debug_kill: bool = false,
     }
 }

@@ -13,26 +13,29 @@ const SESSION_TTL_MAX: Duration = Duration::from_secs(12 * 3600);
 const KEY_TTL_MAX: Duration = Duration::from_secs(10 * 366 * 24 * 3600);
 
 section! {
-    /// The identity provider through which people sign in, by OpenID Connect.
+    /// Single sign-on through an OpenID Connect identity provider.
     pub struct OidcSettings {
         /// URL of the provider, as in the claim `iss` of its tokens.
         pub issuer: Option<String> = None,
         /// ID of the client that is registered with the provider.
         pub client_id: Option<String> = None,
-        /// File with the secret of that client. A public client has none.
+        /// File with the client secret. A public client has none.
         pub client_secret_file: Option<PathBuf> = None,
-        /// Redirect URL of that client: `/api/v1/oidc/callback` at the functions API of any node, as browsers reach it.
+        /// Redirect URL of the client: `/api/v1/oidc/callback` on the functions API of any node, at an address that
+        /// browsers can reach.
         pub redirect_url: Option<String> = None,
         /// Scopes to ask for, besides `openid`. Some providers send groups only with the scope `groups`.
         pub scopes: Vec<String> = vec!["email".to_owned(), "profile".to_owned()],
-        /// Claim with the groups of a person: a list or one text. A name that begins with `/` is a path, such as `/realm_access/roles`.
+        /// Claim that contains a user's groups, as a list or a single string. A name that begins with `/` is a path,
+        /// such as `/realm_access/roles`.
         pub groups_claim: String = "groups".to_owned(),
         /// Groups whose members are admins.
         pub admin_groups: Vec<String> = Vec::new(),
         /// Lifetime of a sign-in, at most 12 hours. A refresh does not extend it.
         #[serde(with = "humantime_serde")]
         pub session_ttl: Duration = SESSION_TTL_MAX,
-        /// Time after a sign-in at which the API keys that were created with it expire. Until then they work even if the provider has removed their owner.
+        /// Lifetime of API keys created in a single sign-on session, counted from the sign-in. The keys work until then
+        /// even if the provider has removed their owner.
         #[serde(with = "humantime_serde")]
         pub key_ttl: Duration = SESSION_TTL_MAX,
     }

@@ -12,14 +12,15 @@ use super::field::{section, size};
 section! {
     /// Functions and layers that are deployed as zip archives.
     pub struct PackagesSettings {
-        /// Beginning of the names of base images. The runtime `python3.12` has the image `python:3.12` after it.
+        /// Prefix of base image names. For the runtime `python3.12`, the image is this prefix followed by
+        /// `python:3.12`.
         pub image_prefix: String = "public.ecr.aws/lambda/".to_owned(),
         /// Base image of a runtime, such as `"python3.12" = "registry.internal/python:3.12"`. It replaces the default, or adds a runtime.
         pub runtimes: BTreeMap<String, String> = BTreeMap::new(),
         /// Maximum size of an archive that is sent as `ZipFile`. Larger ones must come from S3.
         #[serde(with = "size")]
         pub upload_max: ByteSize = ByteSize::mib(50),
-        /// Maximum size of the files of a function and its layers together, and of any archive.
+        /// Maximum unpacked size of a function together with its layers, and of any single archive.
         #[serde(with = "size")]
         pub unpacked_max: ByteSize = ByteSize::mib(250),
         /// Maximum number of files and directories in an archive.
@@ -29,11 +30,13 @@ section! {
         pub space_max: ByteSize = ByteSize::gib(75),
         /// Maximum number of layer versions in a space.
         pub layer_versions_max: usize = 10_000,
-        /// Number of nodes that have an archive on disk before its deployment succeeds, or all live nodes if they are fewer. The others copy it afterwards.
+        /// Number of nodes that must store an archive before its deployment succeeds, capped at the number of live
+        /// nodes. The other nodes copy it afterwards.
         pub copies_min: usize = 2,
-        /// S3 bucket that keeps large archives instead of the nodes, with the endpoint and credentials of `[aws]`. All nodes need the same.
+        /// S3 bucket that stores large archives instead of the nodes, using the endpoint and credentials in `[aws]`.
+        /// Must be the same on all nodes.
         pub bucket: Option<String> = None,
-        /// Size from which an archive is kept in `packages.bucket`.
+        /// Minimum size of archives that are stored in `packages.bucket`.
         #[serde(with = "size")]
         pub bucket_size_min: ByteSize = ByteSize::mib(10),
         /// Time limit for copying an archive from or to peers, and time for which the upload of a client may stall.
@@ -45,7 +48,8 @@ section! {
         /// Time after which an archive that no function, version or layer uses is removed. It must be longer than a deployment or an import takes.
         #[serde(with = "humantime_serde")]
         pub keep_unused: Duration = Duration::from_secs(3600),
-        /// Time for which the node removes no archive after it found the config store restored, wiped or replaced, so that another backup still finds its code. `0s` ends the wait.
+        /// How long the node keeps all archives after it detects that the config store was restored, wiped or replaced,
+        /// so that restoring another backup still finds its code. `0s` resumes cleanup immediately.
         #[serde(with = "humantime_serde")]
         pub keep_after_restore: Duration = Duration::from_secs(7 * 24 * 3600),
     }

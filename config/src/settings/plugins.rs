@@ -1,4 +1,4 @@
-//! `[plugins]`: WebAssembly modules that observe, change or refuse events.
+//! `[plugins]`: WebAssembly modules that observe, change or reject events.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -17,7 +17,7 @@ use super::{Error, Secret};
 const NAME_LEN_MAX: usize = 64;
 
 section! {
-    /// Plugins, which are WebAssembly modules that observe, change or refuse events.
+    /// Plugins, which are WebAssembly modules that observe, change or reject events.
     pub struct PluginsSettings {
         /// Plugins, in the order in which they run. A flag or an environment variable replaces the whole list.
         pub load: Vec<PluginSettings> = Vec::new(),
@@ -27,12 +27,12 @@ section! {
         /// Maximum memory of one call of a plugin.
         #[serde(with = "size")]
         pub memory_max: ByteSize = ByteSize::mib(64),
-        /// Time limit of all sync plugins together for one request, which may contain a batch of events.
+        /// Total time limit for all sync plugins in one request, which may contain a batch of events.
         #[serde(with = "humantime_serde")]
         pub request_timeout: Duration = Duration::from_secs(10),
         /// Maximum concurrent calls of one sync plugin. Further calls wait.
         pub concurrency: usize = 4,
-        /// Maximum size of a plugin's response to a call, and so of an event that it changes.
+        /// Maximum size of a plugin's response, which also limits the size of a changed event.
         #[serde(with = "size")]
         pub answer_max: ByteSize = ByteSize::mib(8),
         /// Maximum log output of a plugin during one call. The rest is dropped and counted.
@@ -57,11 +57,11 @@ section! {
     pub struct PluginSettings {
         /// Path of the WebAssembly module.
         pub path: PathBuf = PathBuf::new(),
-        /// Name of the plugin in logs, metrics and errors. Without it, the file name without its extension.
+        /// Name of the plugin in logs, metrics and errors. Defaults to the file name without its extension.
         pub name: String = String::new(),
         /// What happens to an event when a sync plugin fails or times out: `refuse` (the default) or `continue`.
         pub on_failure: OnFailure = OnFailure::Refuse,
-        /// The plugin's own settings, a table that the plugin gets as JSON. `hearth settings` does not show the values.
+        /// The plugin's own settings: a table that is passed to it as JSON. `hearth settings` does not show the values.
         pub settings: PluginOptions = PluginOptions::default(),
     }
 }
@@ -70,7 +70,7 @@ section! {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum OnFailure {
-    /// The event is refused, because the plugin must check every event.
+    /// The event is rejected, because the plugin must check every event.
     #[default]
     Refuse,
     /// The event continues without the changes of the plugin.

@@ -20,7 +20,8 @@ pub(super) fn data_dir() -> PathBuf {
     }
 }
 
-/// The data directory for a node that is started in `current`, relative to it if it is there.
+/// The data directory for a node started in `current`. The path is relative if the directory is directly inside
+/// `current`.
 fn data_dir_for(current: &Path, home: Option<&Path>) -> PathBuf {
     if current.join(RELEASED_DATA_DIR).is_dir() {
         return RELEASED_DATA_DIR.into();
@@ -44,7 +45,7 @@ fn root<'a>(current: &'a Path, home: Option<&Path>) -> &'a Path {
     let is_root = |dir: &&Path| dir.join(DATA_DIR).is_dir() || dir.join(FUNCTION_FILE).is_file();
     let parents = current.ancestors().skip(1);
     let parents = parents.take_while(|dir| may_be_project(dir, home));
-    // Above the home directory are the directories of others, also for a command that runs in it.
+    // Never search above the home directory, even when starting in it. Those directories belong to other users.
     let parents = parents.take_while(|_| Some(current) != home);
     std::iter::once(current)
         .chain(parents)
@@ -52,8 +53,8 @@ fn root<'a>(current: &'a Path, home: Option<&Path>) -> &'a Path {
         .unwrap_or(current)
 }
 
-/// Whether a directory above the current one may be a project's root. In one that everybody may write to, such as `/tmp`, the files
-/// may be those of another user. Settings are text, so its path must be text as well.
+/// Whether an ancestor directory may be a project root. In a world-writable directory, the files may belong to another
+/// user. The path must be UTF-8, because settings are strings.
 fn may_be_project(dir: &Path, home: Option<&Path>) -> bool {
     let is_shared = || {
         dir.metadata()

@@ -23,28 +23,32 @@ section! {
         pub backend: Option<QueueBackend> = None,
         /// Maximum number of queued deliveries on this node, one per subscriber of an event. Further events get 503.
         pub len_max: usize = 100_000,
-        /// Maximum size of all queued deliveries on this node. Each counts with the size of its event and 256 bytes. Further events get 503.
+        /// Maximum total size of queued deliveries on this node. Each counts as the size of its event plus 256 bytes.
+        /// Further events get 503.
         #[serde(with = "size")]
         pub bytes_max: ByteSize = ByteSize::mib(128),
         /// Maximum share of `len_max` and `bytes_max` for deliveries to one function, so that a function that hangs cannot fill the queue.
         pub function_share: f64 = 0.5,
         /// Maximum share of `len_max` and `bytes_max` for deliveries to all functions of one space. If `function_share` is greater, that applies.
         pub space_share: f64 = 0.9,
-        /// Maximum concurrent deliveries on this node. One function gets at most a quarter of them, even if no other function has deliveries. The last twentieth is for spaces that have none.
+        /// Maximum concurrent deliveries on this node. One function can use at most 25% of them, even if no other
+        /// function has deliveries. The last 5% are reserved for spaces with no running delivery.
         pub permits: usize = 100,
-        /// Time without a heartbeat of its task after which a delivery counts as lost.
+        /// Time after which a delivery counts as lost if its task sends no heartbeat.
         #[serde(with = "humantime_serde")]
         pub lease_timeout: Duration = Duration::from_secs(10),
-        /// Pause before the first retry of a delivery. It doubles each time, plus a random part of up to half of it.
+        /// Delay before the first retry of a delivery. Retries use exponential backoff with up to 50% jitter.
         #[serde(with = "humantime_serde")]
         pub retry_backoff: Duration = Duration::from_secs(1),
-        /// Maximum pause between retries, except a pause that a function requests with `Retry-After`.
+        /// Maximum delay between retries, unless a function requests a longer one with `Retry-After`.
         #[serde(with = "humantime_serde")]
         pub retry_backoff_max: Duration = Duration::from_secs(300),
-        /// `memory`, and system events with any backend: time after the acceptance of an event for which refused deliveries are retried. They are safe to retry, because nothing ran.
+        /// `memory`, and system events with any backend: how long rejected deliveries are retried after the event was
+        /// accepted. They are safe to retry, because nothing ran.
         #[serde(with = "humantime_serde")]
         pub retry_for: Duration = Duration::from_secs(60),
-        /// `embedded`, `etcd`, `jetstream`: maximum attempts before a delivery becomes a dead letter. Attempts that the cluster refused for lack of capacity do not count.
+        /// `embedded`, `etcd`, `jetstream`: maximum attempts before a delivery becomes a dead letter. Attempts that the
+        /// cluster rejected for lack of capacity do not count.
         pub attempts_max: u32 = 10,
         /// `embedded`, `etcd`, `jetstream`: maximum age of an event. Afterwards, its delivery becomes a dead letter without further attempts.
         #[serde(with = "humantime_serde")]
@@ -52,18 +56,20 @@ section! {
         /// `embedded`: maximum size of the queue on this node's disk. Further events get 503. Finishing the queued deliveries may need a few more files.
         #[serde(with = "size")]
         pub disk_max: ByteSize = ByteSize::gib(1),
-        /// `embedded`: size of one file, from 64 KiB to 1 GiB.
+        /// `embedded`: size of one journal file, from 64 KiB to 1 GiB.
         #[serde(with = "size")]
         pub segment_size: ByteSize = ByteSize::mib(16),
         /// `embedded`: maximum size of queued events that are also kept in memory, to avoid reads from disk.
         #[serde(with = "size")]
         pub cache_max: ByteSize = ByteSize::mib(8),
-        /// `embedded`, `etcd`, `jetstream`: maximum number of dead letters on this node, in etcd or in NATS. Beyond it, the space that has most loses its oldest, which are counted.
+        /// `embedded`, `etcd`, `jetstream`: maximum number of dead letters on this node, in etcd or in NATS. Above this
+        /// limit, the oldest dead letters of the space with the most are deleted and counted.
         pub dead_len_max: usize = 10_000,
-        /// `embedded`, `etcd`, `jetstream`: maximum size of all dead letters. Beyond it, the space whose dead letters take most loses its oldest.
+        /// `embedded`, `etcd`, `jetstream`: maximum total size of dead letters. Above this limit, the oldest dead
+        /// letters of the space that uses the most storage are deleted.
         #[serde(with = "size")]
         pub dead_bytes_max: ByteSize = ByteSize::mib(64),
-        /// `embedded`, `etcd`, `jetstream`: time for which dead letters are kept.
+        /// `embedded`, `etcd`, `jetstream`: retention period of dead letters.
         #[serde(with = "humantime_serde")]
         pub dead_age_max: Duration = Duration::from_secs(7 * 24 * 3600),
         /// `etcd`: time without contact between a node and etcd after which other nodes take over its deliveries. Whole seconds, at least 2.
@@ -75,12 +81,16 @@ section! {
         /// Storage quota of etcd, as in its `--quota-backend-bytes`. With the backend `etcd`, events get 503 when half of it is in use.
         #[serde(with = "size")]
         pub storage_max: ByteSize = ByteSize::gib(2),
-        /// Age after which the nodes compact the history of the whole etcd, in which finished deliveries and changed records use space. A large etcd of steady size is compacted only every 10 minutes. `0s` disables this. The default is `1m` with the backend `etcd`. With other backends it is `0s`, and nodes warn as etcd grows.
+        /// Age after which the nodes compact etcd's history, to reclaim the storage of finished deliveries and
+        /// overwritten records. Compaction affects all keys in etcd. A large etcd of steady size is compacted only
+        /// every 10 minutes. `0s` disables compaction. Defaults to `1m` with the `etcd` backend. With other backends it
+        /// defaults to `0s`, and nodes warn as etcd grows.
         #[serde(with = "humantime_serde")]
         pub compact_after: Option<Duration> = None,
         /// NATS, for the backend `jetstream`.
         pub jetstream: JetStreamSettings = JetStreamSettings::default(),
-        /// Interval between audits, which compare the node's delivery counts with the content of the queue, and time limit for an audit. The metric `hearth_queue_drift` has the result.
+        /// Interval and time limit of audits, which compare the node's delivery counts with the contents of the queue.
+        /// The `hearth_queue_drift` metric reports the result.
         #[serde(with = "humantime_serde")]
         pub audit_interval: Duration = Duration::from_secs(60),
         /// Maximum number of queued deliveries of system events on this node. Further ones are dropped and counted.

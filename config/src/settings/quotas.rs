@@ -11,13 +11,15 @@ section! {
     pub struct QuotasSettings {
         /// Maximum requests per second of a user.
         pub user_rate: u32 = 0,
-        /// Burst size for `user_rate`, which is the number of requests at once after a pause. 0 means one second's worth.
+        /// Burst size for `user_rate`: the number of requests allowed at once after an idle period. 0 means one
+        /// second's worth.
         pub user_burst: u32 = 0,
         /// Maximum concurrent requests of a user.
         pub user_concurrent: u32 = 0,
         /// Maximum invocations per second in a space.
         pub space_rate: u32 = 0,
-        /// Burst size for `space_rate`, which is the number of invocations at once after a pause. 0 means one second's worth.
+        /// Burst size for `space_rate`: the number of invocations allowed at once after an idle period. 0 means one
+        /// second's worth.
         pub space_burst: u32 = 0,
         /// Maximum concurrent invocations in a space.
         pub space_concurrent: u32 = 0,
@@ -29,18 +31,21 @@ section! {
         pub space_queued: u32 = 0,
         /// Maximum sum of the sizes of a space's volumes, in MiB.
         pub space_volumes_mb: u32 = 51_200,
-        /// Interval at which nodes share the use of a limit through the store. A shorter interval enforces limits more precisely and needs more writes.
+        /// Interval at which nodes synchronize their usage of a limit through the store. A shorter interval enforces
+        /// limits more precisely, but needs more writes.
         #[serde(with = "humantime_serde")]
         pub settle_interval: Duration = Duration::from_millis(250),
-        /// Time that a request waits for unused capacity of another node before it is refused.
+        /// How long a request waits for another node's unused capacity before it is rejected.
         #[serde(with = "humantime_serde")]
         pub wait: Duration = Duration::from_millis(500),
-        /// Maximum number of requests that wait for this, per limit. Further ones are refused immediately.
+        /// Maximum number of requests per limit that wait for another node's capacity. Further ones are rejected
+        /// immediately.
         pub waiting_max: u32 = 1_000,
         /// Time without contact after which other nodes take over a node's share of concurrent requests.
         #[serde(with = "humantime_serde")]
         pub lost_after: Duration = Duration::from_secs(5),
-        /// Maximum number of rate limits, and of concurrency limits, that a node tracks. Requests under further limits are refused.
+        /// Maximum number of rate limits, and of concurrency limits, that a node tracks. Requests that would need
+        /// another one are rejected.
         pub limits_max: usize = 10_000,
     }
 }

@@ -11,7 +11,7 @@ use super::field::{section, size};
 section! {
     /// Schedules, which send events at set times.
     pub struct SchedulesSettings {
-        /// Maximum number of schedules in a space. Further ones are refused with 409.
+        /// Maximum number of schedules in a space. Further ones are rejected with 409.
         pub per_space_max: usize = 1_000,
         /// Minimum interval between the slots of a schedule, at least 1 s. A slot is a time at which a schedule fires.
         #[serde(with = "humantime_serde")]
@@ -19,7 +19,8 @@ section! {
         /// Maximum size of a schedule's data.
         #[serde(with = "size")]
         pub data_max: ByteSize = ByteSize::kib(64),
-        /// Maximum delay of a slot. A later slot counts as missed, and `missed` of the schedule decides what happens to it. Must be longer than the detection of a dead node takes.
+        /// How late a slot may fire. After that it counts as missed, and the schedule's `missed` policy applies. Must
+        /// be longer than it takes to detect a dead node.
         #[serde(with = "humantime_serde")]
         pub late_max: Duration = Duration::from_secs(10),
         /// Time limit for a live node to queue the event of a slot that it claimed. Afterwards, another node queues it again.
@@ -27,12 +28,14 @@ section! {
         pub takeover_after: Duration = Duration::from_secs(10),
         /// Maximum number of slots that this node fires concurrently. Further ones wait.
         pub firing_max: usize = 32,
-        /// Maximum number of missed slots that are counted in one step, for the metric and the log. If there are more, the log says only that.
+        /// Maximum number of missed slots that are counted at once for the metric and the log. Above this limit, the
+        /// log only says that there were more.
         pub counted_max: usize = 1_000,
         /// Interval at which the nodes of a cluster share their clocks through the store. It grows by this much for every 16 nodes.
         #[serde(with = "humantime_serde")]
         pub clock_interval: Duration = Duration::from_secs(5),
-        /// Difference between this node's clock and the cluster time from which the node follows the other nodes, and logs an error.
+        /// Maximum skew between this node's clock and the cluster time. With more skew, the node follows the other
+        /// nodes' clocks and logs an error.
         #[serde(with = "humantime_serde")]
         pub clock_skew_max: Duration = Duration::from_secs(2),
     }

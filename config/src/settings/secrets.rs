@@ -14,7 +14,7 @@ const VALUE_MAX: ByteSize = ByteSize::kib(120);
 section! {
     /// Secrets of functions.
     pub struct SecretsSettings {
-        /// Maximum number of secrets in a space. Further ones are refused with 409.
+        /// Maximum number of secrets in a space. Further ones are rejected with 409.
         pub per_space_max: usize = 1_000,
         /// Maximum size of a secret, at most 120 KiB, so that it fits into an environment variable.
         #[serde(with = "size")]

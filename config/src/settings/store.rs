@@ -22,7 +22,8 @@ section! {
     pub struct EtcdSettings {
         /// Client URLs of the etcd members. Without them or `endpoints_file`, the node uses its embedded store.
         pub endpoints: Vec<String> = Vec::new(),
-        /// File with the client URLs, one per line, instead of `endpoints`. Changes need no restart; after one, the node tries the first URL first.
+        /// File with one client URL per line, as an alternative to `endpoints`. The node reloads it without a restart,
+        /// and then starts with the first URL.
         pub endpoints_file: Option<PathBuf> = None,
         /// Prefix of all keys, before the cluster's ID.
         pub prefix: String = "hearth".into(),
@@ -45,7 +46,7 @@ section! {
         /// Time without any message after which the watch is restarted.
         #[serde(with = "humantime_serde")]
         pub watch_silence_max: Duration = Duration::from_secs(6),
-        /// Maximum pause between attempts to restart the watch.
+        /// Maximum delay between attempts to restart the watch.
         #[serde(with = "humantime_serde")]
         pub backoff_max: Duration = Duration::from_secs(2),
     }

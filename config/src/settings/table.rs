@@ -6,7 +6,7 @@ use super::Settings;
 use super::field::{Field, Kind, Setting};
 use super::load::VARIABLE_PREFIX;
 
-/// The settings that operators usually change. They open the page.
+/// The settings that operators usually change, which are listed first.
 const COMMON: [&str; 22] = [
     "node.name",
     "node.data_dir",
@@ -114,7 +114,7 @@ fn add_rows(rows: &mut Rows, key: &str, kind: &Kind, default: Option<&toml::Valu
                 }
             }
         }
-        // The items of a list have no own variables.
+        // List items have no environment variables of their own.
         Kind::Sections(fields) => {
             for field in *fields {
                 let item_key = format!("{key}[].{}", field.name);

@@ -9,7 +9,8 @@ section! {
     pub struct TelemetrySettings {
         /// Complete OTLP/HTTP URL for traces, such as `http://127.0.0.1:4318/v1/traces`. Without it, `OTEL_EXPORTER_OTLP_TRACES_ENDPOINT` or `OTEL_EXPORTER_OTLP_ENDPOINT` applies; without those, no traces are sent.
         pub otlp_endpoint: Option<String> = None,
-        /// Share of traces that are recorded, from 0 to 1, if they begin at this node. For others, the caller decides. At 1, `OTEL_TRACES_SAMPLER` applies if it is set.
+        /// Fraction of the traces starting at this node that are sampled, from 0 to 1. Other traces follow the caller's
+        /// decision. At 1, `OTEL_TRACES_SAMPLER` applies if it is set.
         pub sample_ratio: f64 = 1.0,
         /// Complete OTLP/HTTP URL for the output of functions, such as `http://127.0.0.1:4318/v1/logs`. Without it, `OTEL_EXPORTER_OTLP_LOGS_ENDPOINT` applies, or `OTEL_EXPORTER_OTLP_ENDPOINT` with `OTEL_LOGS_EXPORTER=otlp`; without those, no lines are sent.
         pub otlp_logs_endpoint: Option<String> = None,

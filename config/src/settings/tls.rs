@@ -14,11 +14,11 @@ section! {
         pub cert_file: Option<PathBuf> = None,
         /// Private key of the certificate, in PEM format.
         pub key_file: Option<PathBuf> = None,
-        /// Another certificate for the functions API.
+        /// Overrides the certificate for the functions API.
         pub functions: CertificateSettings = CertificateSettings::default(),
-        /// Another certificate for the events API.
+        /// Overrides the certificate for the events API.
         pub events: CertificateSettings = CertificateSettings::default(),
-        /// Another certificate for the config API.
+        /// Overrides the certificate for the config API.
         pub config: CertificateSettings = CertificateSettings::default(),
         /// Time limit for the TLS handshake.
         #[serde(with = "humantime_serde")]

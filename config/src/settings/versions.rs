@@ -10,9 +10,9 @@ const OF_FUNCTION_MAX: usize = 10_000;
 section! {
     /// Limits on versions and aliases of functions.
     pub struct VersionsSettings {
-        /// Maximum versions per function, at most 10000. Further ones are refused with 409.
+        /// Maximum versions per function, at most 10000. Further ones are rejected with 409.
         pub per_function_max: usize = 200,
-        /// Maximum aliases per function, at most 10000. Further ones are refused with 409.
+        /// Maximum aliases per function, at most 10000. Further ones are rejected with 409.
         pub aliases_per_function_max: usize = 50,
     }
 }

@@ -6,27 +6,33 @@ use super::error::above_zero;
 use super::field::{section, size};
 use super::{Error, QueueSettings, StoreSettings};
 
-/// The default of `bytes_max` for a store that has room for it. One space then keeps 700,000 summaries and 7,000 failed workflows.
+/// The default of `bytes_max` if the store is large enough. One space can then keep 700,000 summaries and 7,000 failed
+/// workflows.
 const BYTES_MAX: ByteSize = ByteSize::mib(1152);
 
-/// Divides etcd's quota for the default of `bytes_max`. Running workflows go on up to 150%, and etcd needs up to twice their size.
-/// That is three sevenths of the quota, and the queue refuses events from half of it.
+/// Divides etcd's quota to get the default of `bytes_max`. Running workflows continue up to 150%, and etcd needs up to
+/// twice their size. That makes 3/7 of the quota, just below the half at which the queue rejects events.
 const ETCD_QUOTA_DIVISOR: u64 = 7;
 
 section! {
     /// Workflows, which are the executions of durable functions.
     pub struct WorkflowsSettings {
-        /// Size of all workflows in the config store from which none can start. A space gets two thirds of what the others leave. From 80% of that, its oldest succeeded and stopped workflows lose their details; running ones go on up to 150%. The default is `1152MiB`, and with etcd at most a seventh of `queue.storage_max`.
+        /// Total size of workflows in the config store at which new ones are rejected. A space may use two thirds of
+        /// the capacity that other spaces are not using. At 80% of that share, the details of its oldest succeeded and
+        /// stopped workflows are deleted. Running workflows continue up to 150%. Defaults to `1152MiB`, and with etcd
+        /// to at most one seventh of `queue.storage_max`.
         #[serde(with = "size::option")]
         pub bytes_max: Option<ByteSize> = None,
-        /// Maximum size of the history of one workflow, with its payloads. Beyond it, the workflow fails.
+        /// Maximum size of one workflow's history, including payloads. A workflow that exceeds it fails.
         #[serde(with = "size")]
         pub history_max: ByteSize = ByteSize::mib(32),
         /// Maximum number of steps, waits and other operations of one workflow.
         pub operations_max: usize = 30_000,
-        /// Maximum number of invocations in a row that fail without a checkpoint; then the workflow fails. The pause between them doubles from 1 s to 5 min. A function that fails before its first checkpoint has at most 5.
+        /// Maximum consecutive invocations that may fail without a checkpoint before the workflow fails. Retries use
+        /// exponential backoff from 1 s to 5 min. A function that fails before its first checkpoint is limited to 5
+        /// attempts.
         pub attempts_max: u32 = 100,
-        /// Memory of this node for the histories that it has used last.
+        /// Size of this node's in-memory cache of recently used workflow histories.
         #[serde(with = "size")]
         pub cache_max: ByteSize = ByteSize::mib(32),
     }

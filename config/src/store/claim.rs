@@ -1,7 +1,8 @@
-//! Claims: records by which one node reserves a task, such as a release or a backup.
+//! Claims: records with which one node reserves a task, such as a release or a backup.
 //!
-//! The holder rewrites its record. Another node may take over when it has seen no change of it for the claim's lifetime, so no
-//! clocks are compared. The holder's writes need a precondition on the record, since it may only have been slow.
+//! The holder renews a claim by rewriting its record. Another node may take over once it has seen no change for the
+//! claim's lifetime, so clocks are never compared. The holder's writes need a precondition on the record, because a
+//! holder that lost its claim may still be running.
 
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ pub const LIFETIME: Duration = Duration::from_secs(15);
 /// How often a holder rewrites its claim.
 pub const RENEW_INTERVAL: Duration = Duration::from_secs(3);
 
-/// Since when this node knows a revision of a claim.
+/// Measures how long this node has seen a claim unchanged.
 #[derive(Debug, Clone, Copy)]
 pub struct ClaimTimer {
     revision: Revision,
@@ -23,7 +24,7 @@ pub struct ClaimTimer {
 }
 
 impl ClaimTimer {
-    /// The timer of a claim that was just read. The `known` one goes on if the claim has not changed.
+    /// Returns the timer for a claim that was just read. The `known` timer keeps running if the claim is unchanged.
     pub fn observe(known: Option<Self>, revision: Revision) -> Self {
         let unchanged = known.filter(|known| known.revision == revision);
         unchanged.unwrap_or_else(|| Self {
@@ -43,7 +44,7 @@ impl ClaimTimer {
     }
 }
 
-/// Calls `renew` until it reports with `false` that the claim is lost. An outage of the store is no loss.
+/// Calls `renew` until it returns `false` for a lost claim. A store outage does not count as a loss.
 pub async fn renew_until_lost<F: Future<Output = bool>>(mut renew: impl FnMut() -> F) {
     loop {
         sleep(RENEW_INTERVAL).await;

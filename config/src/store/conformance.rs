@@ -116,7 +116,7 @@ pub async fn lists_page_by_page(store: &dyn Store) {
     }
 }
 
-/// Absent, present and at a revision, for puts and deletes.
+/// Puts and deletes honour the `Absent`, `Present` and `At` preconditions.
 pub async fn preconditions(store: &dyn Store) {
     refused(
         store
@@ -390,7 +390,7 @@ pub async fn reports_each_removal_once(store: &dyn Store) {
     );
 }
 
-/// Of several writers with the same precondition, exactly one succeeds, and the record has its value.
+/// When several writers race with the same precondition, exactly one succeeds and its value is stored.
 pub async fn one_of_racing_writers_wins<S: Store>(store: Arc<S>) {
     for round in 0..10 {
         let key = format!("race/{round}");

@@ -1,8 +1,8 @@
-//! The embedded store: the records of a single node, in one file on its disk.
+//! The embedded store: a single node's records, in one file on its disk.
 //!
-//! Records are small, so all of them are held in memory as well: reads and watches never touch the disk. A commit is
-//! synced to the disk before it is visible or acknowledged; concurrent commits share a sync. While the disk is full or fails,
-//! commits are refused and reads still work. Commits succeed again as soon as there is room.
+//! Records are small, so all of them are also held in memory, and reads and watches never touch the disk. A commit is
+//! synced before it is visible or acknowledged, and concurrent commits share a sync. While the disk is full or failing,
+//! commits are rejected but reads still work. Commits succeed again as soon as disk space is available.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ mod disk;
 mod file;
 mod group;
 
-/// Enough that a sync costs little for each write, and few enough that a commit takes milliseconds.
+/// Large enough to amortize the sync, and small enough that a commit takes milliseconds.
 const OPERATIONS_MAX: usize = 1_000;
 
 /// A store in a file, for one node.
@@ -48,18 +48,18 @@ impl EmbeddedStore {
         })
     }
 
-    /// Writes the file of a store that has these records, at their revisions. Blocks on the disk.
+    /// Writes a store file that contains these records at their revisions. Blocks on the disk.
     ///
     /// # Errors
-    /// When the disk fails.
+    /// Fails on I/O errors.
     pub fn write_file(path: &Path, records: &Listing) -> std::io::Result<()> {
         file::replace(path, records)
     }
 
-    /// Compares the file with what the node knew before its start. Call it before the first commit.
+    /// Checks the file against the history saved by the node's previous run. Call this before the first commit.
     ///
     /// # Errors
-    /// As [`History::verify`].
+    /// See [`History::verify`].
     pub async fn with_history(mut self, history: History) -> Result<Self, Error> {
         history.verify(&self).await?;
         self.history = history;
@@ -112,7 +112,7 @@ impl Store for EmbeddedStore {
             why: format!("the write was aborted: {error}"),
             effect: Effect::Interrupted,
         };
-        // The task holds the file until it ends.
+        // Wait for the task too, because it holds the file until it finishes.
         writing.await.map_err(|error| aborted(&error))?;
         answer.await.unwrap_or_else(|error| Err(aborted(&error)))
     }

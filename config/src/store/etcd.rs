@@ -32,7 +32,7 @@ mod outage;
 mod silence;
 mod watcher;
 
-/// The key prefix of the markers of transactions, which no record of a caller has.
+/// The key prefix reserved for transaction markers.
 const MARKERS: &str = ".commits/";
 
 /// A store shared by the nodes of a cluster.
@@ -51,9 +51,9 @@ struct Cluster {
     members: Members,
     /// The prefix of every key.
     root: String,
-    /// The newest revision in any answer.
+    /// The highest revision seen in any response.
     newest: AtomicI64,
-    /// When each running watch last got an answer.
+    /// When each running watch last received a response.
     watches: Mutex<Vec<Weak<LastAnswer>>>,
     outage: Mutex<OutageLog>,
     silence: Silence,
@@ -70,10 +70,10 @@ impl EtcdStore {
         Self::connect_with_history(settings, cluster_id, History::default()).await
     }
 
-    /// Like [`EtcdStore::connect`], with what the node knew before its start.
+    /// Like [`EtcdStore::connect`], with the history saved by the node's previous run.
     ///
     /// # Errors
-    /// As [`EtcdStore::connect`].
+    /// See [`EtcdStore::connect`].
     pub async fn connect_with_history(
         settings: &EtcdSettings,
         cluster_id: &str,
@@ -101,10 +101,10 @@ impl EtcdStore {
         })
     }
 
-    /// Checks whether etcd lets this node read the cluster's records. An unreachable etcd is no error.
+    /// Checks that etcd lets this node read the cluster's records. Succeeds if etcd is unreachable.
     ///
     /// # Errors
-    /// When it refuses the user or the password of the settings, or requires one and none is set.
+    /// Fails if etcd rejects the configured credentials, or requires credentials and none are set.
     pub async fn check_access(&self) -> Result<(), Error> {
         let cluster = &self.cluster;
         cluster.members.check_access(&cluster.root).await
@@ -223,7 +223,7 @@ impl Cluster {
         format!("{}{MARKERS}{index:04}", self.root)
     }
 
-    /// A key without the root; `None` if it is not the key of a caller's record.
+    /// Strips the cluster's prefix from a key. Returns `None` for markers and foreign keys.
     fn strip_root<'a>(&self, key: &'a [u8]) -> Option<&'a str> {
         let key = std::str::from_utf8(key)
             .ok()?
@@ -242,7 +242,7 @@ impl Cluster {
         })
     }
 
-    /// Records the header of an answer, and returns its revision.
+    /// Records and returns the revision in a response header.
     fn record_header(&self, header: Option<&ResponseHeader>) -> Revision {
         let revision = header.map_or(0, ResponseHeader::revision);
         self.newest.fetch_max(revision, Ordering::Relaxed);
@@ -257,7 +257,7 @@ impl Cluster {
         last_answer
     }
 
-    /// How long ago the watch that waits longest got an answer; zero without a watch.
+    /// The longest time that any watch has gone without a response; zero if there is no watch.
     fn staleness(&self) -> Duration {
         let watches = self.watches.lock();
         watches
@@ -330,7 +330,7 @@ impl Cluster {
 
     async fn list_first_pages(&self, pages: &[(String, usize)]) -> Result<Vec<Vec<Entry>>, Error> {
         let range = |(prefix, max): &(String, usize)| {
-            // A limit of zero means none to etcd.
+            // etcd treats a limit of zero as unlimited.
             let limit = i64::try_from(*max).unwrap_or(i64::MAX).max(1);
             let options = GetOptions::new().with_prefix().with_limit(limit);
             TxnOp::get(self.full_key(prefix), Some(options))

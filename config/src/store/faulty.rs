@@ -10,20 +10,20 @@ use protocol::Effect;
 
 use super::{Entry, Error, Listing, MemoryStore, Revision, Store, Transaction, Watch};
 
-/// One node's connection to a [`MemoryStore`]. By default it has no fault.
+/// One node's connection to a [`MemoryStore`], with fault injection. All faults are off by default.
 #[derive(Debug, Default)]
 pub struct FaultyStore {
-    /// The records, without the faults.
+    /// The underlying store, unaffected by faults.
     pub records: Arc<MemoryStore>,
-    /// Whether all reads and commits are refused.
+    /// Whether all reads and commits fail.
     pub is_down: AtomicBool,
-    /// Whether a concurrent change of its records comes before every commit.
+    /// Whether a conflicting write precedes every commit.
     pub is_contended: AtomicBool,
-    /// Whether commits are stored, but their answers lost.
+    /// Whether commits succeed but their responses are lost.
     pub loses_answers: AtomicBool,
-    /// The wait before a commit is stored.
+    /// Delay before a commit is stored.
     pub commit_delay: Mutex<Duration>,
-    /// The wait for the answer to a commit or a listing.
+    /// Delay before the response to a commit or listing.
     pub answer_delay: Duration,
     /// The calls of [`Store::list`] so far.
     pub listings: AtomicUsize,

@@ -11,8 +11,9 @@ use tokio::time::{Instant, sleep};
 use super::retry::{OUTAGE_BACKOFF, PAUSE_MAX};
 use super::{Listing, Store, WATCH_BUFFER, Watch, WatchEvent};
 
-/// The changes after a listing. They survive outages and never end. When single changes are not available, as after the store
-/// was restored or wiped, a [`WatchEvent::Reset`] replaces all known records, and its revision may be lower.
+/// An endless stream of the changes after a listing, which survives outages. If individual changes are unavailable, for
+/// example after the store was restored or wiped, a [`WatchEvent::Reset`] replaces all known records, possibly at a
+/// lower revision.
 pub struct Follower(BoxStream<'static, Vec<WatchEvent>>);
 
 struct Source {
@@ -22,7 +23,7 @@ struct Source {
 }
 
 impl Follower {
-    /// Lists the records under a prefix, and starts to watch them. Retries until the store answers, and logs failures.
+    /// Lists the records under a prefix, and starts watching them. Logs failures and retries until the store responds.
     pub async fn start(store: &Arc<dyn Store>, prefix: &'static str) -> (Listing, Self) {
         Self::start_counting(store, prefix, Counter::noop()).await
     }
@@ -67,7 +68,7 @@ impl Source {
         if watch.recv_many(&mut events, WATCH_BUFFER).await > 0 {
             return events;
         }
-        // The store is alive, since this holds it: the task of the watch has panicked.
+        // `self` keeps the store alive, so the watch task must have panicked.
         tracing::error!(prefix = self.prefix, "store watch ended; listing again");
         sleep(PAUSE_MAX).await;
         let listing;

@@ -11,13 +11,13 @@ use tokio_util::task::TaskTracker;
 
 use super::{Error, Revision, Store, Transaction, Write};
 
-/// The commits that are made at once, if more waits than fits one.
+/// Maximum concurrent commits, when more transactions are waiting than fit into one.
 const COMMITS_MAX: usize = 4;
-/// The bytes that one commit writes, unless a single transaction has more: etcd accepts 1.5 MiB by default.
+/// Maximum size of a commit, unless a single transaction is larger. etcd accepts 1.5 MiB by default.
 const BYTES_MAX: usize = 512 << 10;
 
-/// Commits the transactions that arrive during one commit together in the next. Each has the result that it would have had alone.
-/// Cheap to clone.
+/// Batches the transactions that arrive during one commit into the next. Each returns the result that it would have had
+/// on its own. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct GroupCommit {
     store: Arc<dyn Store>,
@@ -29,7 +29,7 @@ pub struct GroupCommit {
 #[derive(Debug, Default)]
 struct State {
     waiting: VecDeque<Pending>,
-    /// Whether a task commits. It ends when nothing waits.
+    /// Whether the commit task is running. The task exits when the queue is empty.
     is_running: bool,
 }
 
@@ -73,7 +73,7 @@ impl GroupCommit {
             std::mem::replace(&mut state.is_running, true)
         };
         if !was_running {
-            // A task of its own, since any caller may go away. The store's time limits bound it.
+            // Use a separate task, because any caller may be cancelled. The store's timeouts bound its lifetime.
             self.tasks.spawn(self.clone().run());
         }
         result.await.unwrap_or_else(|_| {
@@ -84,7 +84,8 @@ impl GroupCommit {
         })
     }
 
-    /// Waits for the commit that is under way, as a transaction would. One that may become needless is best made after this.
+    /// Waits for the commit in progress, as a new transaction would. Call this before building a transaction that may
+    /// become unnecessary in the meantime.
     pub async fn wait_for_turn(&self) {
         let committed = self.committed.notified();
         if self.state.lock().is_running {
@@ -96,7 +97,7 @@ impl GroupCommit {
         while let Some(groups) = self.next_groups() {
             join_all(groups.into_iter().map(|group| self.commit_group(group))).await;
             self.committed.notify_waiters();
-            // So that those who waited for their turn join the next group.
+            // Let callers of `wait_for_turn` join the next group.
             tokio::task::yield_now().await;
         }
         self.committed.notify_waiters();
@@ -159,7 +160,7 @@ impl GroupCommit {
                         .swap_remove(index)
                         .answer(Err(Error::Precondition { key }));
                 }
-                // Nothing was written. Alone, each gets its own error.
+                // Nothing was written. Retry individually, so that each transaction returns its own error.
                 Err(Error::TooLarge { .. } | Error::Damaged { .. }) => break,
             }
         }
@@ -172,7 +173,7 @@ impl GroupCommit {
         }
     }
 
-    /// Fails a group, and refuses all that wait, so that none waits for more than one time limit of the store.
+    /// Fails a group and all queued transactions, so that none waits for more than one store timeout.
     fn fail(&self, group: Vec<Pending>, why: &str, effect: Effect) {
         for pending in group {
             pending.answer(Err(unavailable(why, effect)));
@@ -194,7 +195,7 @@ impl Pending {
     }
 
     fn answer(self, result: Result<Revision, Error>) {
-        // An error means that the caller has gone.
+        // The caller may have stopped waiting.
         let _ = self.reply.send(result);
     }
 }

@@ -11,8 +11,8 @@ use super::{Entry, Error, OPERATIONS_MAX, Store};
 /// The longest page that shares a request.
 const PAGE_LEN_MAX: usize = 8;
 
-/// Makes the reads that arrive during one request together in the next. So each sees all that was committed before it began.
-/// Only for small records: one answer must hold a thousand of them.
+/// Batches the reads that arrive during one request into the next, so each read sees everything committed before it
+/// began. Use this only for small records, because one response must hold a thousand of them.
 #[derive(Debug)]
 pub struct GroupRead {
     store: Arc<dyn Store>,
@@ -62,7 +62,8 @@ impl GroupRead {
                     _turn = self.turn.lock() => self.read_waiting().await,
                 }
             };
-            // Without an answer, the shared request was dropped, or failed for a reason that may be another caller's.
+            // Otherwise the shared request was dropped, or failed possibly because of another caller, so read
+            // individually.
             if let Ok(listed) = answer {
                 return listed;
             }
@@ -76,14 +77,14 @@ impl GroupRead {
             let len = waiting.len().min(OPERATIONS_MAX);
             waiting.drain(..len).map(|it| (it.page, it.reply)).unzip()
         };
-        // A reply fails if its caller has gone.
+        // Sending fails if the caller has stopped waiting.
         match self.store.list_first_pages(&pages).await {
             Ok(listed) => {
                 for (reply, entries) in replies.into_iter().zip(listed) {
                     let _ = reply.send(Ok(entries));
                 }
             }
-            // All that wait fail too, so that none waits for more than one time limit of the store.
+            // Fail the queued reads too, so that none waits for more than one store timeout.
             Err(Error::Unavailable { why, effect }) => {
                 let later = std::mem::take(&mut *self.waiting.lock()).into_iter();
                 for reply in replies.into_iter().chain(later.map(|it| it.reply)) {

@@ -18,10 +18,10 @@ use support::failure_log::FailureLog;
 #[cfg(test)]
 mod tests;
 
-/// The name of its file in the data directory.
+/// The file in the data directory that holds the last checkpoint.
 const FILE: &str = "store.history";
 
-/// The pause between two comparisons with the store.
+/// Interval between comparisons with the store.
 const INTERVAL: Duration = Duration::from_secs(2);
 
 /// What a node knows of the history of its store; cheap to clone. The default is not kept across a restart.
@@ -43,15 +43,15 @@ struct Inner {
 #[derive(Debug, Default)]
 struct Known {
     checkpoint: Option<Checkpoint>,
-    /// The number of the comparison that returned it.
+    /// The sequence number of the comparison that returned the checkpoint.
     comparison: u64,
 }
 
-/// The time between two changes of the history. What was read in another epoch may not be true any more.
+/// A period in which the store's history was not replaced. Anything read in an earlier epoch may be invalid.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Epoch {
     number: u64,
-    /// When this node last found another history, also before its start, in milliseconds since 1970.
+    /// When this node last detected a replaced history, possibly in an earlier run, in milliseconds since 1970.
     pub began_at_ms: Option<u64>,
 }
 
@@ -75,12 +75,12 @@ pub(super) struct CommitMarker {
     pub(super) written: i64,
 }
 
-/// The answer of [`Store::compare_history`].
+/// The result of [`Store::compare_history`].
 #[derive(Debug)]
 pub struct Comparison {
-    /// Where the store is now.
+    /// The store's current checkpoint.
     pub(super) current: Checkpoint,
-    /// Why its history does not contain the known checkpoint, if so.
+    /// Why the store's history does not contain the known checkpoint; `None` if it does.
     pub(super) difference: Option<String>,
 }
 
@@ -93,7 +93,7 @@ struct Saved {
 }
 
 impl History {
-    /// Reads what the node knew before its start. [`History::run`] keeps the file up to date.
+    /// Loads the history saved by the node's previous run. [`History::run`] keeps the file up to date.
     pub async fn open(data_dir: &Path) -> Self {
         let file = data_dir.join(FILE);
         let saved = match read(&file).await {
@@ -127,10 +127,11 @@ impl History {
         *self.0.epoch.borrow()
     }
 
-    /// Compares with the store now. Call it after reading that a record is absent, and before deleting anything for that reason.
+    /// Compares with the store now. Call this after finding a record absent, and before deleting anything for that
+    /// reason.
     ///
     /// # Errors
-    /// When the store does not answer in time.
+    /// Fails if the store does not respond in time.
     pub async fn verify(&self, store: &dyn Store) -> Result<Epoch, Error> {
         let compare = |known| store.compare_history(known);
         self.verify_with(compare).await?;
@@ -140,15 +141,15 @@ impl History {
     /// Whether an earlier run of this node used this store, and the store has not been restored or wiped since.
     ///
     /// # Errors
-    /// When the store does not answer in time.
+    /// Fails if the store does not respond in time.
     pub async fn continues_earlier_run(&self, store: &dyn Store) -> Result<bool, Error> {
         Ok(self.0.has_saved_checkpoint && self.verify(store).await?.number == 0)
     }
 
-    /// Takes the store's history for the known one, and saves that. For a store to which this node has copied all its records.
+    /// Accepts and saves the store's history as the known one. Call this after copying all records to a new store.
     ///
     /// # Errors
-    /// When the store does not answer in time.
+    /// Fails if the store does not respond in time.
     pub async fn adopt(&self, store: &dyn Store) -> Result<(), Error> {
         self.0.known.lock().await.checkpoint = None;
         self.verify(store).await?;
@@ -158,11 +159,11 @@ impl History {
         Ok(())
     }
 
-    /// Compares with the store regularly and saves the result, for the last time at `stop`.
+    /// Compares with the store and saves the result periodically, and once more at `stop`.
     pub async fn run(self, store: Arc<dyn Store>, stop: CancellationToken) {
         let mut saved = Saved::default();
         let mut failures = FailureLog::default();
-        // The watches report a store that does not answer.
+        // Errors are ignored here, because the watches log an unresponsive store.
         let verify_and_pause = async {
             loop {
                 let _ = self.verify(&*store).await;
@@ -228,7 +229,7 @@ impl History {
     /// Resolves when this epoch has ended.
     pub async fn ended(&self, epoch: Epoch) {
         let mut current = self.0.epoch.subscribe();
-        // Never an error, since `self` has the sender.
+        // Cannot fail, because `self` holds the sender.
         let _ = current.wait_for(|current| *current != epoch).await;
     }
 

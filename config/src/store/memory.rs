@@ -8,7 +8,7 @@ use boxed_async::boxed_async;
 use super::records::{LocalRecords, Records};
 use super::{Entry, Error, Listing, Revision, Store, Transaction, Watch};
 
-/// A store within this process, which is lost when it ends.
+/// An in-memory store whose records are lost when the process exits.
 #[derive(Debug)]
 pub struct MemoryStore {
     records: LocalRecords,

@@ -1,4 +1,4 @@
-//! The records of a store within this process: how transactions change them, and which events a watch gets.
+//! The in-memory records of the embedded and memory stores, with transactions and watches.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::ops::Bound;
@@ -15,20 +15,20 @@ use super::{
     WatchEvent, Write,
 };
 
-/// The most commits that are kept for watches that are behind. A watch further behind is reset.
+/// Maximum number of commits kept for lagging watches. A watch that is further behind is reset.
 const RECENT_COMMITS_MAX: usize = 1024;
-/// The most bytes of keys and values in these commits.
+/// Maximum total size of the keys and values in the retained commits.
 const RECENT_BYTES_MAX: usize = 16 << 20;
-/// The most commits that a watch gets at once, so that the lock is held only briefly.
+/// Maximum commits replayed to a watch at once, so that the lock is held only briefly.
 const REPLAY_MAX: usize = 64;
-/// The fewest records under a prefix whose count is kept; fewer are counted each time.
+/// Counts are cached only for prefixes with at least this many records.
 const KEPT_COUNT_MIN: usize = 64;
 
 /// The changes of one transaction.
 #[derive(Debug)]
 pub(super) struct Commit {
     pub(super) revision: Revision,
-    /// In the order of the keys.
+    /// Sorted by key.
     pub(super) changes: Vec<Change>,
 }
 
@@ -47,7 +47,7 @@ impl Commit {
 pub(super) struct Records {
     /// The value and the revision of each key.
     entries: BTreeMap<Box<str>, (Bytes, Revision)>,
-    /// The number of entries under prefixes that were counted before. Each ends with a slash.
+    /// Cached entry counts by prefix. Each prefix ends with a slash.
     counts: HashMap<String, usize>,
     revision: Revision,
     recent: VecDeque<Commit>,
@@ -103,13 +103,13 @@ impl Records {
         if let Some(count) = self.counts.get(prefix) {
             return *count;
         }
-        // A range with an end compares no key in between, unlike a test of each key's prefix.
+        // A bounded range avoids comparing every key with the prefix.
         let end = format!("{prefix}{}", char::MAX);
         let range = (Bound::Included(prefix), Bound::Excluded(end.as_str()));
         self.entries.range::<str, _>(range).count()
     }
 
-    /// Counts, and keeps a large count, so that a quota does not visit all records of a space for each new one.
+    /// Counts records and caches large counts, so that a quota check does not scan a whole space for each new record.
     fn count_and_keep(&mut self, prefix: &str) -> usize {
         let count = self.count(prefix);
         if count >= KEPT_COUNT_MIN && prefix.ends_with('/') {
@@ -118,7 +118,7 @@ impl Records {
         count
     }
 
-    /// Updates the kept counts after an entry was added or removed.
+    /// Updates the cached counts after an entry was added or removed.
     fn adjust_counts(&mut self, key: &str, by: isize) {
         for (slash, _) in key.match_indices('/') {
             let (prefix, _) = key.split_at(slash + 1);
@@ -266,7 +266,7 @@ pub(super) struct LocalRecords {
     _stop_on_drop: DropGuard,
 }
 
-/// What commits to the records; cheap to clone into a blocking task.
+/// A handle for committing to the records. Cheap to clone into a blocking task.
 #[derive(Debug, Clone)]
 pub(super) struct Writer(Arc<Shared>);
 

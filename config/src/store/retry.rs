@@ -9,33 +9,34 @@ use tokio::time::sleep;
 /// [`super::Store::get_within`].
 pub const STORE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The pauses between attempts to reach the store.
+/// Backoff between attempts to reach the store.
 pub const OUTAGE_BACKOFF: Backoff = Backoff::capped(Duration::from_millis(50), PAUSE_MAX);
 
-/// The longest pause between two attempts.
+/// Maximum delay between attempts.
 pub(super) const PAUSE_MAX: Duration = Duration::from_secs(2);
 
-/// The pauses between attempts to change a record that other nodes change too.
+/// Backoff between attempts to change a contended record.
 const CONFLICT_BACKOFF: Backoff =
     Backoff::capped(Duration::from_micros(500), Duration::from_millis(50));
 
-/// How often a change is tried; the pauses add up to about 2.5 s. Among ten steady writers of one record, a change wins one round
-/// in ten if the store is slow. It then fails with a chance of 0.1 %, and would with 8 % after 24 attempts.
+/// Maximum attempts for a change; the delays add up to about 2.5 s. With ten steady writers of one record and a slow
+/// store, a change wins one round in ten. It then fails with a probability of 0.1%, compared with 8% for 24 attempts.
 const ATTEMPTS_MAX: u32 = 64;
 
-/// Concurrent changes of what it names came first in every attempt. Each crate's error gives it a code.
+/// Every attempt to change the named resource conflicted with another write. Each crate maps this to its own error
+/// code.
 #[derive(Debug, thiserror::Error)]
 #[error("too many concurrent changes of {0}")]
 pub struct ContentionError(pub String);
 
-/// Repeats a block that reads, changes and commits records, until it returns from the enclosing async function.
+/// Retries a read-modify-write block until it returns from the enclosing async function.
 ///
-/// The block reaches its end, or `continue`, to ask for another attempt after a failed precondition. It must return every other
-/// error of a commit, since that write may have happened. After the last attempt, the macro evaluates to an `Err` converted from
-/// [`ContentionError`], and only then evaluates `$what`.
+/// After a failed precondition, the block falls through or uses `continue` to request another attempt. It must return
+/// every other commit error, because that write may have happened. After the last attempt, the macro evaluates to an
+/// `Err` converted from [`ContentionError`]. `$what` is evaluated only then.
 ///
-/// It is a macro because attempts change their caller's variables, which takes an async closure, and the future of one cannot be
-/// required to be `Send`.
+/// This is a macro because attempts mutate their caller's variables. That would need an async closure, whose future
+/// cannot be required to be `Send`.
 #[macro_export]
 macro_rules! retry_on_conflict {
     ($what:expr, $attempt:block) => {{
@@ -74,7 +75,7 @@ mod tests {
 
     type Outcome = Result<(), Box<dyn std::error::Error>>;
 
-    /// Meets some conflicts and then `last`. Records when each attempt began.
+    /// Simulates `conflicts` conflicts followed by the result `last`, and records when each attempt began.
     async fn change(
         conflicts: usize,
         last: Result<(), Error>,

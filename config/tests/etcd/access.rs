@@ -61,7 +61,7 @@ async fn start_fails_with_advice_when_etcd_denies_access() {
     ] {
         let store = connect(&settings).await;
         let mut message = String::new();
-        // The check succeeds while etcd does not answer soon.
+        // Retry, because the check passes if etcd is slow to respond.
         until("access is refused", async || {
             let refused = store.check_access().await.err();
             message = refused.map(|error| error.to_string()).unwrap_or_default();

@@ -8,7 +8,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::*;
 
-/// Moves the revision with the writes of another program.
+/// Advances the revision by writing as another program.
 async fn advance(etcd: &Etcd) {
     let mut client = plain_client(etcd.url()).await;
     for _ in 0..20 {
@@ -46,7 +46,7 @@ async fn restore_resets_every_watch() {
     let mut watch = store.watch("", watched.revision);
     let mut quiet = store.watch("quiet/", watched.revision);
     etcd.back_up();
-    // No checkpoint is taken after these: the watch alone knows of them.
+    // No checkpoint follows these writes, so only the watch knows about them.
     store.put("new", "1".into(), None).await.unwrap();
     watched.until(&mut watch, &["new", "old"]).await;
     store.delete("old", None).await.unwrap();

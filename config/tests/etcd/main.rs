@@ -1,4 +1,4 @@
-//! The etcd store over real etcd servers, which are killed, stopped, wiped and compacted on the way.
+//! Tests the etcd store against real servers that are killed, paused, wiped and compacted.
 
 #![allow(
     clippy::unwrap_used,
@@ -120,7 +120,7 @@ async fn compacted_history_resets_the_watch() {
     watched.until(&mut watch, &["a", "b"]).await;
     assert_eq!(watched.resets, 0);
 
-    // While the watch is cut off, its revision is compacted.
+    // Compact the watch's revision while it is partitioned.
     link.cut();
     direct.delete("a", None).await.unwrap();
     let last = direct.put("c", "1".into(), None).await.unwrap();
@@ -270,7 +270,7 @@ async fn a_watch_leaves_a_stopped_member_for_another() {
     store.put("b", "1".into(), None).await.unwrap();
     watched.until(&mut watch, &["a", "b"]).await;
 
-    // The watch has followed this one.
+    // The watch is connected to this member.
     members[0].stop();
     let others = connect(&settings(members[1..].iter().map(Etcd::url))).await;
     let begun = Instant::now();
@@ -351,7 +351,7 @@ async fn write_with_lost_answer_is_applied_once() {
     .into_iter()
     .enumerate()
     {
-        // The first endpoint of each store loses its answers; the store learns the outcome from the second one.
+        // The first endpoint drops its responses, so the store must learn the outcome from the second.
         let link = Link::to(etcd.address()).await;
         let store = connect(&settings([link.url(), etcd.url()])).await;
         assert_eq!(store.get("k").await.unwrap().is_some(), index > 0);
@@ -380,7 +380,7 @@ async fn write_with_lost_answer_is_applied_once() {
         matches!(&error, Error::Precondition { key } if key == "k"),
         "{error}"
     );
-    // And a removal.
+    // A deletion also survives a lost response.
     let link = Link::to(etcd.address()).await;
     let store = connect(&settings([link.url(), etcd.url()])).await;
     store.get("k").await.unwrap();

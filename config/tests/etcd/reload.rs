@@ -42,7 +42,7 @@ async fn operations_and_watches_follow_changed_files() {
     store.put("a", "1".into(), None).await.unwrap();
     watched.until(&mut watch, &["a"]).await;
 
-    // The first endpoint keeps answering, so the watch gets stale only if it has left for the second.
+    // The first endpoint keeps responding, so the watch becomes stale only if it has moved to the second.
     second.cut();
     fs::write(&endpoints, url(&second)).unwrap();
     until("the watch has left the first endpoint", async || {

@@ -43,7 +43,7 @@ async fn another_member_answers_for_one_that_hangs() {
     let members = Etcd::temporary_trio().await;
     let store = connect(&settings(members.iter().map(Etcd::url))).await;
     store.put("a", "1".into(), None).await.unwrap();
-    // The others elect another leader if it was that one.
+    // If this member is the leader, the others elect a new one.
     members[0].stop();
     let others = connect(&settings(members[1..].iter().map(Etcd::url))).await;
     others.put("b", "1".into(), None).await.unwrap();

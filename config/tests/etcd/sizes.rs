@@ -10,7 +10,7 @@ async fn fill(store: &EtcdStore, prefix: &str, count: usize, bytes: usize) {
     }
 }
 
-/// Small ones come first, so that the pages are long when the large ones begin.
+/// Small records come first, so that pages have grown long by the time the large records begin.
 #[tokio::test]
 async fn records_that_exceed_one_answer_together_are_listed() {
     let etcd = Etcd::temporary().await;
@@ -27,7 +27,7 @@ async fn records_that_exceed_one_answer_together_are_listed() {
     assert_eq!((page.len(), ends), (110, ("a/0151", "b/0060")));
 }
 
-/// Etcd refuses the first one itself, and its transport the others.
+/// etcd itself rejects the first size, and its gRPC transport rejects the others.
 #[tokio::test]
 async fn oversized_record_is_refused_as_too_large() {
     let etcd = Etcd::temporary().await;

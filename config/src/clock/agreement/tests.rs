@@ -18,7 +18,7 @@ impl Node {
         }
     }
 
-    /// A node that has decided with these clocks.
+    /// Creates a node that has already voted with these clocks.
     fn among(own: i64, others: &[i64]) -> Self {
         let mut node = Self::start(own, None);
         node.receive(others, true);
@@ -37,7 +37,7 @@ impl Node {
         }
     }
 
-    /// The cluster time and the time of retention, as differences to the true time.
+    /// Returns the cluster time and the retention time, as offsets from the true time.
     fn decide(&mut self, own: i64) -> (i64, i64) {
         self.boot_us += SECOND_US;
         let offsets = self.agreement.update(own, self.boot_us);
@@ -127,7 +127,7 @@ fn jump_of_a_single_clock_deletes_nothing_for_a_day_also_after_a_restart() {
     assert_eq!(node.decide(TRUE + jump), (jump, 0));
     assert_eq!(node.decide(TRUE), (0, 0), "it was corrected");
     assert_eq!(node.decide(TRUE + jump), (jump, 0));
-    // Its new boot begins when the time was saved.
+    // The machine reboots at the moment when the time was saved.
     let saved = node.agreement.saved(node.boot_us);
     let passed = node.boot_us;
     let own = TRUE + jump + passed;

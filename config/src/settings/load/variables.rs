@@ -5,7 +5,7 @@ use super::super::field::{Kind, Setting};
 use super::super::{Settings, table};
 use super::VARIABLE_PREFIX;
 
-/// Variables of Hearth that are not settings: the URL and credentials that functions get, options of the command line, the settings file,
+/// Hearth variables that are not settings: the URL and credentials passed to functions, CLI options, the settings file,
 /// and variables of the project's scripts.
 const NO_SETTINGS: [&str; 15] = [
     "HEARTH_URL",
@@ -31,7 +31,7 @@ const TEST_PREFIX: &str = "HEARTH_TEST_";
 /// The meaning of a variable for a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum VariableKind {
-    /// A setting, or a misspelt one, which is refused.
+    /// A setting, or a misspelled one, which is rejected.
     Setting,
     /// Not a setting, but similar to one, so the node logs it.
     Unused,
@@ -39,7 +39,7 @@ pub(super) enum VariableKind {
     Other,
 }
 
-/// The meaning of a variable with this value for a node.
+/// Classifies an environment variable by its name and value.
 pub(super) fn classify(name: &str, value: &str) -> VariableKind {
     let Some(rest) = name.strip_prefix(VARIABLE_PREFIX) else {
         return VariableKind::Other;

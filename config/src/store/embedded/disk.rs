@@ -1,7 +1,8 @@
-//! The disk below the database, which records its failures.
+//! A storage backend for the database that records I/O failures.
 //!
-//! After a failed write, the database accepts no other one until it is opened again. How, depends on the failure: a write without
-//! room changed nothing else, but after a failed sync, reads may return bytes that the disk never got.
+//! After a failed write, the database rejects further writes until it is reopened. Recovery depends on the failure: a
+//! write to a full disk changes nothing else, but after a failed sync, reads may return bytes that never reached the
+//! disk.
 
 use std::fs::OpenOptions;
 use std::io;
@@ -24,14 +25,14 @@ pub(super) struct Failures {
 /// The first operation that failed.
 #[derive(Debug)]
 pub(super) struct Failure {
-    /// The error of the system.
+    /// The operating system's error.
     pub(super) error: io::Error,
     /// Whether a sync failed, so that data that is read may not be on the disk.
     pub(super) is_sync: bool,
 }
 
 impl Failures {
-    /// Takes the failure, so that the next one is recorded anew.
+    /// Takes the failure, so that the next one can be recorded.
     pub(super) fn take(&self) -> Option<Failure> {
         self.first.lock().take()
     }
@@ -79,7 +80,7 @@ impl Disk {
     pub(super) fn open(path: &Path, failures: &Arc<Failures>) -> Result<Self, DatabaseError> {
         let file = OpenOptions::new().read(true).write(true).open(path)?;
         if file.metadata()?.len() == 0 {
-            // The database would treat it as a new one.
+            // The database would treat an empty file as a new store.
             return Err(io::Error::new(io::ErrorKind::InvalidData, "it is empty").into());
         }
         Ok(Self {

@@ -17,9 +17,9 @@ use super::disk::{Disk, Failures};
 use crate::store::records::{Commit, Records, Writer};
 use crate::store::{Change, Entry, Error, Listing, Revision};
 
-/// Key to the revision of its last change, and its value.
+/// Maps each key to its last revision and its value.
 const RECORDS: TableDefinition<&str, (u64, &[u8])> = TableDefinition::new("records");
-/// `format` and `revision`.
+/// Metadata, under the keys `format` and `revision`.
 const ABOUT: TableDefinition<&str, u64> = TableDefinition::new("about");
 /// The version of the format of these tables.
 const FORMAT: u64 = 1;
@@ -37,7 +37,7 @@ pub(super) struct File {
     in_doubt: Vec<Commit>,
     /// A sync failed, so data that is read from the file may not be on the disk: the file is replaced by the records in memory.
     must_replace: bool,
-    /// Whether the last line in the log says that changes are refused.
+    /// Whether a write failure was logged, and no write has succeeded since.
     is_refusing: bool,
 }
 
@@ -70,10 +70,11 @@ impl File {
         Ok((file, records))
     }
 
-    /// Writes commits, in their order, with one sync, then applies them in memory. Call [`File::reopen`] first.
+    /// Writes commits in order with one sync, then applies them in memory. Call [`File::reopen`] first.
     ///
     /// # Errors
-    /// When the disk fails. Either all of them were written or none; the effect is interrupted when that is not known.
+    /// Fails if the disk does. Either all commits were written or none; the effect is `Interrupted` if the outcome is
+    /// unknown.
     pub(super) fn write(&mut self, commits: Vec<Commit>, memory: &Writer) -> Result<(), Refusal> {
         let Some(last) = commits.last().map(|commit| commit.revision) else {
             return Ok(());
@@ -85,7 +86,7 @@ impl File {
             for commit in commits {
                 memory.apply(commit);
             }
-            // The database may have recovered from a failed write that was not urgent.
+            // The database may have recovered from a non-critical write failure.
             self.failures.take();
             if std::mem::take(&mut self.is_refusing) {
                 tracing::info!(file = %self.path.display(), "the config store is writable again");
@@ -99,7 +100,7 @@ impl File {
                 "the config store cannot be written: changes are refused"
             );
         }
-        // The database accepts no other write. Opening it again shows whether this one succeeded.
+        // The database now rejects all writes. Reopening it shows whether this one succeeded.
         (self.database, self.in_doubt) = (None, commits);
         match self.reopen(memory) {
             Ok(()) if memory.revision() >= last => Ok(()),
@@ -128,7 +129,7 @@ impl File {
             Ok((database, stored)) => {
                 self.database = Some(database);
                 let in_doubt = std::mem::take(&mut self.in_doubt);
-                // They were written together, so the last one represents all of them.
+                // The commits were written atomically, so checking the last one is enough.
                 let is_stored = |last: &Commit| stored.revision() >= last.revision;
                 if in_doubt.last().is_some_and(is_stored) {
                     for commit in in_doubt {
@@ -145,7 +146,8 @@ impl File {
         }
     }
 
-    /// The error of the disk, which the database may report as another one. Records whether the file must be replaced.
+    /// Returns the underlying disk error, which the database may have masked. Also records whether the file must be
+    /// replaced.
     fn failure(&mut self) -> Option<String> {
         let failure = self.failures.take()?;
         self.must_replace |= failure.is_sync;
@@ -178,7 +180,7 @@ fn describe(error: &io::Error) -> String {
     }
 }
 
-/// Creates an empty store. It has another name first, so that a killed process leaves no incomplete store behind.
+/// Creates an empty store under a temporary name first, so that a killed process leaves no incomplete store behind.
 fn create(path: &Path) -> Result<(), String> {
     let empty = Listing {
         entries: Vec::new(),
@@ -197,7 +199,7 @@ pub(super) fn replace(path: &Path, records: &Listing) -> io::Result<()> {
     write_new(path, records)?.replace()
 }
 
-/// Writes records to a file that does not have the name `path` yet.
+/// Writes records to a temporary file that can then be renamed to `path`.
 fn write_new(path: &Path, records: &Listing) -> io::Result<NewFile> {
     let new = NewFile::begin(path)?;
     fill(new.temporary_path(), records).map_err(|error| match error {
@@ -224,7 +226,7 @@ fn fill(path: &Path, records: &Listing) -> Result<(), redb::Error> {
 }
 
 fn open(path: &Path, failures: &Arc<Failures>) -> Result<(Database, Records), Error> {
-    // The database may panic on a damaged file. That must become an error, not end the process.
+    // The database may panic on a damaged file. Report an error instead of crashing the process.
     let opened = catch_unwind(AssertUnwindSafe(|| open_and_read(path, failures)));
     opened.unwrap_or_else(|_| Err(damaged(path, "it is corrupt")))
 }

@@ -9,7 +9,7 @@ use super::file::File;
 use crate::store::records::Writer;
 use crate::store::{Error, Precondition, Revision, Transaction, Write};
 
-/// The most transactions in a batch, so that the first of them does not wait long.
+/// Maximum transactions per batch, which bounds the latency of the first one.
 const BATCH_LEN_MAX: usize = 64;
 
 /// A transaction whose caller waits.
@@ -24,7 +24,7 @@ struct Waiter {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Ticket(u64);
 
-/// Transactions that wait for the file, in the order in which they came.
+/// FIFO queue of transactions waiting to be written.
 #[derive(Debug, Default)]
 pub(super) struct CommitQueue(Mutex<QueueState>);
 
@@ -90,7 +90,7 @@ impl CommitQueue {
                     callers.push((commit.revision, answer));
                     commits.push(commit);
                 }
-                // The caller may have gone.
+                // The caller may have stopped waiting.
                 Ok(commit) => drop(answer.send(Ok(commit.revision))),
                 Err(error) => drop(answer.send(Err(error))),
             }
@@ -109,7 +109,7 @@ impl CommitQueue {
         while batch.len() < BATCH_LEN_MAX {
             let Some(next) = waiting.front() else { break };
             let own_keys: Vec<String> = next.transaction.keys().map(str::to_owned).collect();
-            // It may depend on the writes of another one in the batch.
+            // This transaction may depend on the writes of an earlier one in the batch.
             if own_keys.iter().any(|key| keys.contains(key)) || next.transaction.counts_any(&keys) {
                 break;
             }
@@ -121,7 +121,7 @@ impl CommitQueue {
 }
 
 impl Transaction {
-    /// All keys that it checks or writes.
+    /// All keys that the transaction checks or writes.
     fn keys(&self) -> impl Iterator<Item = &str> {
         let checked = self.preconditions.iter().map(|(key, _)| key.as_str());
         let written = self.writes.iter().map(|write| match write {
@@ -130,7 +130,7 @@ impl Transaction {
         checked.chain(written)
     }
 
-    /// Whether it limits the number of records under a prefix of one of these keys.
+    /// Whether a count precondition of this transaction covers any of these keys.
     fn counts_any(&self, keys: &HashSet<String>) -> bool {
         self.preconditions.iter().any(|(prefix, precondition)| {
             matches!(precondition, Precondition::FewerThan(_))

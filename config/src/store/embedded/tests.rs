@@ -114,7 +114,7 @@ async fn a_damaged_file_is_refused() {
     check("changed", &bytes);
 }
 
-/// The variable with the file that the child of the test below writes to.
+/// The environment variable that tells the child process which store file to write.
 const CHILD_STORE: &str = "STORE_TO_WRITE_UNTIL_KILLED";
 
 /// Runs itself again as a child process, which writes and prints what was acknowledged until it is killed.

@@ -1,5 +1,5 @@
-//! Asks etcd whether its history has what this node saw. A restored etcd can have the same id and a higher revision, but not the
-//! random numbers of the commits that it lost.
+//! Checks that etcd's history contains what this node saw. A restored etcd can have the same ID and a higher revision,
+//! but it lacks the random markers of the commits that it lost.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -12,7 +12,8 @@ use crate::etcd::{Member, is_revision_gone};
 use crate::store::history::{Checkpoint, CommitMarker, Comparison};
 use crate::store::{Change, Error, Revision};
 
-/// The commits of a checkpoint. After a compaction, one whose marker was not used again is enough to show that they are lost.
+/// Number of commits in a checkpoint. After a compaction, one commit whose marker was not reused is enough to detect
+/// their loss.
 const COMMITS_LEN: i64 = 8;
 
 impl Cluster {
@@ -69,7 +70,7 @@ impl Cluster {
         let (store_id, revision) = (response.header())
             .map(|header| (header.cluster_id(), header.revision()))
             .unwrap_or_default();
-        // Not the maximum: the revisions of another history may be lower.
+        // Overwrite instead of taking the maximum, because another history may have lower revisions.
         self.newest.store(revision, Ordering::Relaxed);
         let answers = response.op_responses();
         let newest = match answers.first() {
@@ -94,7 +95,7 @@ impl Cluster {
         if current.commits == known.commits {
             return Ok(true);
         }
-        // Markers are used again, but never removed.
+        // Markers are reused, but never removed.
         let is_kept = |commit: &CommitMarker| {
             let mut same_key = markers.iter().filter(|marker| marker.key == commit.key);
             same_key.any(|marker| {

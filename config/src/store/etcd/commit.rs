@@ -1,10 +1,12 @@
-//! Transactions that happen exactly once, even when they are tried more than once.
+//! Exactly-once transactions, despite retries.
 //!
-//! A write whose answer is lost may have happened, and a retry would then fail its own precondition. So every transaction also
-//! writes a random number to one of a fixed set of marker records, and does nothing when the marker has its number already. A
-//! later attempt thus sees that an earlier one happened, and at which revision, and an attempt that arrives late does nothing.
-//! Two concurrent transactions with the same marker can overwrite each other's number. The marker's revision shows this, and the
-//! outcome is then reported as unknown.
+//! A write whose response is lost may have happened, and a retry would then fail its own precondition. So every
+//! transaction also writes a random number to one of a fixed set of marker records, and does nothing if the marker
+//! already holds that number. A retry thus sees that an earlier attempt succeeded, and at which revision, and a delayed
+//! attempt has no effect.
+//!
+//! Two concurrent transactions with the same marker can overwrite each other's number. The marker's revision reveals
+//! this, and the outcome is then reported as unknown.
 
 use std::sync::Arc;
 
@@ -25,7 +27,7 @@ const DELETION_PUT_BYTES_MAX: usize = 4096;
 
 /// The result of an attempt.
 enum Answer {
-    /// This attempt or an earlier one wrote.
+    /// This attempt or an earlier one committed.
     Written(Revision),
     /// The precondition of this key does not hold, and the marker, if any, was last written at this revision.
     Refused { key: String, marked_at: i64 },
@@ -81,8 +83,8 @@ impl Cluster {
         }))
     }
 
-    /// The request: the writes and the marker if the preconditions hold, unless the marker has our number; else reads of all
-    /// these keys.
+    /// Builds the etcd transaction. Unless the marker already holds `number`, it applies the writes and sets the
+    /// marker. If a precondition fails, it reads the marker and the precondition keys instead.
     fn request(
         &self,
         transaction: &Transaction,
@@ -116,13 +118,15 @@ impl Cluster {
             Write::Put(key, value) => TxnOp::put(self.full_key(key), &value[..], None),
             Write::Delete(key) => TxnOp::delete(self.full_key(key), None),
         }));
-        // Innermost, since etcd's limit on operations counts the longest list of each level: these three lists share one.
+        // Keep these three lists on the innermost level, because etcd's operation limit counts only the longest list
+        // of each level.
         let guarded = Txn::new().when(compares).and_then(writes).or_else(reads);
         let once = Txn::new()
             .when([Compare::value(marker, CompareOp::Equal, number)])
             .and_then([TxnOp::get(marker, None)])
             .or_else([TxnOp::txn(guarded)]);
-        // etcd applies its quota only to transactions with a put at their top level. Without a comparison, this one never runs.
+        // etcd applies its quota only to transactions with a top-level put. This put never runs, because there is no
+        // comparison that could fail.
         let counted = (!is_deletion(transaction)).then(|| TxnOp::put(marker, "", None));
         Ok(Txn::new()
             .and_then([TxnOp::txn(once)])
@@ -139,7 +143,7 @@ impl Cluster {
         let revision = self.record_header(response.header());
         let once = nested(response.op_responses())?;
         if once.succeeded() {
-            // An earlier attempt's revision is the marker's; our own is that of the answer.
+            // An earlier attempt committed, so use the marker's revision instead of the response's.
             let marker = once.op_responses().first().and_then(first_record);
             return Ok(Answer::Written(
                 marker.map_or(revision, |marker| revision_of(&marker)),
@@ -224,7 +228,7 @@ fn revision_of(record: &KeyValue) -> Revision {
     Revision(u64::try_from(record.mod_revision()).unwrap_or_default())
 }
 
-/// The same error for a write that may have happened in an earlier attempt.
+/// Marks an error as interrupted, because an earlier attempt may have committed.
 fn interrupted(error: Error) -> Error {
     match error {
         Error::Unavailable { why, .. } => Error::Unavailable {

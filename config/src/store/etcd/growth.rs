@@ -8,14 +8,15 @@ use tokio::time::{Instant, sleep};
 use super::{Cluster, EtcdStore};
 use crate::etcd::CompactionSchedule;
 
-/// The pause between two looks at etcd.
+/// Interval at which etcd's size is polled.
 const INTERVAL: Duration = Duration::from_secs(5);
 
-/// A warning is logged for each of so many parts of the quota that etcd fills.
+/// The quota is divided into this many steps, and a warning is logged at each.
 const QUOTA_PARTS: u64 = 10;
 
 impl EtcdStore {
-    /// Compacts history that is older than `after`, until the store is dropped. Every node does, since the call is idempotent.
+    /// Compacts history older than `after`, until the store is dropped. Compaction is idempotent, so every node does
+    /// this.
     pub fn start_compaction(&self, after: Duration) {
         let compact = compact(Arc::clone(&self.cluster), after);
         self.tasks

@@ -1,14 +1,14 @@
-//! One log for all watches of a store, since the loss of a member ends each of them.
+//! Deduplicates outage logs across the watches of a store, because losing a member interrupts all of them.
 
 use std::time::Duration;
 
 use support::failure_log::{FailureLog, FailureSummary};
 use tokio::time::Instant;
 
-/// For this long after one watch has recovered, others may still notice the same loss.
+/// How long after one watch recovers other watches may still report the same outage.
 const QUIET_TIME: Duration = Duration::from_secs(10);
 
-/// Decides which failures and recoveries of watches are worth a line.
+/// Decides which watch failures and recoveries are logged.
 #[derive(Debug, Default)]
 pub(super) struct OutageLog {
     failures: FailureLog,

@@ -1,5 +1,5 @@
-//! Reads that callers can do without, while etcd hangs: the first ones fail soon, and further ones at once, until it answers
-//! again.
+//! A circuit breaker for optional reads while etcd hangs. The first reads time out quickly, and later ones fail
+//! immediately until etcd responds again.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,18 +11,18 @@ use super::EtcdStore;
 use crate::etcd::{Members, refused};
 use crate::store::Error;
 
-/// The pause between two probes whether etcd answers again.
+/// Delay between probes of an unresponsive etcd.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// Since when etcd has answered no request, if it is known to hang.
+/// Since when etcd has been unresponsive, if it is known to hang.
 #[derive(Debug, Default)]
 pub(super) struct Silence(Mutex<Option<Instant>>);
 
 impl Silence {
-    /// Returns the current time.
+    /// Admits a read, and returns its start time.
     ///
     /// # Errors
-    /// While etcd answers no requests.
+    /// Fails while etcd is unresponsive.
     pub(super) fn check(&self, members: &Members) -> Result<Instant, Error> {
         let since = *self.0.lock();
         match since.filter(|since| !members.has_answered_since(*since)) {
@@ -46,8 +46,8 @@ impl Silence {
 }
 
 impl EtcdStore {
-    /// Whether a read that failed after `timeout` should be repeated with the usual timeout, because etcd answers other requests.
-    /// When it does not, it is probed until it does, and further reads fail at once meanwhile.
+    /// Whether a timed-out read should be retried with the normal timeout, because etcd responds to other requests.
+    /// Otherwise starts probing etcd, and further reads fail immediately until it responds.
     pub(super) fn is_only_slow<T>(
         &self,
         started_at: Instant,

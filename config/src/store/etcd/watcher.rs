@@ -1,9 +1,9 @@
-//! The watch of an etcd cluster: one task that outlives servers, connections and compactions.
+//! An etcd watch that survives server failures, reconnects and compactions.
 //!
-//! It continues after the last revision that it reported. When etcd no longer has the changes after that one (it compacted them,
-//! or its history is another one), all records are read again and reported as a [`WatchEvent::Reset`]. A silent server is asked
-//! for a progress message; without an answer, the watch moves on to the next member. It also leaves a member whose client was
-//! replaced or removed.
+//! The watch resumes after the last revision that it reported. If etcd no longer has the following changes, because it
+//! compacted them or its history was replaced, all records are reread and reported as a [`WatchEvent::Reset`]. A silent
+//! server is asked for a progress message. The watch fails over to the next member if there is no response, or if the
+//! member's client was replaced or removed.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -20,21 +20,20 @@ use crate::store::{Change, Entry, Epoch, Error, Revision, WatchEvent};
 use support::Backoff;
 use support::failure_log::FailureSummary;
 
-/// The first pause after a failure; it doubles with each further one.
+/// Initial delay of the exponential backoff after a failure.
 const BACKOFF_MIN: Duration = Duration::from_millis(25);
 
-/// How long a watch waits.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct WatchTimeouts {
     /// How often a silent server is asked for a progress message.
     pub(super) progress_interval: Duration,
     /// After how long without any message a server counts as failed.
     pub(super) silence_max: Duration,
-    /// The longest pause between two attempts.
+    /// Maximum delay between attempts.
     pub(super) backoff_max: Duration,
 }
 
-/// When a watch last got an answer.
+/// When a watch last received a response.
 #[derive(Debug)]
 pub(super) struct LastAnswer(Mutex<Instant>);
 
@@ -49,13 +48,11 @@ impl LastAnswer {
         *self.0.lock() = Instant::now();
     }
 
-    /// How long ago that was.
     pub(super) fn elapsed(&self) -> Duration {
         self.0.lock().elapsed()
     }
 }
 
-/// One watch.
 pub(super) struct Watcher {
     cluster: Arc<Cluster>,
     timeouts: WatchTimeouts,
@@ -69,7 +66,7 @@ pub(super) struct Watcher {
     /// A change that was reported at `after`.
     last_change: Option<Change>,
     backoff: Backoff,
-    /// Whether it has failed since its last answer.
+    /// Whether the watch has failed since its last response.
     is_failing: bool,
 }
 
@@ -81,7 +78,7 @@ enum StreamEnd {
     HistoryLost(String),
     /// The member's client was replaced or removed.
     Retired,
-    /// The server failed, went silent or refused.
+    /// The server failed, went silent or rejected the watch.
     Server(String),
 }
 
@@ -136,7 +133,7 @@ impl Watcher {
         }
     }
 
-    /// Follows one member as long as it answers.
+    /// Follows one member for as long as it responds.
     async fn follow(&mut self, member: &Member) -> StreamEnd {
         let silence_max = self.timeouts.silence_max;
         let mut retired = pin!(member.retired());
@@ -155,7 +152,7 @@ impl Watcher {
             }
             Err(_) => return StreamEnd::Server(format!("no answer within {silence_max:?}")),
         };
-        // Only now, since etcd cannot be replaced without ending the stream.
+        // Verify after opening the stream, because etcd cannot be replaced later without closing it.
         if let Err(error) = self.verify_history().await {
             return StreamEnd::Server(error.to_string());
         }
@@ -191,13 +188,14 @@ impl Watcher {
             if let Err(ended) = self.apply_response(member, response, &mut assembly).await {
                 return ended;
             }
-            // Restarted only now: the receiver may have been slow, which does not count as silence of the server.
+            // Reset the deadline after sending, so that a slow receiver does not count as a silent server.
             deadline = Instant::now() + silence_max;
         }
     }
 
     async fn open(&self, member: &Member) -> Result<WatchStream, etcd_client::Error> {
-        // Not the next revision: etcd 3.5 sends no progress while the start is in the future. 0 would mean the current one.
+        // Start at `after` instead of the next revision, because etcd 3.5 sends no progress messages for a start in
+        // the future. 0 would mean the current revision.
         let start = i64::try_from(self.after.0).unwrap_or(i64::MAX).max(1);
         let key = self.cluster.full_key(&self.prefix);
         let options = WatchOptions::new()
@@ -221,7 +219,7 @@ impl Watcher {
                     response.compact_revision()
                 )));
             }
-            // An expired token ends a watch in this way.
+            // An expired token also cancels a watch like this.
             member.forget_token().await;
             return Err(StreamEnd::Server(format!(
                 "the watch was refused: {}",

@@ -1,4 +1,4 @@
-//! What follows from the two ways to name etcd's endpoints.
+//! Setting etcd's endpoints as a list or through a file.
 
 use super::{QueueBackend, load};
 

@@ -1,4 +1,4 @@
-//! The zone, the labels and the processors of a node.
+//! A node's zone, labels and CPU count.
 
 use serde_json::json;
 

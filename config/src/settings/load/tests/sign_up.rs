@@ -1,4 +1,4 @@
-//! When sign-up is open to other machines, and that no production set-up of the project leaves it so.
+//! Detection of open sign-up, which none of the project's production configurations may expose.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! Disks that fail for a while.
+//! Recovery from temporary disk failures.
 
 use std::io;
 use std::ops::Range;

@@ -87,29 +87,29 @@ pub struct InvokeError {
     pub error: String,
     /// The error code.
     pub code: String,
-    /// The component it comes from.
+    /// The component that reported the error.
     pub component: String,
-    /// The node where it happened.
+    /// The node on which the error occurred.
     pub node: String,
     /// The invocation's id.
     pub invocation: String,
 }
 
-/// `GET /v1/spaces/{space}/functions`.
+/// The response to `GET /v1/spaces/{space}/functions`.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct Functions {
-    /// The functions of the space, by id.
+    /// The space's functions, sorted by ID.
     pub functions: Vec<Function>,
 }
 
-/// `GET /v1/spaces/{space}/functions/{id}/versions`.
+/// The response to `GET /v1/spaces/{space}/functions/{id}/versions`.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct Versions {
     /// The versions of the function, oldest first.
     pub versions: Vec<PublishedVersion>,
 }
 
-/// The body of `POST /v1/spaces/{space}/functions/{id}/versions`; it may be left out.
+/// The optional body of `POST /v1/spaces/{space}/functions/{id}/versions`.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 pub struct PublishVersion {
     /// A description of the version, 1024 bytes at most.
@@ -123,19 +123,19 @@ pub struct SetAlias {
     /// A description of the alias, 1024 bytes at most.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub description: Option<String>,
-    /// Where its calls go.
+    /// The versions that receive the alias's calls.
     #[serde(flatten)]
     pub target: Target,
 }
 
-/// `GET /v1/spaces/{space}/functions/{id}/aliases`.
+/// The response to `GET /v1/spaces/{space}/functions/{id}/aliases`.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct Aliases {
-    /// The aliases of the function, by name.
+    /// The function's aliases, sorted by name.
     pub aliases: Vec<Alias>,
 }
 
-/// `GET /v1/spaces/{space}/subscriptions`.
+/// The response to `GET /v1/spaces/{space}/subscriptions`.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct Subscriptions {
     /// The subscriptions of the space.
@@ -148,11 +148,11 @@ impl From<Vec<Subscription>> for Subscriptions {
     }
 }
 
-/// `GET /v1/spaces/{space}/eventtypes`.
+/// The response to `GET /v1/spaces/{space}/eventtypes`.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct EventTypes {
-    /// The event types of the space, by name.
+    /// The space's event types, sorted by name.
     pub event_types: Vec<EventTypeRecord>,
 }
 
@@ -162,10 +162,10 @@ impl From<Vec<EventTypeRecord>> for EventTypes {
     }
 }
 
-/// `GET /v1/spaces/{space}/cors`.
+/// The response to `GET /v1/spaces/{space}/cors`.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct AllCors {
-    /// The CORS configurations of the space, by id.
+    /// The space's CORS configurations, sorted by ID.
     pub cors: Vec<CorsRecord>,
 }
 
@@ -175,10 +175,10 @@ impl From<Vec<CorsRecord>> for AllCors {
     }
 }
 
-/// `GET /v1/spaces/{space}/schedules`.
+/// The response to `GET /v1/spaces/{space}/schedules`.
 #[derive(Debug, Clone, Serialize, ToSchema)]
 pub struct Schedules {
-    /// The schedules of the space, by id.
+    /// The space's schedules, sorted by ID.
     pub schedules: Vec<Schedule>,
 }
 
@@ -188,76 +188,76 @@ impl From<Vec<Schedule>> for Schedules {
     }
 }
 
-/// A schedule, with its next slot and the last fired one.
+/// A schedule, with its next and most recent firing times.
 #[derive(Debug, Clone, Serialize, ToSchema)]
 pub struct Schedule {
     /// The record.
     #[serde(flatten)]
     pub schedule: ScheduleRecord,
-    /// Its next slot by the clock of the answering node; none when it is off or over.
+    /// When the schedule fires next, by the responding node's clock. Absent if it is disabled or has finished.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,
-    /// The slot that was fired last since the times of the schedule changed.
+    /// The most recent firing since the schedule's timing was last changed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last: Option<FiredSlot>,
 }
 
-/// A slot that was fired.
+/// One firing of a schedule.
 #[derive(Debug, Clone, Serialize, ToSchema)]
 pub struct FiredSlot {
-    /// When it was due.
+    /// The scheduled time.
     pub slot: String,
-    /// When its event was queued.
+    /// When the event was queued.
     pub at: String,
-    /// The name of the node that queued it.
+    /// The name of the node that queued the event.
     pub node: String,
 }
 
-/// `GET /v1/spaces/{space}/secrets`.
+/// The response to `GET /v1/spaces/{space}/secrets`.
 #[derive(Debug, Clone, Serialize, ToSchema)]
 pub struct Secrets {
-    /// The secrets of the space, by name.
+    /// The space's secrets, sorted by name.
     pub secrets: Vec<Secret>,
 }
 
-/// A secret, without its value, which no API shows.
+/// A secret's metadata. No API returns its value.
 #[derive(Debug, Clone, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Secret {
-    /// Its name.
+    /// The secret's name.
     pub name: SecretName,
-    /// Changes each time its value is set.
+    /// An identifier that changes each time the value is set.
     pub version: String,
-    /// When it was created.
+    /// When the secret was created.
     pub created_at: String,
-    /// When its value was set last.
+    /// When the value was last set.
     pub updated_at: String,
-    /// The functions whose instances get it, as the answering node knows them.
+    /// The functions that use the secret, as known to the responding node.
     pub functions: Vec<FunctionId>,
-    /// The workers among them, on which a new value is not tried; absent if there are none.
+    /// The workers among `functions`. A new value is not tested on workers. Absent if there are none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub workers: Vec<FunctionId>,
 }
 
-/// `GET /v1/dead-letters`: those that the answering node stores, oldest first.
+/// The response to `GET /v1/dead-letters`: the dead letters that the responding node stores, oldest first.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DeadLetters {
-    /// The name of the answering node.
+    /// The name of the responding node.
     pub node: String,
     /// The dead letters of this page.
     pub dead_letters: Vec<DeadLetter>,
-    /// The `after` of the next page; absent on the last page.
+    /// The cursor to pass as `after` for the next page. Absent on the last page.
     pub next: Option<u64>,
 }
 
-/// A delivery that ended without success.
+/// A delivery that failed and is no longer retried.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DeadLetter {
     /// The delivery's id.
     pub id: String,
-    /// Its position among the dead letters of the node; later ones have greater positions.
+    /// The position among the node's dead letters. Newer ones have higher positions.
     pub position: u64,
     /// The function's space.
     pub space: Space,
@@ -266,7 +266,7 @@ pub struct DeadLetter {
     /// The alias that selects the function's version, also after a redrive.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub alias: Option<crate::AliasName>,
-    /// The subscription that it was made for; absent for a notification to a destination.
+    /// The subscription that caused the delivery. Absent for a notification to a destination.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub subscription_id: Option<String>,
     /// The destination that was to be notified.
@@ -276,105 +276,106 @@ pub struct DeadLetter {
     pub event_id: String,
     /// The event's name.
     pub event_type: String,
-    /// When it was accepted, in milliseconds since 1970.
+    /// When the event was accepted, in milliseconds since 1970.
     pub accepted_at_ms: u64,
-    /// When it was given up, in milliseconds since 1970.
+    /// When the delivery became a dead letter, in milliseconds since 1970.
     pub died_at_ms: u64,
-    /// How often it was tried.
+    /// The number of attempts.
     pub attempts: u32,
     /// The error code of the last attempt, or `expired`.
     pub code: String,
     /// What went wrong.
     pub message: String,
-    /// The status of the function's last answer.
+    /// The HTTP status of the function's last response.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub status: Option<u16>,
-    /// The beginning of that answer's body.
+    /// The beginning of the last response's body.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub answer: String,
-    /// The event, as an envelope; only in the answer for a single dead letter.
+    /// The event in envelope format. Included only when a single dead letter is requested.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<serde_json::Value>)]
     pub event: Option<Box<RawValue>>,
 }
 
-/// `202` to an asynchronous invocation.
+/// The `202` response to an asynchronous invocation.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Accepted {
     /// The execution's id.
     pub execution: ExecutionId,
-    /// Its status; absent when it has ended and is no longer stored.
+    /// The execution's status. Absent if it has finished and is no longer stored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub status: Option<execution::Status>,
 }
 
-/// `GET /v1/spaces/{space}/executions`: newest first.
+/// The response to `GET /v1/spaces/{space}/executions`, newest first.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Executions {
     /// The executions of this page.
     pub executions: Vec<Execution>,
-    /// The `after` of the next page; absent on the last page.
+    /// The cursor to pass as `after` for the next page. Absent on the last page.
     pub next: Option<ExecutionId>,
 }
 
-/// `GET /v1/spaces/{space}/executions/{id}`.
+/// The response to `GET /v1/spaces/{space}/executions/{id}`.
 #[derive(Debug, Clone, Serialize, ToSchema)]
 pub struct ExecutionDetail {
     /// The execution.
     #[serde(flatten)]
     pub execution: Execution,
-    /// The function's answer.
+    /// The function's response.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub result: Option<ExecutionResult>,
-    /// The whole payload of an execution that failed or expired, while it is kept. A workflow always has it, unless it is large.
+    /// The full payload of a failed or expired execution, while it is retained. Always present for a workflow, unless
+    /// the payload is large.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub payload: Option<crate::destination::Content>,
-    /// The path of the config API that returns its logs.
+    /// The config API path that returns the execution's logs.
     pub logs: String,
 }
 
-/// A function's answer to an asynchronous invocation, as far as it is stored.
+/// A function's stored response to an asynchronous invocation, possibly truncated.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ExecutionResult {
-    /// The status of the answer.
+    /// The HTTP status of the response.
     pub status: u16,
-    /// Its media type.
+    /// The media type of the response.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub content_type: Option<String>,
-    /// The length of the answer in bytes.
+    /// The length of the response in bytes.
     pub bytes: u64,
-    /// Whether only its beginning is stored.
+    /// Whether only the beginning of the response is stored.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub truncated: bool,
-    /// JSON as it is, other text as a string, other bytes as base64.
+    /// The body: JSON unchanged, other text as a string, and binary data as base64.
     #[schema(value_type = serde_json::Value)]
     pub value: Box<RawValue>,
-    /// `base64` when the value is encoded so.
+    /// `base64` if `value` is base64-encoded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub encoding: Option<String>,
 }
 
-/// `GET /v1/spaces`.
+/// The response to `GET /v1/spaces`.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct Spaces {
-    /// The spaces that hold something, by name.
+    /// The non-empty spaces, sorted by name.
     pub spaces: Vec<Space>,
 }
 
-/// `GET /v1/cluster`: the cluster as the answering node sees it.
+/// The response to `GET /v1/cluster`: the cluster as the responding node sees it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Cluster {
     /// The id of the cluster.
     pub cluster: String,
-    /// The name of the answering node.
+    /// The name of the responding node.
     pub node: String,
     /// The store's revision this node's registry was built from.
     pub revision: u64,
-    /// Seconds since the store last answered; 0 while it is reachable.
+    /// Seconds since the store last responded; 0 while it is reachable.
     pub store_staleness_seconds: f64,
-    /// The nodes, this one included, by name.
+    /// All nodes including this one, sorted by name.
     pub nodes: Vec<ClusterNode>,
 }
 
@@ -386,61 +387,62 @@ pub struct ClusterNode {
     pub name: String,
     /// The node's permanent id.
     pub id: String,
-    /// The node's incarnation.
+    /// The node's generation, which increases with each restart.
     pub generation: u64,
-    /// The address peers reach it at.
+    /// The address at which peers reach the node.
     pub peer_address: String,
-    /// The addresses of its APIs; absent if it is of an earlier version.
+    /// The addresses of the node's APIs. Earlier versions do not report this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub addresses: Option<NodeAddresses>,
     /// `alive`, `draining`, `drained`, `silent` (misses probes) or `dead`.
     pub state: String,
     /// Hearth's version.
     pub version: String,
-    /// Invocations in flight there.
+    /// The number of invocations in flight on the node.
     pub in_flight: u32,
-    /// Running instances there, of all functions.
+    /// The number of running instances on the node, across all functions.
     pub instances: u32,
     /// Memory reserved for instances, in MiB.
     pub memory_used_mb: u64,
-    /// Memory instances may have in all, in MiB.
+    /// Total memory available to instances, in MiB.
     pub memory_max_mb: u64,
-    /// The ids of the cluster secrets that decrypt its gossip; the first one encrypts it.
+    /// The IDs of the cluster secrets with which the node decrypts gossip. The first one also encrypts.
     #[serde(default)]
     pub secrets: Vec<String>,
-    /// Why it cannot deliver queued events and invocations now; absent if it can, is dead, or is of an earlier version.
+    /// Why the node cannot currently deliver queued events and invocations. Absent if it can, is dead, or runs an
+    /// earlier version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub delivery_problem: Option<String>,
-    /// Its `node.zone`, if that is set.
+    /// The node's `node.zone` setting, if set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
-    /// Its `node.labels`.
+    /// The node's `node.labels` setting.
     #[serde(default)]
     pub labels: BTreeMap<String, String>,
-    /// Its processors; absent if it is of an earlier version.
+    /// The node's CPUs and their load. Earlier versions do not report this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub processors: Option<NodeProcessors>,
-    /// Why it gets less work than its peers; absent if it is healthy.
+    /// Why the node receives less work than its peers. Absent if it is healthy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
-    /// How far its drain by an admin has come; absent while it takes work, and if it is dead.
+    /// The progress of a drain requested by an admin. Absent if the node accepts work or is dead.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drain: Option<DrainProgress>,
-    /// What it reports about its most recent instance keys.
+    /// The node's reports on its most recent instance keys.
     pub hints: Vec<ClusterHint>,
 }
 
-/// The processors of a node, and their load.
+/// A node's CPUs and their load.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct NodeProcessors {
-    /// How many it has: `node.processors`, or the lower of its affinity and its CPU quota.
+    /// The number of CPUs: `node.processors`, or the lower of the node's CPU affinity and CPU quota.
     pub total: f64,
-    /// How many its busy instances ask for.
+    /// The number of CPUs that busy instances request.
     pub asked: f64,
-    /// Their measured utilization, in percent.
+    /// Measured CPU utilization, in percent.
     pub pressure_percent: u32,
-    /// Whether it has no processor time to spare.
+    /// Whether the node has no spare CPU time.
     pub saturated: bool,
 }
 
@@ -450,7 +452,7 @@ pub struct NodeProcessors {
 pub struct ClusterHint {
     /// The instance key.
     pub instance_key: String,
-    /// The function it belongs to, where the answering node knows it.
+    /// The function that the key belongs to, if the responding node knows it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub function: Option<String>,
     /// Free slots, as reported.
@@ -460,12 +462,12 @@ pub struct ClusterHint {
     /// How many of the instances are frozen.
     #[serde(default)]
     pub frozen: u32,
-    /// The ids of the instances; only for the answering node itself.
+    /// The instance IDs. Reported only for the responding node itself.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub instance_ids: Vec<String>,
 }
 
-/// `GET /debug/actors`.
+/// The response to `GET /debug/actors`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Actors {
@@ -481,29 +483,29 @@ pub struct ActorStatus {
     pub name: String,
     /// `running`, `starting` or `stopped`.
     pub status: String,
-    /// How often it was restarted since the node started.
+    /// The number of restarts since the node started.
     pub restarts: u32,
-    /// Messages that wait in its mailbox.
+    /// The number of messages waiting in the actor's mailbox.
     pub mailbox_depth: u64,
-    /// The revision of the snapshot it publishes.
+    /// The revision of the actor's published snapshot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot_revision: Option<u64>,
-    /// Seconds since it last published.
+    /// Seconds since the actor last published a snapshot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot_age_seconds: Option<f64>,
 }
 
-/// `GET /debug/route`: what `pick()` would choose now, and why.
+/// The response to `GET /debug/route`: where the router would send an invocation now, and why.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Route {
     /// `local`, `peer`, `wait`, `cold` or `shed`.
     pub choice: String,
-    /// The node chosen, where there is one.
+    /// The chosen node, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
     /// The rule that decided.
     pub why: String,
-    /// What the decision was made from.
+    /// The inputs to the decision.
     pub inputs: BTreeMap<String, serde_json::Value>,
 }

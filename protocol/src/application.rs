@@ -1,4 +1,4 @@
-//! Applications: what a deploy asks for, and the releases that it makes.
+//! Applications: the desired state that a deploy submits, and the resulting releases.
 
 use std::collections::BTreeMap;
 
@@ -20,61 +20,61 @@ pub use release::{Application, ApplicationClaim, Release, ReleaseId, ReleasedFun
 /// The alias that the domains, subscriptions and schedules of an application call.
 pub const LIVE_ALIAS: &str = "live";
 
-/// An application as a deploy wants it.
+/// The desired state of an application.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct ApplicationSpec {
-    /// Its functions, by id.
+    /// The application's functions, by ID.
     pub functions: BTreeMap<FunctionId, FunctionSpec>,
-    /// The commit that it was built from.
+    /// The commit that the application was built from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commit: Option<String>,
-    /// Whether to take over functions, and what calls them, that exist but belong to no application.
+    /// Whether to adopt existing functions that belong to no application, together with their triggers.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub replace: bool,
 }
 
-/// A function of an application, what calls it, and how a new version is checked.
+/// A function of an application, with its triggers and the check for new versions.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct FunctionSpec {
     /// The record of the function. `space` and `functionId` may be left out.
     #[schema(value_type = Object)]
     pub function: Map<String, Value>,
-    /// Its domains.
+    /// The function's domains.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub domains: Vec<DomainName>,
-    /// The function that authorizes the requests to its domains.
+    /// The function that authorizes requests to the domains.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub authorizer_id: Option<FunctionId>,
-    /// The token that the requests to its domains need.
+    /// The JWT that requests to the domains must carry.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub jwt: Option<JwtRequirement>,
-    /// Its subscriptions, as their own route takes them, without `functionId`.
+    /// The function's subscriptions, in the format of the subscriptions API but without `functionId`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(value_type = Vec<Object>)]
     pub subscriptions: Vec<Map<String, Value>>,
-    /// Its schedules, as their own route takes them, without `functionId`. `scheduleId` may be left out.
+    /// The function's schedules, in the format of the schedules API but without `functionId`. `scheduleId` is optional.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(value_type = Vec<Object>)]
     pub schedules: Vec<Map<String, Value>>,
-    /// How a new version is checked before the switch; not at all when absent.
+    /// How a new version is checked before it receives traffic. If absent, it is not checked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub check: Option<VersionCheck>,
-    /// A command that runs once before the switch, with the code, variables and secrets of a new version.
+    /// A command that runs once before the release goes live, with the new version's code, variables and secrets.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub release: Vec<String>,
 }
 
-/// How a new version shows that it works.
+/// The check that a new version must pass.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum VersionCheck {
-    /// It answers `GET` of this path with 2xx.
+    /// A `GET` request to this path must return 2xx.
     Health(String),
-    /// It answers `GET` of this path with a status below 500.
+    /// A `GET` request to this path must return a status below 500.
     Responds(String),
-    /// An invocation with this payload succeeds.
+    /// An invocation with this payload must succeed.
     Invoke(Value),
 }
 
@@ -82,20 +82,20 @@ pub enum VersionCheck {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ApplicationView {
-    /// Its space.
+    /// The application's space.
     pub space: Space,
-    /// Its name.
+    /// The application's name.
     pub name: ApplicationName,
-    /// The release in service; absent until one has succeeded.
+    /// The live release. Absent until a release has succeeded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub release: Option<u64>,
     /// The release that is being checked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deploying: Option<u64>,
-    /// The versions of its functions in service.
+    /// The live version of each function.
     #[serde(default)]
     pub functions: BTreeMap<FunctionId, Version>,
-    /// Its domains.
+    /// The application's domains.
     #[serde(default)]
     pub domains: Vec<DomainName>,
 }
@@ -104,30 +104,30 @@ pub struct ApplicationView {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ReleaseView {
-    /// Its number: 1 for the first.
+    /// The release number, starting at 1.
     pub number: u64,
-    /// Its state.
+    /// The state of the release.
     pub status: ReleaseStatus,
-    /// Who made it.
+    /// Who created the release.
     pub author: String,
-    /// The commit that it was built from.
+    /// The commit that the release was built from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commit: Option<String>,
-    /// When it began, in milliseconds since 1970.
+    /// When the release began, in milliseconds since 1970.
     pub created_at_ms: u64,
     /// The release that this rollback restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restores: Option<u64>,
-    /// The versions of its functions.
+    /// The version of each function.
     #[serde(default)]
     pub functions: BTreeMap<FunctionId, Version>,
-    /// How it differs from the release before it.
+    /// The changes from the previous release.
     #[serde(default)]
     pub changes: Vec<RecordChange>,
-    /// What it is doing, while it is being checked.
+    /// The current step, while the release is being checked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub step: Option<String>,
-    /// Why it failed.
+    /// Why the release failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
     /// The last output of the release command or the version that failed.
@@ -139,13 +139,13 @@ pub struct ReleaseView {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum ReleaseStatus {
-    /// Its commands and checks are running. The release before it is in service.
+    /// Release commands and checks are running. The previous release is still live.
     Checking,
-    /// It is in service.
+    /// The release is serving traffic.
     Live,
-    /// It was in service.
+    /// The release was live, and has been replaced.
     Superseded,
-    /// It never served.
+    /// The release never went live.
     Failed,
 }
 
@@ -153,7 +153,7 @@ pub enum ReleaseStatus {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ReleasePlan {
-    /// The differences from what is in service.
+    /// The differences from the live release.
     pub changes: Vec<RecordChange>,
     /// For a dry run: the functions that the release would invoke, or send a request to, to check their new versions.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -163,15 +163,15 @@ pub struct ReleasePlan {
     pub release: Option<ReleaseView>,
 }
 
-/// The change of one record.
+/// A change to one record.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RecordChange {
-    /// `create`, `update` or `delete`; `cancel` if a rollback only ends the deploy that is under way.
+    /// `create`, `update` or `delete`; `cancel` if a rollback only cancels the deploy in progress.
     pub action: String,
     /// `function`, `domain`, `subscription` or `schedule`; `release` with `cancel`.
     pub kind: String,
-    /// The record, as people name it.
+    /// A human-readable name of the record.
     pub name: String,
     /// The fields that an update changes, such as `provider.image`, without their values.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -19,10 +19,10 @@ pub const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
 pub struct AcmeSettings {
     /// The contact address of the cluster's account.
     pub email: String,
-    /// The URL of the certificate authority's directory; that of Let's Encrypt when absent.
+    /// The URL of the CA's ACME directory. Defaults to Let's Encrypt.
     #[serde(default = "default_directory")]
     pub directory: String,
-    /// Certificates as PEM to trust for the directory, in place of the machine's.
+    /// PEM certificates to trust when connecting to the directory, instead of the system's root certificates.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub directory_ca: Option<String>,
 }
@@ -36,7 +36,7 @@ fn default_directory() -> String {
     LETS_ENCRYPT.to_owned()
 }
 
-/// The answer of the routes of `/v1/cluster/acme`.
+/// The response of the `/v1/cluster/acme` routes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AcmeReport {
     /// Null if the cluster orders no certificates.
@@ -51,9 +51,9 @@ pub struct UploadedCertificate {
     pub space: Space,
     /// The host, without a path.
     pub host: DomainName,
-    /// Random, and new with each upload.
+    /// A random value that changes with each upload.
     pub version: String,
-    /// The certificates as PEM, the host's first.
+    /// The certificate chain in PEM format, leaf first.
     pub chain: String,
     /// The sealed PEM of the private key, in base64.
     pub sealed: String,
@@ -87,7 +87,7 @@ impl Record for UploadedCertificate {
 /// The certificates of a space.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct CertificateList {
-    /// One entry for each host that has a domain, by name.
+    /// One entry for each host that has a domain, sorted by name.
     pub certificates: Vec<CertificateStatus>,
 }
 
@@ -104,13 +104,13 @@ pub struct CertificateStatus {
     /// When the certificate that nodes serve expires.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_at_ms: Option<u64>,
-    /// When ACME renews it.
+    /// When the certificate will be renewed through ACME.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub renews_at_ms: Option<u64>,
-    /// Why the last order failed, also that of a renewal.
+    /// Why the last order or renewal failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
-    /// When the failed order is repeated.
+    /// When the failed order will be retried.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_attempt_at_ms: Option<u64>,
 }
@@ -119,11 +119,11 @@ pub struct CertificateStatus {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum CertificateSource {
-    /// The cluster has ordered it, or will.
+    /// The cluster has ordered the certificate, or will order it.
     Acme,
-    /// A member of the space has uploaded it.
+    /// A member of the space uploaded the certificate.
     Uploaded,
-    /// There is none, and none is ordered.
+    /// There is no certificate, and none will be ordered.
     None,
 }
 
@@ -133,13 +133,13 @@ pub enum CertificateSource {
 pub enum CertificateState {
     /// Nodes serve a certificate that has not expired.
     Valid,
-    /// There is no valid one, and an order runs or is about to.
+    /// There is no valid certificate, and an order is pending or in progress.
     Ordering,
-    /// There is no valid one, and the last order failed.
+    /// There is no valid certificate, and the last order failed.
     Failed,
-    /// It has expired, and none is ordered.
+    /// The certificate has expired, and no new one will be ordered.
     Expired,
-    /// There is none, and none is ordered.
+    /// There is no certificate, and none will be ordered.
     Missing,
 }
 
@@ -153,7 +153,7 @@ impl CertificateState {
         Self::Missing,
     ];
 
-    /// Its name in JSON and in metrics.
+    /// The name used in JSON and metrics.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Valid => "valid",

@@ -22,7 +22,7 @@ pub enum ErrorCode {
     MethodNotAllowed,
     /// The record exists already, or changed meanwhile.
     Conflict,
-    /// The payload or the answer is larger than its limit.
+    /// The payload or the response exceeds its size limit.
     PayloadTooLarge,
     /// The function's own limit (its slots and waiters) is reached.
     FunctionBusy,
@@ -34,7 +34,7 @@ pub enum ErrorCode {
     Draining,
     /// The function ran and failed by itself.
     FunctionFailed,
-    /// The function's answer is not valid under its contract.
+    /// The function's response violates its contract.
     MalformedAnswer,
     /// An instance could not be started.
     StartFailed,
@@ -49,7 +49,7 @@ pub enum ErrorCode {
     Interrupted,
     /// The deadline passed.
     DeadlineExceeded,
-    /// The caller has gone.
+    /// The caller disconnected or cancelled the call.
     Cancelled,
     /// A queued event exceeded its maximum age before it was delivered.
     Expired,
@@ -112,9 +112,9 @@ impl fmt::Display for ErrorCode {
 pub enum Effect {
     /// Nothing ran.
     Refused,
-    /// It may have run, wholly or in part.
+    /// The function may have run, wholly or in part.
     Interrupted,
-    /// It ran and failed by itself.
+    /// The function ran and failed by itself.
     Finished,
 }
 
@@ -165,19 +165,19 @@ impl fmt::Display for Component {
 pub struct Failure {
     /// What went wrong.
     pub code: ErrorCode,
-    /// Where.
+    /// The component that reported the error.
     pub component: Component,
     /// Whether the function may have run.
     pub effect: Effect,
     /// What was tried and with which value; lower case, no full stop, no internals.
     pub message: String,
-    /// The name of the node where it happened, if not the one that answers.
+    /// The node on which the error occurred, if not the responding node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
     /// Milliseconds after which another attempt makes sense.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry_after_ms: Option<u64>,
-    /// The answer with which the function reported its failure.
+    /// The response with which the function reported its failure.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub answered: Option<Box<FailureResponse>>,
     /// Whether automatic retries must stop: the function may still be running and is not idempotent.
@@ -185,12 +185,12 @@ pub struct Failure {
     pub is_last: bool,
 }
 
-/// An answer with which a function reported its failure.
+/// A response with which a function reported its failure.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailureResponse {
-    /// Its status.
+    /// The HTTP status.
     pub status: u16,
-    /// The beginning of its body.
+    /// The beginning of the body.
     pub said: String,
     /// Milliseconds after which the function wants to be called again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -217,7 +217,7 @@ impl Failure {
         }
     }
 
-    /// Adds the name of the node where it happened, unless it is known already.
+    /// Sets the node on which the error occurred, unless it is already set.
     #[must_use]
     pub fn at_node(mut self, name: &str) -> Self {
         self.node.get_or_insert_with(|| name.to_owned());

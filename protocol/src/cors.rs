@@ -12,20 +12,20 @@ use crate::json::{read_fields, read_object};
 use crate::record::Record;
 use crate::subscription::{METHOD_TAG, Method, PATH_BYTES_MAX, escape_segment};
 
-/// A registered CORS configuration. Metadata that was not set is absent from answers.
+/// A registered CORS configuration. Responses omit `metadata` if it is not set.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct CorsRecord {
-    /// Its space.
+    /// The configuration's space.
     #[schema(required = false)]
     pub space: Space,
-    /// Its id within the space, made of method and path.
+    /// The ID within the space, derived from the method and path.
     #[schema(required = false)]
     pub cors_id: CorsId,
     /// The method of the requests.
     #[schema(required = false)]
     pub method: Method,
-    /// The path of the requests, a pattern like those of subscriptions.
+    /// The request path, with the same pattern syntax as subscriptions.
     #[schema(required = false)]
     pub path: String,
     /// The origins that may call; `*` allows any, and one `*` within an origin matches any characters.
@@ -36,7 +36,7 @@ pub struct CorsRecord {
     pub allowed_headers: Vec<String>,
     /// Whether credentials may be sent.
     pub allow_credentials: bool,
-    /// Names and values that the owner attaches.
+    /// User-defined key-value pairs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub metadata: Option<BTreeMap<String, String>>,
 }
@@ -67,7 +67,7 @@ pub struct CorsId(Arc<str>);
 crate::schema::text_schema!(CorsId);
 
 impl CorsId {
-    /// An id as it came in a URL. Such a configuration may not exist.
+    /// Wraps an ID from a URL, without checking that the configuration exists.
     pub fn from_url(segment: &str) -> Self {
         Self(segment.into())
     }
@@ -95,7 +95,7 @@ impl fmt::Display for CorsId {
     }
 }
 
-/// Why a record is refused: the text after `Validation error: `.
+/// Why a record is invalid: the text after `Validation error: `.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Invalid(pub String);
@@ -185,7 +185,6 @@ mod tests {
         assert!(error.to_string().starts_with(expected), "{body}: {error}");
     }
 
-    /// Section 12 of the reference: CORS as a resource per method and path.
     #[test]
     fn a_record_is_filled_in() {
         parses_to(

@@ -1,4 +1,4 @@
-//! The destinations that are notified when an execution or a queued delivery ends, and the data of these notifications.
+//! Destinations to notify when an execution or queued delivery finishes, and the content of the notifications.
 
 use std::fmt;
 
@@ -20,13 +20,13 @@ pub use message::{Message, MessageArn, MessageAttribute};
 /// The event type of a notification, unless its destination is itself an event type.
 pub const ENDED_EVENT_TYPE: &str = "hearth.invocation.ended";
 
-/// The extension of a notification that counts the chain of notifications up to it, from 1.
+/// The extension attribute that holds a notification's depth in a chain of notifications, starting at 1.
 pub const DEPTH_EXTENSION: &str = "hearthdepth";
 
 /// The longest URL, in bytes.
 const URL_LEN_MAX: usize = 2_048;
 
-/// Who is notified of an end.
+/// Where to send a notification when an execution or delivery finishes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "Written", try_from = "Members")]
 pub enum Destination {
@@ -40,7 +40,7 @@ pub enum Destination {
     Arn(MessageArn),
 }
 
-/// Who is notified of an end.
+/// Where to send a notification when an execution or delivery finishes.
 #[derive(Serialize, ToSchema)]
 #[serde(untagged)]
 enum Written {
@@ -82,7 +82,7 @@ impl ToSchema for Destination {
     }
 }
 
-/// A destination as it is read: exactly one of these is set, besides `alias`.
+/// An unvalidated destination. Exactly one field other than `alias` must be set.
 #[derive(Deserialize)]
 #[serde(expecting = "an object with `function`, `event`, `url` or `arn`")]
 struct Members {
@@ -113,13 +113,13 @@ impl TryFrom<Members> for Destination {
 /// Why a destination is notified.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reason {
-    /// The caller asked to be notified of any end.
+    /// The caller asked to be notified of any outcome.
     Callback,
-    /// It is the `delivery.onSuccess` of the function's record.
+    /// The destination is the function's `delivery.onSuccess`.
     OnSuccess,
-    /// It is the `delivery.onFailure` of the function's record.
+    /// The destination is the function's `delivery.onFailure`.
     OnFailure,
-    /// It is the target of the function's `DeadLetterConfig`, and gets the payload alone.
+    /// The destination is the target of the function's `DeadLetterConfig`, and receives only the payload.
     DeadLetter,
 }
 
@@ -131,10 +131,10 @@ pub struct InvocationEnded {
     pub space: Space,
     /// The function.
     pub function_id: FunctionId,
-    /// The execution that ended.
+    /// The execution that finished.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub execution: Option<ExecutionId>,
-    /// The delivery that ended, where it was no execution.
+    /// The delivery that finished, unless it was an execution.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub delivery: Option<String>,
     /// The subscription that the delivery was for.
@@ -143,30 +143,30 @@ pub struct InvocationEnded {
     /// The event that was delivered.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub event: Option<EventName>,
-    /// How it ended.
+    /// The final status.
     pub status: Status,
     /// The number of attempts.
     pub attempts: u32,
-    /// What the function was called with; absent where it is no longer stored.
+    /// The function's input. Absent if it is no longer stored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub payload: Option<Content>,
-    /// The function's answer.
+    /// The function's response.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub result: Option<ExecutionResult>,
-    /// Why it did not succeed.
+    /// Why the invocation did not succeed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<Trouble>,
 }
 
-/// What identifies an event.
+/// The attributes that identify an event.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EventName {
-    /// Its id.
+    /// The event ID.
     pub id: String,
-    /// Its type.
+    /// The event type.
     #[serde(rename = "type")]
     pub event_type: String,
-    /// Its source.
+    /// The event source.
     pub source: String,
 }
 
@@ -175,18 +175,18 @@ pub struct EventName {
 #[serde(rename_all = "camelCase")]
 #[schema(as = Payload)]
 pub struct Content {
-    /// Its media type.
+    /// The payload's media type.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub content_type: Option<String>,
     /// The length of the whole payload in bytes.
     pub bytes: u64,
-    /// Whether `value` is only its beginning.
+    /// Whether `value` is only the beginning of the payload.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub truncated: bool,
-    /// JSON as it is, other text as a string, other bytes as base64.
+    /// The payload: JSON unchanged, other text as a string, and binary data as base64.
     #[schema(value_type = serde_json::Value)]
     pub value: Box<serde_json::value::RawValue>,
-    /// `base64` when the value is encoded so.
+    /// `base64` if `value` is base64-encoded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub encoding: Option<String>,
 }
@@ -195,17 +195,17 @@ pub struct Content {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[schema(as = Told)]
 pub struct QueuedNotification {
-    /// Who is notified.
+    /// The recipient of the notification.
     pub destination: Destination,
-    /// The id of its delivery, and of the dead letter if that fails.
+    /// The ID of the notification's delivery, and of its dead letter if the delivery fails.
     pub delivery: String,
 }
 
 impl Destination {
-    /// Checks what deserialization does not.
+    /// Applies the validation that deserialization does not cover.
     ///
     /// # Errors
-    /// The invalid field, whose name begins with `field`, its value and what was expected.
+    /// Names the invalid field below `field`, its value and what was expected.
     pub fn check(&self, field: &str) -> Result<(), String> {
         match self {
             Self::Function(..) | Self::Arn(_) => Ok(()),
@@ -230,7 +230,7 @@ impl fmt::Display for Destination {
 }
 
 impl Function {
-    /// The aliases among its destinations, each with the name of its field and its function.
+    /// The destinations that target an alias, as `(field, function, alias)`.
     pub fn destination_aliases(
         &self,
     ) -> impl Iterator<Item = (&'static str, &FunctionId, &AliasName)> {
@@ -254,8 +254,8 @@ impl Reason {
     }
 }
 
-/// The destinations of an end: the caller's callback, for any end, and those of the function's record. The record's are not
-/// notified when somebody cancelled the execution on purpose.
+/// Returns the destinations to notify of a final status. The caller's callback is notified of every outcome, but the
+/// function's own destinations are not notified of a deliberate cancellation.
 pub fn destinations(
     status: Status,
     callback: Option<&str>,

@@ -24,19 +24,19 @@ pub struct Domain {
     pub space: Space,
     /// The host name, with a path prefix if it has one: `shop.example.com` or `shop.example.com/api`.
     pub name: DomainName,
-    /// The function that gets the requests.
+    /// The function that receives the requests.
     pub function_id: FunctionId,
-    /// The alias that is called; without one, the current record.
+    /// The alias to call. Defaults to the function's current record (`$LATEST`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub alias: Option<AliasName>,
     /// The function of the same space that authorizes each request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub authorizer_id: Option<FunctionId>,
-    /// The token that each request needs.
+    /// The JWT that each request must carry.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub jwt: Option<JwtRequirement>,
-    /// Whether responses name the node, the route and the timings. A new domain gets `false`, an update without the field keeps the
-    /// stored value, and a stored domain without it counts as `true`.
+    /// Whether responses include headers with the node, route and timings. Defaults to `false` for a new domain, and to
+    /// the stored value in an update. A stored domain without this field counts as `true`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub debug_headers: Option<bool>,
 }
@@ -66,14 +66,14 @@ pub struct DomainView {
     /// The record.
     #[serde(flatten)]
     pub domain: Domain,
-    /// Its URLs, with the ports of the node that answers.
+    /// The domain's URLs, with the ports of the responding node.
     pub urls: Vec<String>,
 }
 
 /// The domains of a space.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Domains {
-    /// The domains, by name.
+    /// The domains, sorted by name.
     pub domains: Vec<DomainView>,
 }
 
@@ -84,10 +84,11 @@ impl From<Vec<DomainView>> for Domains {
 }
 
 impl Domain {
-    /// Reads and checks a record. `name` comes from the URL of an update and replaces the body's.
+    /// Parses and validates a domain. `name` comes from the URL of an update, and overrides the name in the body.
     ///
     /// # Errors
-    /// Names the invalid field. Unknown fields are refused, since a misspelled `authorizerId` would leave the domain open.
+    /// Names the invalid field. Unknown fields are rejected, because a misspelled `authorizerId` would leave the domain
+    /// unprotected.
     pub fn parse(space: &str, name: Option<&str>, body: &[u8]) -> Result<Self, String> {
         let mut sent: Map<String, Value> =
             serde_json::from_slice(body).map_err(|error| error.to_string())?;
@@ -130,7 +131,7 @@ impl Domain {
         self.debug_headers.unwrap_or(true)
     }
 
-    /// Whether a path is its prefix, or below it.
+    /// Whether a path equals the domain's prefix or lies below it.
     pub fn covers(&self, path: &str) -> bool {
         let prefix = self.name.prefix();
         let rest = path.strip_prefix(prefix);

@@ -1,8 +1,8 @@
-//! An event on its way to functions: a client emitted it, or a node made it from a request.
+//! Events, which clients emit or nodes create from requests.
 //!
-//! An event is stored once and encoded in the format of each function: Event Gateway's envelope, which for typed subscriptions is
-//! CloudEvents 0.1, CloudEvents 1.0 in its binary or structured mode, or its data as it was sent. Data is never parsed into values
-//! and back, so numbers stay exact.
+//! An event is stored once, and encoded in the format that each function expects: Event Gateway's envelope (CloudEvents
+//! 0.1 for typed subscriptions), CloudEvents 1.0 in binary or structured mode, or the raw data. Data is never parsed
+//! and reserialized, so numbers stay exact.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,20 +30,20 @@ pub use encoded::{EncodedEvent, Unencodable};
 pub use payload::{MalformedJson, Payload, is_json};
 pub use time::rfc3339;
 
-/// One event. Serialises with any format that has bytes, msgpack among them; fields of a later version are ignored.
+/// An event. Can be serialized in any format that supports bytes, such as msgpack. Unknown fields are ignored.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
-    /// Its id: a random UUID, or the one a CloudEvent came with.
+    /// A random UUID, or the ID that a CloudEvent arrived with.
     pub id: String,
-    /// Its name, such as `user.created`; CloudEvents calls it the type.
+    /// The event's name, such as `user.created`, which CloudEvents calls the type.
     pub event_type: String,
-    /// When a node accepted it, in milliseconds since 1970.
+    /// When a node accepted the event, in milliseconds since 1970.
     pub received_at_ms: u64,
-    /// Its data.
+    /// The event's data.
     pub data: Payload,
     /// The media type of the data, as the client named it.
     pub data_type: String,
-    /// Its other attributes of CloudEvents.
+    /// The remaining CloudEvents attributes.
     #[serde(default)]
     pub attributes: Attributes,
 }
@@ -51,16 +51,16 @@ pub struct Event {
 /// The context attributes of a CloudEvent, besides id, type and media type.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attributes {
-    /// Where it happened: a URI reference. For an event that is no CloudEvent, the path it was emitted to.
+    /// The event's source, as a URI reference. Events other than CloudEvents use the path that they were emitted to.
     #[serde(default)]
     pub source: String,
-    /// What it is about, within the source.
+    /// The event's subject within the source.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub subject: Option<String>,
-    /// When it happened, as RFC 3339; when absent, `received_at_ms` counts.
+    /// When the event occurred, in RFC 3339 format. Defaults to `received_at_ms`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time: Option<String>,
-    /// The schema of its data: a URI.
+    /// The URI of the data's schema.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data_schema: Option<String>,
     /// Extension attributes, by name.
@@ -69,16 +69,16 @@ pub struct Attributes {
     /// Extensions that only CloudEvents 0.1 can carry, by name: each is JSON.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub json_extensions: BTreeMap<String, String>,
-    /// The version of its type, which only CloudEvents 0.1 has.
+    /// The version of the event type. CloudEvents 0.1 only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub type_version: Option<String>,
-    /// Whether a node made it from something that was no CloudEvent; only CloudEvents 0.1 shows this.
+    /// Whether a node converted the event from another format. Only CloudEvents 0.1 exposes this.
     #[serde(default)]
     pub is_transformed: bool,
-    /// How its data is compressed, if it is.
+    /// The compression of the data, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compression: Option<Compression>,
-    /// What led to it, unless a client emitted it. Functions do not get it.
+    /// The chain of invocations that caused the event, unless a client emitted it. Not passed to functions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub chain: Option<Arc<Chain>>,
 }
@@ -86,20 +86,20 @@ pub struct Attributes {
 /// The prefix of the gateway's own event types. Clients can subscribe to them but not emit them.
 pub const SYSTEM_PREFIX: &str = "gateway.";
 
-/// The same in Event Gateway's last versions, for typed subscriptions.
+/// The system prefix for typed subscriptions, as in Event Gateway's last versions.
 pub const TYPED_SYSTEM_PREFIX: &str = "eventgateway.";
 
 /// The name of events that are HTTP requests.
 pub const HTTP: &str = "http";
 
-/// The name of events that run one function and wait for its answer.
+/// The name of events that run one function and wait for its response.
 pub const INVOKE: &str = "invoke";
 
 /// The media type of data that came without one.
 pub const DEFAULT_DATA_TYPE: &str = "application/octet-stream";
 
 impl Event {
-    /// Makes an event with a random id. `source` is where it happened, a URI reference.
+    /// Creates an event with a random ID. `source` is a URI reference.
     pub fn new(
         event_type: impl Into<String>,
         source: impl Into<String>,
@@ -133,17 +133,17 @@ impl Event {
         Self::new(event_type, source, data, "application/json", received_at_ms)
     }
 
-    /// Whether it is a system event of the gateway.
+    /// Whether this is a system event.
     pub fn is_system(&self) -> bool {
         self.event_type.starts_with(SYSTEM_PREFIX) || self.is_typed_system()
     }
 
-    /// Whether it is a system event of the gateway for typed subscriptions.
+    /// Whether this is a system event for typed subscriptions.
     pub fn is_typed_system(&self) -> bool {
         self.event_type.starts_with(TYPED_SYSTEM_PREFIX)
     }
 
-    /// When it happened, as RFC 3339.
+    /// When the event occurred, in RFC 3339 format.
     pub fn time(&self) -> String {
         match &self.attributes.time {
             Some(time) => time.clone(),
@@ -151,7 +151,7 @@ impl Event {
         }
     }
 
-    /// Where it happened; never empty, as CloudEvents requires.
+    /// The event's source. Never empty, as CloudEvents requires.
     pub fn source(&self) -> &str {
         match self.attributes.source.as_str() {
             "" => "/",

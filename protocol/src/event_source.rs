@@ -15,7 +15,7 @@ use crate::{FunctionId, Qualifier, Record, Space};
 pub struct EventSourceMapping {
     /// The space of the mapping and its function.
     pub space: Space,
-    /// Its id.
+    /// The mapping's ID.
     pub uuid: String,
     /// The queue.
     pub queue: QueueArn,
@@ -26,12 +26,12 @@ pub struct EventSourceMapping {
     pub qualifier: Option<Qualifier>,
     /// Whether the queue is polled.
     pub enabled: bool,
-    /// The most messages of an invocation.
+    /// Maximum number of messages per invocation.
     pub batch_size: u32,
     /// How long a batch waits for more messages after its first one.
     #[serde(default)]
     pub window_seconds: u32,
-    /// The most concurrent invocations.
+    /// Maximum number of concurrent invocations.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub concurrency_max: Option<u32>,
     /// Whether the function's response names the messages that failed.
@@ -43,10 +43,10 @@ pub struct EventSourceMapping {
     /// The names in AWS's `MetricsConfig`, which have no effect.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub metrics: Vec<String>,
-    /// Tags of its owner.
+    /// User-defined tags.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub tags: BTreeMap<String, String>,
-    /// The time of its last change, in milliseconds since 1970.
+    /// When the mapping last changed, in milliseconds since 1970.
     #[serde(default)]
     pub modified_at_ms: u64,
 }
@@ -98,17 +98,17 @@ impl QueueArn {
         self.part(3)
     }
 
-    /// The account that owns it.
+    /// The account that owns the queue.
     pub fn account(&self) -> &str {
         self.part(4)
     }
 
-    /// Its name.
+    /// The queue's name.
     pub fn name(&self) -> &str {
         self.part(5)
     }
 
-    /// Whether it keeps the order of messages within their groups.
+    /// Whether this is a FIFO queue, which preserves the order within message groups.
     pub fn is_fifo(&self) -> bool {
         self.0.ends_with(".fifo")
     }

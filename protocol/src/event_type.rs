@@ -12,20 +12,20 @@ use crate::json::{read_fields, read_object};
 use crate::record::Record;
 use crate::subscription::EventType;
 
-/// A registered event type. A field that was not set is absent from answers.
+/// A registered event type. Responses omit fields that are not set.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct EventTypeRecord {
-    /// Its space.
+    /// The event type's space.
     #[schema(required = false)]
     pub space: Space,
-    /// Its name within the space; never a pattern.
+    /// The name within the space. Patterns are not allowed.
     #[schema(required = false)]
     pub name: EventType,
     /// The function of the space that authorizes an event of this type before it is delivered to a typed subscription.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub authorizer_id: Option<FunctionId>,
-    /// Names and values that the owner attaches.
+    /// User-defined key-value pairs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub metadata: Option<BTreeMap<String, String>>,
 }
@@ -48,10 +48,10 @@ impl Record for EventTypeRecord {
     }
 }
 
-/// Why a record is refused.
+/// Why an event type is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Invalid {
-    /// It does not validate; the text after `Validation error: `.
+    /// Validation failed. Holds the text after `Validation error: `.
     #[error("{0}")]
     Validation(String),
     /// The id of the authorizer is not a valid function id.
@@ -146,7 +146,6 @@ mod tests {
         assert!(error.to_string().starts_with(expected), "{body}: {error}");
     }
 
-    /// Section 12 of the reference: event types as a resource.
     #[test]
     fn event_type_accepts_authorizer_and_metadata() {
         parses_to(

@@ -1,4 +1,4 @@
-//! An execution: an asynchronous invocation, from its acceptance to its end.
+//! Executions: asynchronous invocations with a stored status and result.
 
 use std::fmt;
 use std::str::FromStr;
@@ -15,14 +15,14 @@ use crate::time::unix_ms;
 use crate::version::{Qualifier, Version};
 use crate::workflow::Workflow;
 
-/// The longest name of a group.
+/// Maximum length of a group name.
 const GROUP_BYTES_MAX: usize = 128;
 
-/// The id of an execution, unique over all spaces and never reused. Ids of later executions are greater, in text as well.
+/// An execution's ID, which is unique across spaces and never reused. IDs sort by creation time, also as strings.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ExecutionId(uuid::Uuid);
 
-/// A text is not the id of an execution.
+/// A string is not a valid execution ID.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the id of an execution is a UUID, got \"{0}\"")]
 pub struct InvalidExecutionId(String);
@@ -31,7 +31,7 @@ pub struct InvalidExecutionId(String);
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Execution {
-    /// Its id.
+    /// The execution's ID.
     pub id: ExecutionId,
     /// The function's space.
     pub space: Space,
@@ -40,62 +40,64 @@ pub struct Execution {
     /// The version or alias that the caller named.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub qualifier: Option<Qualifier>,
-    /// The name of its group.
+    /// The name of the execution's group.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub group: Option<String>,
-    /// Its status.
+    /// The current status.
     pub status: Status,
-    /// When it was accepted.
+    /// When the execution was accepted.
     pub accepted_at_ms: u64,
-    /// The name of the node that accepted it.
+    /// The name of the node that accepted the execution.
     pub accepted_by: String,
-    /// When it may start at the earliest; absent when it may start at once.
+    /// The earliest start time. Absent if the execution may start immediately.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub not_before_ms: Option<u64>,
-    /// When it ended.
+    /// When the execution finished.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended_at_ms: Option<u64>,
     /// The number of attempts.
     pub attempts_made: u32,
-    /// The last attempts, oldest first.
+    /// The most recent attempts, oldest first.
     pub attempts: Vec<Attempt>,
-    /// Why it ended without success.
+    /// Why the execution did not succeed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<Trouble>,
-    /// The URL at which the caller wants to be notified of its end.
+    /// The URL to notify when the execution finishes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub callback: Option<String>,
-    /// The notifications of its end that were queued.
+    /// The completion notifications that were queued.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub told: Vec<QueuedNotification>,
-    /// The failed execution that this one repeats.
+    /// The failed execution that this one retries.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry_of: Option<ExecutionId>,
-    /// The execution that repeats this one.
+    /// The execution that retries this one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retried_as: Option<ExecutionId>,
-    /// Set if its function is durable. Its operations and invocations are then at `…/operations`, and `attempts` is empty.
+    /// Set if the function is durable. The workflow's operations and invocations are then at `…/operations`, and
+    /// `attempts` is empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub workflow: Option<Workflow>,
 }
 
-/// The status of an execution. The last four are final, and an execution reaches only one of them.
+/// The status of an execution. `succeeded`, `failed`, `cancelled` and `expired` are final, and an execution reaches
+/// only one of them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Status {
-    /// It is being queued; the client has no answer yet.
+    /// The execution is being queued, and the client has not received a response yet.
     Accepted,
-    /// In a queue, before its first attempt or between two, or waiting for a slot.
+    /// The execution is waiting for its first attempt, a retry or a free slot.
     Queued,
     /// The function was called.
     Running,
-    /// The function answered.
+    /// The function responded successfully.
     Succeeded,
-    /// It failed and is not tried again.
+    /// The execution failed, and will not be retried.
     Failed,
-    /// Somebody cancelled it.
+    /// The execution was cancelled.
     Cancelled,
-    /// It was too old to be started.
+    /// The execution exceeded its maximum age before it could start.
     Expired,
 }
 
@@ -103,40 +105,40 @@ pub enum Status {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Attempt {
-    /// The name of the node where it ran; while it runs, of the node that called.
+    /// The node on which the attempt ran. While it is running, this is the node that made the call.
     pub node: String,
-    /// The version of the function that ran, where one was named; set when the attempt has ended.
+    /// The function version that ran, if one was selected. Set when the attempt finishes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<Version>,
-    /// When it started.
+    /// When the attempt started.
     pub started_at_ms: u64,
-    /// When it ended.
+    /// When the attempt finished.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended_at_ms: Option<u64>,
-    /// Whether it ran on a warm instance.
+    /// Whether the attempt used a warm instance or needed a cold start.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start: Option<StartKind>,
     /// How long each phase took, in microseconds.
     #[serde(default)]
     pub phases: Phases,
-    /// Why it failed.
+    /// Why the attempt failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<Trouble>,
 }
 
-/// Why an execution or an attempt failed, as it is shown and stored.
+/// Why an execution or an attempt failed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Trouble {
     /// The error code.
     pub code: String,
-    /// The component it comes from.
+    /// The component that reported the error.
     pub component: String,
     /// What went wrong.
     pub message: String,
     /// The status with which the function reported its failure.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub status: Option<u16>,
-    /// The beginning of the body of that answer.
+    /// The beginning of the function's error response.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub answer: String,
 }
@@ -153,7 +155,7 @@ impl Status {
         Self::Expired,
     ];
 
-    /// The status as records and queries have it.
+    /// The name used in records and queries.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Accepted => "accepted",
@@ -166,7 +168,7 @@ impl Status {
         }
     }
 
-    /// Whether it is final.
+    /// Whether the status is final.
     pub fn is_end(self) -> bool {
         matches!(
             self,
@@ -202,7 +204,7 @@ impl ExecutionId {
         let millis = unix_ms(accepted_at);
         let random_uuid = uuid::Uuid::new_v4().into_bytes();
         let mut random = [0; 10];
-        // The bytes between them have the version and the variant.
+        // Skip the bytes that hold the UUID's version and variant.
         random[..6].copy_from_slice(&random_uuid[..6]);
         random[6..].copy_from_slice(&random_uuid[12..]);
         Self(uuid::Builder::from_unix_timestamp_millis(millis, &random).into_uuid())
@@ -225,7 +227,7 @@ impl ExecutionId {
         UNIX_EPOCH + Duration::from_millis(u64::from_be_bytes(millis))
     }
 
-    /// The id that all its invocations have, in headers, logs and traces.
+    /// The invocation ID that all attempts share in headers, logs and traces.
     pub fn invocation_id(self) -> InvocationId {
         let text = self.to_string();
         text.parse().expect("a UUID is an invocation id")
@@ -269,10 +271,10 @@ impl<'de> Deserialize<'de> for ExecutionId {
     }
 }
 
-/// Checks the name of a group.
+/// Validates a group name.
 ///
 /// # Errors
-/// The message for the client.
+/// Returns a message for the client.
 pub fn check_group(name: &str) -> Result<(), String> {
     let bytes = name.len();
     if !(1..=GROUP_BYTES_MAX).contains(&bytes) {
@@ -327,7 +329,7 @@ mod tests {
             String::new(),
         ] {
             let parsed = other.parse::<ExecutionId>();
-            // All digits may be decimal ones.
+            // An ID without letters is unchanged in upper case.
             assert!(parsed.is_err() || other == text, "{other}");
         }
     }

@@ -1,28 +1,28 @@
-//! Features of records that earlier versions lack. Nodes gossip the ones that they support, and a record may begin to use one only
-//! when all do. See docs/adr/0056.
+//! Feature gates for mixed-version clusters. Nodes gossip the features that they support, and a record may start using
+//! one only when all nodes do. See docs/adr/0056.
 
 /// Something in a record that a node of an earlier version would ignore or misread.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Feature {
-    /// A function limits the files of its containers.
+    /// A function limits its containers' disk usage.
     DiskLimit,
     /// The cluster stores container images as blobs.
     StoredImages,
-    /// A function ends loops after a number of hops that its owner chose.
+    /// A function sets a custom hop limit for event loops.
     LoopLimit,
     /// An access key carries its secret, since it was imported from a cluster with another data key.
     ImportedAccessKey,
-    /// A function or a subscription names further statuses to retry.
+    /// A function or subscription lists additional statuses to retry.
     RetryOn,
-    /// A node that is forwarded a job asks the sender before it starts the job.
+    /// A node confirms a forwarded job with the sender before starting it.
     JobStart,
     /// A record has an event type with `:` or `/`.
     EventTypeSeparators,
-    /// A webhook is called with headers that its record names.
+    /// A webhook has custom headers.
     WebhookHeaders,
-    /// A schedule skips slots while its last run has not ended.
+    /// A schedule skips slots while its previous run is in progress.
     ScheduleOverlap,
-    /// A zip archive has a link that leaves it.
+    /// A zip archive contains a symbolic link that points outside it.
     OutsideLinks,
     /// A function names the user of its containers.
     SandboxUser,
@@ -42,47 +42,47 @@ pub enum Feature {
     ScheduledBackups,
     /// A subscription, a schedule or a destination calls an alias.
     AliasTargets,
-    /// A host name leads to a function.
+    /// A host name is routed to a function.
     Domains,
     /// The store has certificates for domains.
     Certificates,
     /// Records belong to an application, which changes by releases.
     Applications,
-    /// A space has members who change nothing.
+    /// A space has read-only members.
     Viewers,
-    /// A node takes streamed requests and WebSockets from its peers.
+    /// A node accepts streamed requests and WebSockets from its peers.
     StreamedRequests,
     /// A function is durable.
     Workflows,
-    /// The data key has been replaced, and its record has the former ones.
+    /// The data key was rotated, and its record includes the previous keys.
     KeyRotation,
-    /// A function has its own time to start.
+    /// A function sets its own start timeout.
     StartTimeout,
-    /// A function has its own time to stop.
+    /// A function sets its own stop timeout.
     StopTimeout,
     /// An application lists the versions of its releases, and workflows name their release.
     ReleaseVersions,
-    /// A managed etcd takes the transactions of large releases.
+    /// A managed etcd accepts the transactions of large releases.
     LargeReleases,
-    /// A function has a path at which its instances are checked.
+    /// A function has a health check.
     Health,
-    /// Visitors stay with an instance of a function.
+    /// A function uses sticky sessions.
     Affinity,
-    /// A function is a program without a port.
+    /// A function is a worker.
     Workers,
     /// A node starts an instance for one command, or to check new secrets, when a peer asks.
     OneOffInstances,
-    /// An ended workflow is reduced to a small record, and failed ones are indexed.
+    /// A finished workflow is reduced to a summary, and failed ones are indexed.
     WorkflowSummaries,
-    /// A failed workflow goes on, or a workflow moves to another version.
+    /// A failed workflow is resumed, or a workflow moves to another version.
     WorkflowResume,
-    /// The end of a workflow is sent to the destinations of its function.
+    /// A function's destinations are notified when its workflow finishes.
     WorkflowDestinations,
     /// Executions are indexed by time, and delayed ones wait in the store.
     ExecutionTimers,
-    /// A function holds its background work.
+    /// A function's background work is paused.
     Pause,
-    /// A function has its own pauses between attempts.
+    /// A function sets its own retry backoff.
     Backoff,
     /// The work of a group runs in order.
     Groups,
@@ -146,7 +146,7 @@ impl Feature {
         Self::PrivateNames,
     ];
 
-    /// Its name in gossip and in messages. A released name never changes.
+    /// The name used in gossip and messages. A released name must never change.
     pub const fn name(self) -> &'static str {
         match self {
             Self::DiskLimit => "limits.diskMb",

@@ -66,7 +66,7 @@ pub use variables::{
 };
 pub use volumes::VolumeSpec;
 
-/// A registered function. A field that was not set is absent from answers.
+/// A registered function. Responses omit fields that are not set.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Function {
@@ -74,58 +74,60 @@ pub struct Function {
     pub space: Space,
     /// The function's id within its space.
     pub function_id: FunctionId,
-    /// The published version; absent for the record that can still be changed. Set by the node, never by a client.
+    /// The published version; absent for `$LATEST`. Set by the node, never by a client.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<Version>,
-    /// What runs it: the record's `type` and `provider`.
+    /// What runs the function: the record's `type` and `provider`.
     #[serde(flatten)]
     pub provider: Provider,
-    /// Limits that were set; see [`Function::limits`] for the effective ones.
+    /// The configured limits. See [`Function::limits`] for the effective values.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limits: Option<LimitsSpec>,
-    /// Scaling that was set; see [`Function::scaling`] for the effective one.
+    /// The configured scaling. See [`Function::scaling`] for the effective values.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scaling: Option<ScalingSpec>,
-    /// Delivery rules that were set.
+    /// The configured delivery rules.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub delivery: Option<DeliverySpec>,
-    /// Sandbox rules that were set; see [`Function::sandbox`] for the effective ones.
+    /// The configured sandbox. See [`Function::sandbox`] for the effective values.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sandbox: Option<SandboxSpec>,
-    /// The labels that a node must have to run it; see [`Function::may_run_on`].
+    /// The labels that a node must have to run the function. See [`Function::may_run_on`].
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub placement: BTreeMap<String, String>,
-    /// The form of events that was set; see [`Function::event_format`] for the effective one.
+    /// The configured event format. See [`Function::event_format`] for the effective value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub event_format: Option<EventFormat>,
     /// Set if each call starts a workflow.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub durable: Option<DurableSpec>,
-    /// Whether it is a program that always runs, needs no port and takes no calls.
+    /// Whether the function is a worker: a long-running program that needs no port and cannot be invoked.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub worker: bool,
-    /// The path at which an instance must answer `GET` with 2xx, before its first call and all its life.
+    /// The health check path. An instance must respond to `GET` with 2xx before its first call, and for as long as it
+    /// runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub health: Option<String>,
-    /// The `Host` of these requests; that of one of its domains when absent. A release sets it.
+    /// The `Host` header of health checks. Defaults to one of the function's domains. A release sets this
+    /// automatically.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub health_host: Option<String>,
-    /// How the visitors of its domains stay with an instance.
+    /// Enables sticky sessions for the function's domains.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub affinity: Option<Affinity>,
-    /// The volumes of its one instance, by their names in the space.
+    /// The volumes to mount, by their names in the space. A function with volumes has a single instance.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub volumes: BTreeMap<VolumeName, VolumeSpec>,
-    /// The workers that accept connections before a release runs its command and its check.
+    /// The workers that must accept connections before a release runs this function's release command and check.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub needs: Vec<FunctionId>,
-    /// Since when its background work is held, in milliseconds since 1970. Set by the node, never by a client.
+    /// When background work was paused, in milliseconds since 1970. Set by the node, never by a client.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub paused_at_ms: Option<u64>,
-    /// When its last pause ended, unless it is paused again. Set by the node, never by a client.
+    /// When background work was last resumed; absent while paused. Set by the node, never by a client.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resumed_at_ms: Option<u64>,
-    /// Names and values that the owner attaches.
+    /// User-defined key-value pairs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub metadata: Option<BTreeMap<String, String>>,
 }
@@ -140,19 +142,19 @@ pub enum Provider {
     Process(ProcessProvider),
     /// Remote: a webhook.
     Http(HttpProvider),
-    /// Remote: a function of AWS Lambda.
+    /// Remote: an AWS Lambda function.
     AwsLambda(AwsLambdaProvider),
-    /// Remote: a stream of AWS Kinesis.
+    /// Remote: an AWS Kinesis stream.
     AwsKinesis(AwsKinesisProvider),
-    /// Remote: a delivery stream of AWS Firehose.
+    /// Remote: an AWS Firehose delivery stream.
     AwsFirehose(AwsFirehoseProvider),
-    /// Remote: a queue of AWS SQS.
+    /// Remote: an AWS SQS queue.
     AwsSqs(AwsSqsProvider),
-    /// Remote: a function of Google Cloud.
+    /// Remote: a Google Cloud function.
     GcloudFunction(GcloudFunctionProvider),
-    /// Remote: a function of Azure.
+    /// Remote: an Azure function.
     AzureFunction(AzureFunctionProvider),
-    /// Remote: an action of Apache OpenWhisk.
+    /// Remote: an Apache OpenWhisk action.
     OpenWhisk(OpenWhiskProvider),
 }
 
@@ -165,25 +167,26 @@ pub struct ContainerProvider {
     /// The digest that the tag resolved to at registration, `sha256:…`; set by the node, never by the client.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub digest: Option<String>,
-    /// How the code receives invocations; `http` when absent.
+    /// How the code receives invocations. Defaults to `http`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub contract: Option<Contract>,
-    /// The port an `http` instance listens on, 8080 when absent. A worker with a port is reachable there as `NAME.internal`.
+    /// The port on which an `http` instance listens. Defaults to 8080. A worker that sets a port is reachable on it as
+    /// `NAME.internal`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub port: Option<u16>,
-    /// Replaces the image's entry point, and with it the image's own command.
+    /// Overrides the image's entry point, and clears the image's default command.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub entrypoint: Vec<String>,
     /// Replaces the image's command.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub command: Vec<String>,
-    /// The working directory, as an absolute path; the image's own when absent.
+    /// The working directory, as an absolute path. Defaults to the image's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub working_directory: Option<String>,
     /// Environment variables.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub env: BTreeMap<String, String>,
-    /// Secrets of the space that its instances get.
+    /// Secrets from the function's space to pass to its instances.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub secrets: Vec<SecretUse>,
     /// Zip archives that are mounted over the image; only with the `lambda` contract.
@@ -196,13 +199,13 @@ pub struct ContainerProvider {
 pub struct ProcessProvider {
     /// Program and arguments; the program is found on `PATH` or is an absolute path.
     pub command: Vec<String>,
-    /// How the code receives invocations; `http` when absent.
+    /// How the code receives invocations. Defaults to `http`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub contract: Option<Contract>,
     /// Environment variables.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub env: BTreeMap<String, String>,
-    /// Secrets of the space that its instances get.
+    /// Secrets from the function's space to pass to its instances.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub secrets: Vec<SecretUse>,
 }
@@ -212,12 +215,13 @@ pub struct ProcessProvider {
 pub struct HttpProvider {
     /// The absolute URL that invocations are posted to.
     pub url: String,
-    /// Headers of each call, by name. They replace those of a client, and are not sent to another origin after a redirect.
+    /// Headers to send with each call. They override the client's headers, and are not sent to another origin after a
+    /// redirect.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub headers: BTreeMap<String, HeaderSource>,
 }
 
-/// How the code of a pooled function receives invocations and answers them.
+/// How a container or process receives invocations and responds to them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Contract {
@@ -225,7 +229,8 @@ pub enum Contract {
     Http,
     /// One run per invocation: payload on stdin, result on stdout, exit code 0 is success.
     Stdio,
-    /// The instance gets invocations from the Runtime API of AWS Lambda at `$AWS_LAMBDA_RUNTIME_API`, and posts its answers to it.
+    /// The instance polls the AWS Lambda Runtime API at `$AWS_LAMBDA_RUNTIME_API` for invocations, and posts its
+    /// responses there.
     Lambda,
 }
 
@@ -313,7 +318,7 @@ impl Function {
         }
     }
 
-    /// How the code meets an invocation; `None` for remote types.
+    /// The effective contract; `None` for remote types.
     pub fn contract(&self) -> Option<Contract> {
         match &self.provider {
             Provider::Container(provider) => Some(provider.contract.unwrap_or(Contract::Http)),
@@ -322,8 +327,8 @@ impl Function {
         }
     }
 
-    /// The form in which the function gets events: the one that was set, else binary CloudEvents. Remote types and the `lambda`
-    /// contract get no headers, so their default is the envelope.
+    /// The effective event format. Defaults to binary CloudEvents, or to the envelope for remote types and the `lambda`
+    /// contract, which receive no headers.
     pub fn event_format(&self) -> EventFormat {
         match (self.event_format, self.contract()) {
             (Some(format), _) => format,
@@ -332,12 +337,12 @@ impl Function {
         }
     }
 
-    /// Whether instances of it are kept for later invocations.
+    /// Whether instances are reused for later invocations.
     pub fn is_pooled(&self) -> bool {
         matches!(self.contract(), Some(Contract::Http | Contract::Lambda))
     }
 
-    /// The image digest an engine must hold to run it; `None` for other types than `container`.
+    /// The digest of the function's image; `None` for types other than `container`.
     pub fn image_digest(&self) -> Option<&str> {
         match &self.provider {
             Provider::Container(provider) => provider.digest.as_deref(),
@@ -345,7 +350,7 @@ impl Function {
         }
     }
 
-    /// The secrets that its instances get; remote types have none.
+    /// The secrets passed to instances. Empty for remote types.
     pub fn secrets(&self) -> &[SecretUse] {
         match &self.provider {
             Provider::Container(provider) => &provider.secrets,
@@ -354,7 +359,7 @@ impl Function {
         }
     }
 
-    /// Its provider, if it is of the type `http`.
+    /// The provider, if the type is `http`.
     pub fn webhook(&self) -> Option<&HttpProvider> {
         match &self.provider {
             Provider::Http(provider) => Some(provider),
@@ -367,19 +372,19 @@ impl Function {
         self.webhook().into_iter().flat_map(HttpProvider::secrets)
     }
 
-    /// All secrets that it names, for its instances or for its headers.
+    /// All secrets that the function uses, in instances or in headers.
     pub fn secret_names(&self) -> impl Iterator<Item = &SecretName> {
         let of_instances = self.secrets().iter().map(|secret| &secret.name);
         of_instances.chain(self.header_secrets().map(|(_, name)| name))
     }
 
-    /// Whether it names a secret.
+    /// Whether the function uses a secret.
     pub fn has_secret(&self, name: &str) -> bool {
         self.secret_names().any(|secret| secret.as_str() == name)
     }
 
-    /// Whether a run continues after its caller has gone, as functions of other clouds do. Instances of pooled types are
-    /// stopped, and a webhook or a queue accepts the same payload again.
+    /// Whether a run continues after its caller disconnects, as functions in other clouds do. In contrast, local
+    /// instances are stopped, and a webhook or queue accepts the same payload again.
     pub fn continues_without_caller(&self) -> bool {
         matches!(
             self.provider,
@@ -390,8 +395,8 @@ impl Function {
         )
     }
 
-    /// Hash of space, id, version and all that determines an instance; an image counts by its digest, not by its tag, and a
-    /// secret by its version.
+    /// Hashes the space, ID, version and everything else that determines an instance. An image contributes its digest
+    /// rather than its tag, and a secret its version.
     pub fn instance_key<'a>(
         &self,
         version_of: impl Fn(&SecretName) -> Option<&'a str>,

@@ -1,4 +1,4 @@
-//! Function URLs: a host name of its own for a function or one of its aliases, as on AWS Lambda.
+//! Function URLs: a dedicated host name for a function or alias, as on AWS Lambda.
 
 use serde::{Deserialize, Serialize};
 
@@ -21,17 +21,17 @@ pub struct FunctionUrl {
     pub alias: Option<AliasName>,
     /// The first label of the host. It is random, so that no space can take the address of another.
     pub url_id: String,
-    /// Who may call it.
+    /// Who may call the URL.
     pub auth_type: AuthType,
     /// Whether responses are streamed.
     #[serde(default)]
     pub invoke_mode: InvokeMode,
-    /// The rules for pages of other origins; without them, the function answers preflights itself.
+    /// The CORS rules. Without them, the function handles preflight requests itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cors: Option<Cors>,
-    /// When it was created, in milliseconds since 1970.
+    /// When the URL was created, in milliseconds since 1970.
     pub created_at_ms: u64,
-    /// When it was last changed, in milliseconds since 1970.
+    /// When the URL last changed, in milliseconds since 1970.
     pub modified_at_ms: u64,
 }
 
@@ -45,14 +45,14 @@ pub enum AuthType {
     AwsIam,
 }
 
-/// When the client gets the response.
+/// Whether responses are buffered or streamed.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 pub enum InvokeMode {
-    /// When it is complete.
+    /// The response is sent once it is complete.
     #[default]
     Buffered,
-    /// While the function writes it.
+    /// The response is sent while the function writes it.
     ResponseStream,
 }
 

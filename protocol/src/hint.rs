@@ -4,7 +4,7 @@ use crate::function::{Function, Provider};
 
 const HOST_PORTS: &str = "; if it connects to a service on the node's machine, the firewall refuses that unless the node's setting docker.host_ports lists the port";
 
-/// Names `docker.host_ports` at the end of a message, once, if a container's output shows a refused connection.
+/// Appends a hint about `docker.host_ports`, at most once, if a container's output shows a refused connection.
 pub fn add_host_ports(message: &mut String, function: &Function, output: &str) {
     let output = output.to_lowercase();
     if matches!(function.provider, Provider::Container(_))

@@ -1,4 +1,4 @@
-//! Validated ids and names: a value of one of these types always has a valid text.
+//! Validated IDs and names. A value of one of these types is always valid.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -6,15 +6,15 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// Why a text is not a valid name; `tag` is the validator's name as Event Gateway clients know it.
+/// Why a string is not a valid name. `tag` is the validator name that Event Gateway clients expect.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{expected}, got \"{value}\"")]
 pub struct InvalidId {
-    /// The text as it was given.
+    /// The rejected string.
     pub value: String,
     /// `required`, `functionid`, `space` or `min`.
     pub tag: &'static str,
-    /// What a valid text looks like.
+    /// A description of valid values.
     pub expected: &'static str,
 }
 
@@ -24,7 +24,7 @@ fn is_name(value: &str) -> bool {
         .all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_'))
 }
 
-/// Parses an id from a text that is not copied first.
+/// A visitor that parses an ID without copying the string first.
 struct Parsing<T>(PhantomData<T>);
 
 impl<T: FromStr<Err = InvalidId>> serde::de::Visitor<'_> for Parsing<T> {
@@ -132,7 +132,8 @@ text_id!(
 );
 
 text_id!(
-    /// An alias's name within its function: 1 to 128 letters, digits, '-' and '_', and not digits alone, which are a version.
+    /// An alias's name within its function: 1 to 128 letters, digits, '-' and '_'. All-digit names are reserved for
+    /// versions.
     AliasName,
     |value| match value {
         "" => Err(("required", "an alias's name is required")),
@@ -147,7 +148,8 @@ text_id!(
 );
 
 text_id!(
-    /// A secret's name within its space: 1 to 128 letters, digits, '.', '-' and '_', and not one of `.` and `..`, since files are named by it.
+    /// A secret's name within its space: 1 to 128 letters, digits, '.', '-' and '_'. The name is used as a file name,
+    /// so `.` and `..` are not allowed.
     SecretName,
     |value| match value {
         "" => Err(("required", "a secret's name is required")),
@@ -228,7 +230,7 @@ text_id!(
 );
 
 impl Space {
-    /// The space of requests that name none.
+    /// The space used when a request specifies none.
     pub fn default_space() -> Self {
         Self("default".into())
     }

@@ -1,4 +1,4 @@
-//! Container images that the cluster stores as blobs, and their names. Each belongs to a space, or, without one, to the cluster.
+//! Container images that the cluster stores as blobs, and their names. Each belongs to a space or to the whole cluster.
 
 use std::str::FromStr;
 
@@ -9,34 +9,34 @@ use crate::Space;
 use crate::function::Invalid;
 use crate::package::Digest;
 
-/// Docker builds no image with more layers.
+/// Docker's limit on the layers of an image.
 pub const LAYERS_MAX: usize = 128;
-/// Room for a repository of 255 characters and a tag of 128.
+/// Fits a repository of 255 characters and a tag of 128.
 const NAME_LEN_MAX: usize = 384;
 
 /// The configuration of an image, or one of its layers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Blob {
-    /// Its SHA-256, in hexadecimal digits.
+    /// The blob's SHA-256, in hexadecimal.
     #[schema(value_type = String)]
     pub sha256: Digest,
-    /// Its size in bytes.
+    /// The blob's size in bytes.
     pub size: u64,
 }
 
 /// The blobs of an image.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredImage {
-    /// The only space that may use it; `None` for an image of the cluster.
+    /// The only space that may use the image; `None` for a cluster-wide image.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub space: Option<Space>,
-    /// What functions have as `provider.digest`. Usually that of the configuration.
+    /// The digest that functions use as `provider.digest`, usually the configuration's.
     pub sha256: Digest,
-    /// Its configuration.
+    /// The image configuration.
     pub config: Blob,
-    /// Its layers, lowest first. Those of the cluster may be compressed.
+    /// The layers, lowest first. Layers of cluster-wide images may be compressed.
     pub layers: Vec<Blob>,
-    /// Other digests that resolve to it, such as that of its manifest.
+    /// Other digests that resolve to this image, such as its manifest's.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub aliases: Vec<Digest>,
 }
@@ -52,20 +52,20 @@ pub struct ImageName {
     pub name: String,
     /// The image.
     pub sha256: Digest,
-    /// When the image got the name, in milliseconds since 1970.
+    /// When the name was assigned, in milliseconds since 1970.
     pub set_at_ms: u64,
-    /// Whether it keeps the image while no function uses it.
+    /// Whether this name retains the image even if no function uses it.
     pub keep: bool,
-    /// Whether an admin set it.
+    /// Whether an admin assigned the name.
     pub by_admin: bool,
 }
 
 /// What an image reference selects.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Reference {
-    /// A repository and a tag, in the shortest of the spellings that Docker treats as equal, but with `latest`.
+    /// A repository and tag in their shortest equivalent spelling, except that `latest` is explicit.
     Name(String),
-    /// A digest, whatever name stands before it.
+    /// A digest. Any name before it is ignored.
     Digest(Digest),
 }
 
@@ -78,7 +78,7 @@ impl StoredImage {
         format!("{}{}/{sha256}", Self::PREFIX, owner(space))
     }
 
-    /// Its key.
+    /// The image's store key.
     pub fn key(&self) -> String {
         Self::key_for(self.space.as_ref(), self.sha256)
     }
@@ -98,7 +98,7 @@ impl ImageName {
         format!("{}{}/{name}", Self::PREFIX, owner(space))
     }
 
-    /// Its key.
+    /// The name's store key.
     pub fn key(&self) -> String {
         Self::key_for(self.space.as_ref(), &self.name)
     }

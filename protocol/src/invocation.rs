@@ -1,4 +1,4 @@
-//! One request to run one function once, and its answer.
+//! An invocation, which is one request to run a function, and its response.
 
 use std::sync::Arc;
 
@@ -26,39 +26,39 @@ pub use run_exit::{Outcome, RunExit};
 /// A request to run a function, as every layer passes it on.
 #[derive(Debug, Clone)]
 pub struct Invocation {
-    /// The id that names it in headers, logs and traces, on every node.
+    /// The ID used in headers, logs and traces on every node.
     pub id: InvocationId,
     /// The function's space.
     pub space: Space,
     /// The function.
     pub function_id: FunctionId,
-    /// The payload, whole: its size was checked against the function's `bodyBytes`.
+    /// The complete payload, already checked against the function's `bodyBytes`.
     pub payload: Bytes,
-    /// The payload's media type, as handed to the function; empty when it is handed none.
+    /// The media type to pass to the function; empty if there is none.
     pub content_type: String,
     /// How the function is called, where that differs from `POST /invoke`.
     pub call: Option<Arc<Call>>,
     /// When the caller stops waiting.
     pub deadline: Deadline,
-    /// Whether it came from a client or from a peer.
+    /// Whether the invocation came from a client or a peer.
     pub hop: Hop,
-    /// W3C trace context to hand on.
+    /// The W3C trace context to propagate.
     pub trace: TraceContext,
 }
 
 impl Invocation {
-    /// Whether it is a visitor's request to a domain.
+    /// Whether this is a client request to a domain.
     pub fn is_visit(&self) -> bool {
         self.call.as_ref().is_some_and(|call| call.is_visit)
     }
 
-    /// What its client sends instead of a payload, if anything.
+    /// The stream that the client sends instead of a payload, if any.
     pub fn request_stream(&self) -> Option<&RequestStream> {
         self.call.as_deref()?.stream.as_ref()
     }
 }
 
-/// What an invocation belongs to: the W3C trace context headers, verbatim, and its chain.
+/// The context that an invocation propagates: the verbatim W3C trace headers, and its chain.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TraceContext {
     /// The `traceparent` header.
@@ -67,13 +67,13 @@ pub struct TraceContext {
     /// The `tracestate` header.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state: Option<String>,
-    /// What led to the invocation, unless a client made it. Functions do not get it.
+    /// The calls and deliveries that caused the invocation, unless a client made it. Not passed to functions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub chain: Option<Arc<Chain>>,
 }
 
 impl TraceContext {
-    /// The deadline of the call whose function made this one.
+    /// The deadline of the parent call, if a function made this one.
     pub fn caller_deadline(&self) -> Option<Deadline> {
         self.chain.as_ref()?.caller_deadline
     }
@@ -84,22 +84,22 @@ impl TraceContext {
 pub enum Hop {
     /// From a client.
     Direct,
-    /// From that peer.
+    /// Forwarded by this peer.
     Forwarded(NodeId),
 }
 
-/// The answer of a function.
+/// A function's response.
 #[derive(Debug, Default)]
 pub struct Reply {
     /// The HTTP status of an `http` contract; 200 for a `stdio` run that exited with 0.
     pub status: u16,
     /// The media type of the body, if the function named one.
     pub content_type: Option<String>,
-    /// Its other headers, by name in lower case, where [`AnswerRule::Whole`] asks for them; without hop-by-hop headers.
+    /// The remaining end-to-end headers, with lower-case names. Filled only for [`AnswerRule::Whole`].
     pub headers: Headers,
-    /// The body: whole and within the size limit of answers, or streamed.
+    /// The body, either buffered within the response size limit or streamed.
     pub body: Body,
-    /// How the run ended, where [`AnswerRule::Output`] asks for all that it printed.
+    /// How the process exited. Set only for [`AnswerRule::Output`].
     pub ended: Option<Box<RunExit>>,
 }
 
@@ -112,7 +112,7 @@ pub struct Phases {
     /// Choosing where to run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub route: Option<u64>,
-    /// The hop to the peer and back, without what the peer itself reports.
+    /// The round trip to the peer, excluding the phases that the peer reports.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub forward: Option<u64>,
     /// Pulling the image.
@@ -127,7 +127,8 @@ pub struct Phases {
     /// Waiting until the instance accepted connections.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ready: Option<u64>,
-    /// The function itself, from sending the payload to the whole answer, or to the head of a streamed one.
+    /// Running the function, from sending the payload until the complete response arrives, or the headers of a streamed
+    /// one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub run: Option<u64>,
 }
@@ -180,9 +181,9 @@ impl Phases {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum StartKind {
-    /// It took a slot of a running instance.
+    /// The invocation used a running instance.
     Warm,
-    /// It waited for an instance to start.
+    /// The invocation waited for an instance to start.
     Cold,
 }
 

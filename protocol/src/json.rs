@@ -32,7 +32,7 @@ enum Integer {
     Negative(i64),
 }
 
-/// The integer that is written as a floating-point number, up to the limit of exact ones.
+/// Converts a floating-point number to an integer, if it is whole and small enough to be exact.
 fn as_integer(value: &Value) -> Option<Integer> {
     /// 2^53
     const EXACT_MAX: f64 = 9_007_199_254_740_992.0;
@@ -134,7 +134,7 @@ impl<'de> IntoDeserializer<'de, Error> for LenientJson<'de> {
 /// The names of the fields that a type reads.
 pub fn fields<T: DeserializeOwned>() -> &'static [&'static str] {
     let mut names: &[&str] = &[];
-    // Derived code names its fields when it asks for a struct. It then gets an error, which does not matter.
+    // Derived code passes its field names to `deserialize_struct`. The error that follows is expected.
     let _ = T::deserialize(Fields(&mut names));
     names
 }
@@ -187,7 +187,7 @@ pub(crate) fn read_fields<'de, T: DeserializeOwned>(
         .map_err(|error| format!("{}: {}", error.path(), error.inner()))
 }
 
-/// Escapes all characters of a JSON text that are no printable ASCII. Only its strings have such characters.
+/// Escapes all characters of compact JSON that are not printable ASCII. These can only occur inside strings.
 pub fn escape_non_ascii(json: &str) -> String {
     let mut written = String::with_capacity(json.len());
     for char in json.chars() {

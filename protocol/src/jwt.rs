@@ -1,26 +1,26 @@
-//! What a route or a domain requires of the token of an identity provider.
+//! The JWT requirements of a route or domain.
 
 use serde::{Deserialize, Serialize};
 use url::{Host, Url};
 use utoipa::ToSchema;
 
-/// The most bytes of an issuer, an audience, a scope or a group.
+/// Maximum length of an issuer, audience, scope or group.
 const TEXT_BYTES_MAX: usize = 512;
 const SCOPES_MAX: usize = 20;
 
 /// What [`is_issuer`] accepts.
 pub const EXPECTED_ISSUER: &str = "a URL such as https://id.example.com, as in the claim iss of its tokens; http only on loopback";
 
-/// The bearer token that each request needs.
-// An unknown field is refused, since a misspelled `scopes` would admit more callers.
+/// The bearer token that each request must carry.
+// Unknown fields are rejected, because a misspelled `scopes` would admit more callers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct JwtRequirement {
-    /// The claim `iss`. The provider's keys are found by OpenID Connect Discovery.
+    /// The required `iss` claim. The provider's keys are fetched through OpenID Connect Discovery.
     pub issuer: String,
-    /// A value of the claim `aud`.
+    /// A value that the `aud` claim must contain.
     pub audience: String,
-    /// The scopes that the claim `scope` or `scp` must all have.
+    /// Scopes that must all be present in the `scope` or `scp` claim.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub scopes: Vec<String>,
 }
@@ -52,7 +52,7 @@ impl JwtRequirement {
     }
 }
 
-/// Whether the host of a URL is the machine that opens it.
+/// Whether the URL's host is `localhost` or a loopback address.
 pub fn is_loopback(url: &Url) -> bool {
     match url.host() {
         Some(Host::Domain(name)) => name == "localhost",
@@ -62,14 +62,14 @@ pub fn is_loopback(url: &Url) -> bool {
     }
 }
 
-/// Parses a URL whose requests nobody on the network can read or change.
+/// Parses a URL, requiring HTTPS or loopback HTTP, and no embedded credentials.
 pub fn secure_url(text: &str) -> Option<Url> {
     let url = Url::parse(text).ok()?;
     let is_secure = url.scheme() == "https" || (url.scheme() == "http" && is_loopback(&url));
     (is_secure && url.username().is_empty() && url.password().is_none()).then_some(url)
 }
 
-/// Whether a text can name an identity provider.
+/// Whether a string is a valid issuer URL.
 pub fn is_issuer(text: &str) -> bool {
     check_text("", text).is_ok()
         && !text.contains(['?', '#', ' '])

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-/// The most labels of a node or a placement.
+/// Maximum number of labels on a node or in a placement.
 pub const COUNT_MAX: usize = 16;
 
-/// The most bytes of a name, a value or a zone.
+/// Maximum length of a name, value or zone.
 pub const BYTES_MAX: usize = 63;
 
 /// Describes valid values and zones, for messages.
@@ -14,12 +14,12 @@ pub const VALUE_EXPECTED: &str = "1 to 63 letters, digits, '.', '-' and '_'";
 /// Names are lower case, because those from environment variables are.
 const NAME_EXPECTED: &str = "a name of 1 to 63 lower case letters, digits, '.', '-', '_' and '/'";
 
-/// Why labels are refused.
+/// Why labels are invalid.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InvalidLabels {
     /// The part that is wrong.
     pub found: String,
-    /// What is valid in its place.
+    /// A description of valid values.
     pub expected: String,
 }
 

@@ -18,7 +18,8 @@ pub fn to_object(error: &Trouble, id: impl Display) -> Option<String> {
     let is_lost = is(ErrorCode::FunctionFailed)
         || is(ErrorCode::Interrupted)
         || is(ErrorCode::MalformedAnswer);
-    // A start has an answer only if the function is the reason: its error object, or else the cause.
+    // A failed start has a response only if the function caused it. The response is its error object, or else a
+    // description of the cause.
     let (error_type, message) = if is(ErrorCode::StartFailed) && has_answer {
         if error.answer.starts_with('{') {
             return Some(error.answer.clone());

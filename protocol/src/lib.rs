@@ -1,6 +1,18 @@
-//! The shared types and wire formats of Hearth: validated ids, records, invocations, errors and the messages of peers.
+//! The types and wire formats that all parts of Hearth share: validated IDs, records, events, invocations, errors, API
+//! bodies and peer messages. Also parses and validates the JSON that clients send.
 //!
-//! This crate does no I/O, reads no clock and knows no runtime; every other crate may depend on it.
+//! Start reading at [`function`] (the central record), [`invocation`] (one call) and [`code`] (errors).
+//!
+//! # Invariants
+//!
+//! - The crate does no I/O, reads no clock and uses no async runtime, so every other crate can depend on it and tests
+//!   control time. It does not map errors to HTTP status codes, because the gateway decides those in one place.
+//! - IDs are validated when they are constructed, so they can go into store keys and headers without further checks.
+//! - New fields have defaults, and rewriting a record keeps its unknown fields ([`stored`]), because nodes of
+//!   neighbouring versions share one store during an upgrade. Anything that an earlier node would misread needs a
+//!   [`Feature`].
+//! - Only this crate computes instance keys ([`Function::instance_key`]), because all nodes must agree on which
+//!   instances are interchangeable.
 
 pub mod api;
 pub mod application;

@@ -1,6 +1,7 @@
 //! Suggests names for misspelled ones.
 
-/// The candidate with the smallest edit distance from a name, if that is small for its length. Case does not count.
+/// Returns the candidate with the smallest case-insensitive edit distance, if that is small relative to the name's
+/// length.
 pub fn nearest<'a>(name: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     /// Longer texts are not names.
     const CHARS_MAX: usize = 128;

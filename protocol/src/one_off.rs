@@ -1,4 +1,4 @@
-//! Work that gets an instance of its own, outside a function's pool, and the lines of `POST …/run`. See docs/adr/0077.
+//! One-off instances, which run outside a function's pool, and the line protocol of `POST …/run`. See docs/adr/0077.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -14,10 +14,10 @@ pub const LINE_BYTES_MAX: usize = 128 * 1024;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum OneOff {
-    /// It runs a command. The call's stream has lines of [`RunInput`], and its reply lines of [`RunOutput`].
+    /// Runs a command. The request streams [`RunInput`] lines, and the response streams [`RunOutput`] lines.
     Command(RunCommand),
-    /// It gets other secrets in place of the stored ones, and must pass the function's health check. The payload has them as a JSON
-    /// array of [`crate::SecretRecord`], since they may not fit the head of a peer's message.
+    /// Starts with new secret values, and must pass the function's health check. The values travel in the payload as a
+    /// JSON array of [`crate::SecretRecord`], because they may not fit in the head of a peer message.
     CheckSecrets,
 }
 
@@ -26,10 +26,10 @@ pub enum OneOff {
 pub struct RunCommand {
     /// The program and its arguments.
     pub command: Vec<String>,
-    /// Gives the command a terminal of this size, which merges its two outputs.
+    /// Allocates a terminal of this size, which merges stdout and stderr.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub terminal: Option<TerminalSize>,
-    /// Gives the command the function's volumes. The function's instance is stopped until the command ends.
+    /// Mounts the function's volumes. The function's instance is stopped until the command exits.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub volumes: bool,
 }
@@ -37,13 +37,13 @@ pub struct RunCommand {
 /// The size of a terminal, in characters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct TerminalSize {
-    /// Its height.
+    /// The height.
     pub rows: u16,
-    /// Its width.
+    /// The width.
     pub columns: u16,
 }
 
-/// A further line of the request. The request's end is that of the command's input.
+/// A subsequent line of the request. The end of the request closes the command's stdin.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RunInput {
@@ -61,18 +61,18 @@ pub enum RunOutput {
     Stdout(#[serde(serialize_with = "to_base64", deserialize_with = "from_base64")] Bytes),
     /// Bytes of standard error.
     Stderr(#[serde(serialize_with = "to_base64", deserialize_with = "from_base64")] Bytes),
-    /// The last line, if the command ran to its end.
+    /// The last line, if the command exited.
     Exit(CommandExit),
-    /// The last line otherwise.
+    /// The last line, if the command could not run to completion.
     Error(String),
 }
 
-/// How a command ended.
+/// A command's exit status.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CommandExit {
-    /// Its exit code, or 128 plus its signal.
+    /// The exit code, or 128 plus the signal number.
     pub code: i64,
-    /// The limit for which it was killed.
+    /// The limit that the command was killed for exceeding.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }
@@ -94,7 +94,7 @@ impl JsonLines {
     /// Takes the next value; `None` if no line is complete.
     ///
     /// # Errors
-    /// When the line is too long, or is no such value.
+    /// Fails if the line is too long or is not a valid `T`.
     pub fn take<T: DeserializeOwned>(&mut self) -> Result<Option<T>, String> {
         loop {
             let end = self.buffer[self.searched..]
@@ -122,10 +122,10 @@ impl JsonLines {
     }
 }
 
-/// Encodes a value as a line.
+/// Encodes a value as a line of JSON.
 ///
 /// # Panics
-/// When it has no JSON form, as no type of this module.
+/// Panics if serialization fails, which cannot happen for the types of this module.
 pub fn json_line(value: &impl Serialize) -> Bytes {
     let mut line = serde_json::to_vec(value).expect("lines have maps with string keys only");
     line.push(b'\n');

@@ -1,9 +1,10 @@
 //! The part of a URL that errors and logs may show.
 
-/// The most bytes of a refused URL that an error shows.
+/// Maximum number of bytes that an error shows of an invalid URL.
 const SHOWN_BYTES_MAX: usize = 200;
 
-/// The scheme, host and port of a URL: its user, path and query may be credentials. Other texts get a placeholder.
+/// Returns only a URL's scheme, host and port, because its user, path and query may be credentials. Returns a
+/// placeholder if there is no host.
 pub fn shown_origin(url: &str) -> String {
     match url::Url::parse(url).map(|url| url.origin()) {
         Ok(origin) if origin.is_tuple() => origin.ascii_serialization(),
@@ -11,14 +12,14 @@ pub fn shown_origin(url: &str) -> String {
     }
 }
 
-/// Like [`shown_origin`] for a text that was refused as a URL, so that its writer knows it again. What follows the port is `…`.
+/// Like [`shown_origin`], but keeps an invalid URL recognizable to its author. Everything after the port becomes `…`.
 pub fn redact_url(text: &str) -> String {
     let scheme_end = text
         .find("://")
         .filter(|end| !text[..*end].contains(['/', '?', '#', '@']));
     let (scheme, rest) = text.split_at(scheme_end.map_or(0, |end| end + 3));
     let (authority, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
-    // A password that is not escaped can contain what ends the authority.
+    // An unescaped password can contain `/`, `?` or `#`, and would then be mistaken for the host.
     let host = authority
         .rsplit('@')
         .next()

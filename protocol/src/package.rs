@@ -9,7 +9,7 @@ use utoipa::ToSchema;
 use crate::function::{ContainerProvider, Contract, Invalid, Provider};
 use crate::{Function, Record, Space};
 
-/// The most layers of a function, as on AWS.
+/// Maximum number of layers per function, as on AWS.
 pub const LAYERS_MAX: usize = 5;
 
 /// The archives that are mounted over a function's image. The function's `command` is its handler.
@@ -17,23 +17,23 @@ pub const LAYERS_MAX: usize = 5;
 pub struct Package {
     /// AWS's name of the runtime, such as `python3.12`.
     pub runtime: String,
-    /// The files of `/var/task`.
+    /// The archive mounted at `/var/task`.
     pub code: Archive,
-    /// The files of `/opt`. Those of a later layer replace those of an earlier one.
+    /// The layers mounted at `/opt`. Files in later layers override earlier ones.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub layers: Vec<LayerUse>,
 }
 
-/// A zip archive that was checked.
+/// A validated zip archive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Archive {
-    /// Its SHA-256, in hexadecimal digits.
+    /// The archive's SHA-256, in hexadecimal.
     #[schema(value_type = String)]
     pub sha256: Digest,
-    /// Its size in bytes.
+    /// The archive's size in bytes.
     pub size: u64,
-    /// The size of its files in bytes.
+    /// The total size of the unpacked files in bytes.
     pub unpacked_size: u64,
 }
 
@@ -47,9 +47,9 @@ pub struct Digest(pub [u8; 32]);
 pub struct LayerUse {
     /// The name of the layer.
     pub name: String,
-    /// The number of its version.
+    /// The layer's version number.
     pub version: u32,
-    /// Its files.
+    /// The layer's archive.
     pub content: Archive,
 }
 
@@ -63,29 +63,29 @@ pub struct LayerVersion {
     pub name: String,
     /// The number of the version, from 1.
     pub version: u32,
-    /// Its files.
+    /// The layer's archive.
     pub content: Archive,
-    /// When it was published, in milliseconds since 1970.
+    /// When the version was published, in milliseconds since 1970.
     pub published_at_ms: u64,
     /// The publisher's description.
     #[serde(default)]
     pub description: String,
-    /// The licence of its files.
+    /// The layer's license.
     #[serde(default)]
     pub license: Option<String>,
-    /// The runtimes by which lists find it.
+    /// The compatible runtimes, used to filter listings.
     #[serde(default)]
     pub runtimes: Vec<String>,
-    /// The architectures by which lists find it.
+    /// The compatible architectures, used to filter listings.
     #[serde(default)]
     pub architectures: Vec<String>,
-    /// The statements of its resource policy, each in JSON. They grant nothing.
+    /// The resource policy's statements, each in JSON. They are stored, but grant no access.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub policy: Vec<String>,
 }
 
 impl Function {
-    /// Its package, if its code is a zip archive.
+    /// The function's package, if its code is a zip archive.
     pub fn package(&self) -> Option<&Package> {
         match &self.provider {
             Provider::Container(container) => container.package.as_deref(),

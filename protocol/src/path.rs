@@ -1,18 +1,19 @@
-//! The path tree of `http` subscriptions: which paths may coexist, and which one a request matches.
+//! The routing tree of `http` subscriptions, which decides which paths can coexist and which one a request matches.
 //!
-//! A path is the segments between its slashes, compared byte for byte; an empty segment and a trailing slash count. A segment that
-//! begins with `:` is a parameter and takes exactly one segment, one that begins with `*` is a wildcard and takes the rest.
-//! At each level stand either static segments, or one parameter, or one wildcard.
+//! Paths are split at slashes and compared byte for byte. Empty segments and trailing slashes are significant. A
+//! segment that begins with `:` is a parameter and matches exactly one segment. One that begins with `*` is a wildcard
+//! and matches the rest. Each level holds either static segments, one parameter or one wildcard.
 
 use foldhash::HashMap;
 
 #[cfg(test)]
 mod tests;
 
-/// Paths, each with a value.
+/// A map from path patterns to values.
 #[derive(Debug, Clone)]
 pub struct PathTree<T> {
-    /// The nodes by index, the root first. They are not boxed in each other: a path may have thousands of segments.
+    /// An arena of nodes, root first. Nested boxes could overflow the stack, because a path may have thousands of
+    /// segments.
     nodes: Vec<Node<T>>,
     /// The indices of unused nodes, for reuse.
     free: Vec<usize>,
@@ -111,7 +112,7 @@ pub enum PathConflict {
     },
 }
 
-/// The parameters of a matched path, with their values as the request's path has them.
+/// The parameters of a matched path, with their undecoded values.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Params<'a>(Vec<(&'a str, &'a str)>);
 
@@ -161,7 +162,7 @@ impl<'a> Segment<'a> {
     }
 }
 
-/// The segments of a path; none for `/`, which is the root's own.
+/// The segments of a path. The root path `/` has none.
 fn segments(path: &str) -> impl Iterator<Item = &str> {
     let rest = path.strip_prefix('/').unwrap_or(path);
     (path != "/").then(|| rest.split('/')).into_iter().flatten()

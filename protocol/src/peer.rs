@@ -17,7 +17,7 @@ use crate::version::Version;
 /// The version in the path of every peer request. It changes only when old heads can no longer be read.
 pub const PROTOCOL_VERSION: u32 = 1;
 
-/// The most bytes a head may have: ids, numbers, and the headers of one request or answer, which have 64 KiB at most.
+/// Maximum size of a head, which holds IDs, numbers and up to 64 KiB of HTTP headers.
 pub const HEAD_BYTES_MAX: usize = 128 * 1024;
 
 /// Enough for a head without headers.
@@ -32,10 +32,11 @@ pub struct InvokeHead {
     pub space: Space,
     /// The function.
     pub function_id: FunctionId,
-    /// Its version, where one was named.
+    /// The function's version, if one was selected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<Version>,
-    /// The sender's instance key. A receiver with another key refuses, since the registry of one of the two is outdated.
+    /// The sender's instance key. A receiver that computes a different key rejects the call, because one of the two
+    /// registries is outdated.
     pub instance_key: InstanceKey,
     /// The forwarding node.
     pub from: NodeId,
@@ -50,16 +51,17 @@ pub struct InvokeHead {
     /// Whether the receiver may start an instance or queue the invocation; otherwise it only uses a free slot.
     #[serde(default)]
     pub may_start: bool,
-    /// Whether the receiver may refuse the invocation while it waits for its first instance, once another node has a free slot.
+    /// Whether the receiver may hand the invocation back while waiting for its first instance, once another node has a
+    /// free slot.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub may_return: bool,
-    /// Whether the receiver may refuse the invocation if it has more calls of the function than its processors can serve.
+    /// Whether the receiver may reject the invocation if it has more calls to the function than its CPUs can serve.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub may_decline: bool,
     /// W3C trace context.
     #[serde(default)]
     pub trace: TraceContext,
-    /// Milliseconds until the deadline of the call whose function made this one.
+    /// Milliseconds until the parent call's deadline, if a function made this call.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub caller_remaining_ms: Option<u64>,
     /// Set for a queued event or invocation.
@@ -70,26 +72,27 @@ pub struct InvokeHead {
 /// What the receiver of a job needs to know. A draining receiver starts no job, and lets those that run finish.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobHead {
-    /// If set, the sender has not recorded the job's start. Once the receiver has a slot, it asks for that with this number.
+    /// Set if the sender has not yet recorded the job's start. Once the receiver has a slot, it presents this ticket to
+    /// have the start recorded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ticket: Option<u64>,
 }
 
-/// The head of the answer to a forwarded invocation; the function's body follows it.
+/// The head of the response to a forwarded invocation. The function's body follows it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ReplyHead {
     /// How the invocation ended.
     pub outcome: ReplyOutcome,
-    /// Free slots of this instance key on the answering node.
+    /// Free slots for this instance key on the responding node.
     #[serde(default)]
     pub free_slots: u32,
-    /// Running instances of this key on the answering node.
+    /// Running instances of this key on the responding node.
     #[serde(default)]
     pub instances: u32,
-    /// Calls of this key that run or wait there.
+    /// Running and waiting calls for this key on the responding node.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub busy: u32,
-    /// The answering node's phases.
+    /// The phase timings measured by the responding node.
     #[serde(default)]
     pub phases: Phases,
     /// Set when the body is streamed, which only happens for a call that [may stream](Call::may_stream).
@@ -101,13 +104,13 @@ fn is_zero(count: &u32) -> bool {
     *count == 0
 }
 
-/// What is known before a streamed body.
+/// Metadata that precedes a streamed body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StreamHead {
-    /// Its length, where the function declared one.
+    /// The length that the function declared, if any.
     #[serde(default)]
     pub length: Option<u64>,
-    /// Milliseconds until the run ends at the latest.
+    /// Milliseconds until the run's deadline.
     #[serde(default)]
     pub remaining_ms: u64,
 }
@@ -116,22 +119,22 @@ pub struct StreamHead {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ReplyOutcome {
-    /// The function answered; its body follows the head.
+    /// The function responded. Its body follows the head.
     Replied {
-        /// The status of the function's answer.
+        /// The HTTP status of the response.
         status: u16,
         /// The media type of the body.
         content_type: Option<String>,
-        /// Its other headers, where the call asked for them.
+        /// The remaining headers, if the call requested them.
         #[serde(default, skip_serializing_if = "Headers::is_empty")]
         headers: Headers,
-        /// Whether it ran on a warm instance.
+        /// Whether the invocation used a warm instance.
         start: StartKind,
-        /// How the run ended, where the call asked for all that it printed.
+        /// The exit status, if the call requested the entire output.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         ended: Option<Box<RunExit>>,
     },
-    /// The function did not answer; the failure says whether it may have run.
+    /// The function did not respond. The failure says whether it may have run.
     Failed(Failure),
 }
 
@@ -150,7 +153,7 @@ pub enum FrameError {
         /// The length that was announced.
         bytes: usize,
     },
-    /// The head is no map of the expected shape.
+    /// The head is not a map of the expected shape.
     #[error("peer message has a head that cannot be read: {0}")]
     Head(String),
 }
@@ -167,10 +170,10 @@ pub fn encode<T: Serialize>(head: &T, payload: &[u8]) -> Bytes {
     message.into()
 }
 
-/// Splits a message into head and payload; the payload shares the message's memory.
+/// Splits a message into head and payload, without copying the payload.
 ///
 /// # Errors
-/// When the message is cut off, its head too long, or no map of the expected shape.
+/// Fails if the message is truncated, or its head is too long or malformed.
 pub fn decode<T: DeserializeOwned>(mut message: Bytes) -> Result<(T, Bytes), FrameError> {
     let bytes = message.len();
     let length: [u8; 4] = message

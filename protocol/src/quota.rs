@@ -12,46 +12,46 @@ const MAX: u32 = 1_000_000;
 pub struct RateSpec {
     /// Calls per second, from 1 to 1,000,000.
     pub per_second: u32,
-    /// Calls allowed at once after a pause, from 1 to 1,000,000; as `perSecond` when absent.
+    /// The number of calls allowed at once after an idle period, from 1 to 1,000,000. Defaults to `perSecond`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub burst: Option<u32>,
 }
 
-/// The quotas of a user. The settings of the node apply to those that are not set.
+/// A user's quotas. Absent fields default to the node's settings.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct UserLimits {
-    /// Requests per second, of any kind.
+    /// Maximum requests per second, of any kind.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rate: Option<RateSpec>,
-    /// Requests in flight.
+    /// Maximum concurrent requests.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub concurrent: Option<u32>,
 }
 
-/// The quotas of a space. The settings of the node apply to those that are not set.
+/// A space's quotas. Absent fields default to the node's settings.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct SpaceLimits {
-    /// Invocations of its functions per second.
+    /// Maximum invocations per second.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rate: Option<RateSpec>,
-    /// Invocations of its functions in flight.
+    /// Maximum concurrent invocations.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub concurrent: Option<u32>,
-    /// Registered functions.
+    /// Maximum number of functions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub functions: Option<u32>,
-    /// Queued events and invocations; an event counts once for each subscriber.
+    /// Maximum number of queued events and invocations. An event counts once per subscriber.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub queued: Option<u32>,
-    /// The sizes of its volumes together, in MiB.
+    /// Maximum total size of volumes, in MiB.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub volumes_mb: Option<u32>,
 }
 
 impl RateSpec {
-    /// The calls allowed at once after a pause.
+    /// The effective burst size.
     pub fn burst(&self) -> u32 {
         self.burst.unwrap_or(self.per_second)
     }
@@ -66,7 +66,7 @@ impl UserLimits {
     /// Checks the ranges.
     ///
     /// # Errors
-    /// Naming field, value and what was expected.
+    /// Names the field, its value and the valid range.
     pub fn check(&self) -> Result<(), String> {
         check_calls(self.rate.as_ref(), self.concurrent)
     }
@@ -76,7 +76,7 @@ impl SpaceLimits {
     /// Checks the ranges.
     ///
     /// # Errors
-    /// Naming field, value and what was expected.
+    /// Names the field, its value and the valid range.
     pub fn check(&self) -> Result<(), String> {
         check_calls(self.rate.as_ref(), self.concurrent)?;
         check("limits.functions", self.functions)?;

@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 use crate::feature::Feature;
 use crate::id::Space;
 
-/// A record of the cluster's configuration. The store has it as JSON.
+/// A record of the cluster's configuration, stored as JSON.
 pub trait Record: Clone + Debug + Serialize + DeserializeOwned + Send + Sync + 'static {
     /// The key prefix of all records of this kind; it ends with a slash.
     const PREFIX: &'static str;
@@ -23,20 +23,20 @@ pub trait Record: Clone + Debug + Serialize + DeserializeOwned + Send + Sync + '
     /// The space of the record.
     fn space(&self) -> &Space;
 
-    /// Its id within the space.
+    /// The record's ID within the space.
     fn id(&self) -> Self::Id;
 
-    /// Whether its id matches its other fields, for kinds of records that derive the id from them.
+    /// Whether the ID matches the other fields, for kinds of records that derive it from them.
     fn has_derived_id(&self) -> bool {
         true
     }
 
-    /// The features that it uses.
+    /// The cluster features that the record requires.
     fn features(&self) -> Vec<Feature> {
         Vec::new()
     }
 
-    /// The key of the record with this id. The id may come from a client, so an invalid one has a key, too.
+    /// The store key for this ID. The ID may come from a client, so it need not be valid.
     fn key_of(space: &str, id: &str) -> String {
         format!("{}{space}/{id}", Self::PREFIX)
     }

@@ -1,4 +1,5 @@
-//! The rule for records that all spaces keep within one limit: the space that has most loses first, beginning with its oldest.
+//! Fair eviction for records that share one limit across spaces: the space that uses the most is evicted from first,
+//! oldest record first.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,7 +10,7 @@ pub struct RetentionIndex<O, K, V> {
     parts: BTreeMap<O, Part<K, V>>,
     by_len: BTreeSet<Rank<O, K>>,
     by_bytes: BTreeSet<Rank<O, K>>,
-    /// The owner that changed last. It is in neither set, since it is likely to change again.
+    /// The owner that changed last. It is kept out of both rankings, because it is likely to change again.
     unranked: Option<O>,
     len: usize,
     bytes: u64,
@@ -22,7 +23,7 @@ struct Part<K, V> {
     bytes: u64,
 }
 
-/// How much an owner has, and its oldest key. The greatest loses next: of two that have as much, the one with the older value.
+/// An owner's usage and oldest key. The highest rank is evicted next, and ties go to the older value.
 type Rank<O, K> = (u64, Reverse<K>, O);
 
 impl<O: Ord + Clone, K: Ord + Copy, V> RetentionIndex<O, K, V> {
@@ -44,7 +45,7 @@ impl<O: Ord + Clone, K: Ord + Copy, V> RetentionIndex<O, K, V> {
         })
     }
 
-    /// Removes the value that has to go next; `None` when the rest is within both limits.
+    /// Evicts the next value; `None` once both limits are met.
     pub fn pop_excess(&mut self, len_max: usize, bytes_max: u64) -> Option<V> {
         let unranked = || self.ranks(self.unranked.as_ref()?);
         let (ranks, unranked) = if self.bytes > bytes_max {
@@ -86,7 +87,7 @@ impl<O: Ord + Clone, K: Ord + Copy, V> RetentionIndex<O, K, V> {
         result
     }
 
-    /// Takes an owner out of the sets, and puts the previous one back.
+    /// Removes an owner from the rankings, and reinserts the previously unranked one.
     fn unrank(&mut self, owner: &O) {
         if self.unranked.as_ref() == Some(owner) {
             return;
@@ -111,7 +112,7 @@ impl<O: Ord + Clone, K: Ord + Copy, V> RetentionIndex<O, K, V> {
     }
 }
 
-/// Selects the values that do not fit the limits. Each comes with its owner and its size, oldest first.
+/// Selects the values to evict. `values` yields `(owner, value, size)`, oldest first.
 pub fn excess<O: Ord + Clone, V>(
     values: impl IntoIterator<Item = (O, V, u64)>,
     len_max: usize,
@@ -144,7 +145,8 @@ mod tests {
 
     use super::*;
 
-    /// Each letter is a value of that owner: a capital one has 10 bytes, another 1. `expected` has the indexes that are dropped.
+    /// Each letter is one value of that owner, with 10 bytes if upper case and 1 otherwise. `expected` lists the
+    /// evicted indexes.
     fn check(values: &str, len_max: usize, bytes_max: u64, expected: &[usize]) {
         let sized = values.char_indices().map(|(index, letter)| {
             let bytes = if letter.is_uppercase() { 10 } else { 1 };
@@ -178,7 +180,7 @@ mod tests {
         assert!(retained.by_len.is_empty() && retained.by_bytes.is_empty());
     }
 
-    /// The key that has to go next, by counting all values. Each has its owner and its size.
+    /// Finds the next key to evict by brute force. `all` maps keys to `(owner, size)`.
     fn next_to_go(
         all: &BTreeMap<usize, (u8, u64)>,
         len_max: usize,

@@ -21,29 +21,29 @@ pub use crate::id::ScheduleId;
 pub use parse::Invalid;
 pub use plan::Plan;
 
-/// The type of a schedule's events where its record names none.
+/// The default type of a schedule's events.
 pub const FIRED_EVENT_TYPE: &str = "hearth.schedule.fired";
 
-/// The zone of a cron expression whose record names none.
+/// The default time zone of cron expressions.
 pub const DEFAULT_ZONE: &str = "UTC";
 
-/// A registered schedule. A field that was not set is absent from answers.
+/// A registered schedule. Responses omit fields that are not set.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ScheduleRecord {
-    /// Its space.
+    /// The schedule's space.
     #[schema(required = false)]
     pub space: Space,
-    /// Its id within the space.
+    /// The schedule's ID within the space.
     #[schema(required = false)]
     pub schedule_id: ScheduleId,
-    /// The cron expression of its slots; either this or `every` is set.
+    /// A cron expression that determines when the schedule fires. Set either this or `every`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cron: Option<String>,
-    /// The time zone that the cron expression is read in, by its IANA name.
+    /// The IANA time zone of the cron expression. Defaults to UTC.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time_zone: Option<String>,
-    /// The time from slot to slot.
+    /// A fixed interval at which the schedule fires.
     #[serde(
         default,
         skip_serializing_if = "Option::is_none",
@@ -51,29 +51,29 @@ pub struct ScheduleRecord {
     )]
     #[schema(value_type = Option<String>, example = "15m")]
     pub every: Option<Duration>,
-    /// The only function that gets the event; when absent, all subscriptions to its type get it.
+    /// The only function that receives the event. If absent, all subscribers to the event type receive it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub function_id: Option<FunctionId>,
-    /// The alias of that function that selects the version to call; when absent, its current record is called.
+    /// The alias of `functionId` to call. Defaults to the function's current record (`$LATEST`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub alias: Option<AliasName>,
     /// The type of the event.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub event_type: Option<EventType>,
-    /// The data of the event: JSON as it was written.
+    /// The event's data: any JSON value, passed on unchanged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<serde_json::Value>)]
     pub data: Option<Box<RawValue>>,
-    /// What happens to slots that no node could fire in time.
+    /// What to do about scheduled times that no node could fire on time.
     #[schema(required = false)]
     pub missed: Missed,
-    /// What happens to a slot while the last run of its function has not ended; `allow` when absent.
+    /// What to do if the schedule is due while its previous run is still in progress. Defaults to `allow`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overlap: Option<Overlap>,
-    /// Whether it fires at all.
+    /// Whether the schedule is active.
     #[schema(required = false)]
     pub enabled: bool,
-    /// Names and values that the owner attaches.
+    /// User-defined key-value pairs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub metadata: Option<BTreeMap<String, String>>,
 }
@@ -99,44 +99,44 @@ impl Record for ScheduleRecord {
     }
 }
 
-/// What happens to slots that no node could fire in time.
+/// What to do about scheduled times that no node could fire on time.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Missed {
-    /// They are skipped.
+    /// Skip all missed times.
     #[default]
     Skip,
-    /// Only the last of them is fired, late.
+    /// Fire once, for the most recent missed time.
     Once,
 }
 
-/// What happens to a slot while the last run of the schedule's function has not ended.
+/// What to do if a schedule is due while its previous run is still in progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Overlap {
-    /// It fires.
+    /// Fire anyway.
     Allow,
-    /// It is skipped.
+    /// Skip this time.
     Skip,
 }
 
 impl ScheduleRecord {
-    /// Whether it skips slots while its last run has not ended.
+    /// Whether slots are skipped while the previous run is in progress.
     pub fn skips_overlap(&self) -> bool {
         self.overlap == Some(Overlap::Skip)
     }
 
-    /// The type of its events.
+    /// The effective event type.
     pub fn event_type(&self) -> &str {
         self.event_type
             .as_ref()
             .map_or(FIRED_EVENT_TYPE, EventType::as_str)
     }
 
-    /// Its slots.
+    /// The times at which the schedule fires.
     ///
     /// # Errors
-    /// [`Invalid`], for a record that was not made by [`ScheduleRecord::parse`] of this version.
+    /// [`Invalid`], only for a record that this version's [`ScheduleRecord::parse`] did not validate.
     pub fn plan(&self) -> Result<Plan, Invalid> {
         Plan::new(self.cron.as_deref(), self.time_zone.as_deref(), self.every)
     }

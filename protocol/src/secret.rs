@@ -15,7 +15,7 @@ use crate::record::Record;
 #[cfg(test)]
 mod tests;
 
-/// The most secrets of one function.
+/// Maximum number of secrets per function.
 const OF_FUNCTION_MAX: usize = 64;
 
 /// The longest file name that every file system of Linux accepts.
@@ -30,18 +30,19 @@ const RESERVED: [&str; 4] = [URL_VARIABLE, TOKEN_VARIABLE, SECRETS_VARIABLE, "PO
 pub struct SecretRecord {
     /// The secret's space.
     pub space: Space,
-    /// Its name within the space.
+    /// The secret's name within the space.
     pub name: SecretName,
     /// Random; changes each time the value is set.
     pub version: String,
-    /// The version whose instances may run until their replacements are ready. Without it, as after `--force`, they stop at once.
+    /// The previous version, whose instances may run until their replacements are ready. If absent, as after `--force`,
+    /// they stop immediately.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub follows: Option<String>,
     /// The sealed value, in base64.
     pub sealed: String,
-    /// When it was created, in milliseconds since 1970.
+    /// When the secret was created, in milliseconds since 1970.
     pub created_at_ms: u64,
-    /// When its value was set last.
+    /// When the value was last set.
     pub updated_at_ms: u64,
 }
 
@@ -71,7 +72,7 @@ impl SecretRecord {
     }
 }
 
-/// Without the sealed value: it reveals nothing, but it is useless in a log.
+/// Omits the sealed value, which is harmless but useless in a log.
 impl fmt::Debug for SecretRecord {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("SecretRecord")
@@ -82,15 +83,15 @@ impl fmt::Debug for SecretRecord {
     }
 }
 
-/// A secret that the instances of a function get: as a file, or as an environment variable.
+/// A secret that is passed to a function's instances as a file or an environment variable.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct SecretUse {
     /// The secret's name in the function's space.
     pub name: SecretName,
-    /// The environment variable that has its value.
+    /// The environment variable that receives the value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub env: Option<String>,
-    /// The file in the directory `$HEARTH_SECRETS` that has its value; named like the secret when neither this nor `env` is set.
+    /// The file in `$HEARTH_SECRETS` that receives the value. Defaults to the secret's name unless `env` is set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub file: Option<String>,
 }
@@ -105,7 +106,7 @@ pub enum Target<'a> {
 }
 
 impl SecretUse {
-    /// Where an instance finds it.
+    /// Where an instance finds the value.
     pub fn target(&self) -> Target<'_> {
         match (&self.env, &self.file) {
             (Some(env), _) => Target::Env(env),
@@ -115,10 +116,10 @@ impl SecretUse {
     }
 }
 
-/// Checks the secrets of a function's record. `env` has the variables that the record sets itself.
+/// Validates a function's secrets. `env` holds the variables that the record sets itself.
 ///
 /// # Errors
-/// Naming field, value and what was expected.
+/// Names the field, its value and what was expected.
 pub(crate) fn check(secrets: &[SecretUse], env: &BTreeMap<String, String>) -> Result<(), Invalid> {
     if secrets.len() > OF_FUNCTION_MAX {
         let count = secrets.len();

@@ -5,8 +5,8 @@ use sha2::{Digest, Sha256};
 /// The number of hex digits of an id: enough that no two secrets of a cluster share one.
 const DIGITS: usize = 16;
 
-/// The id of a cluster secret: the first 16 hex digits of a SHA-256 over the cluster's id and the secret, without the white space
-/// around it. It does not reveal a secret that cannot be guessed.
+/// The ID of a cluster secret: the first 16 hex digits of the SHA-256 of the cluster ID and the trimmed secret. The ID
+/// reveals nothing unless the secret is guessable.
 pub fn secret_id(cluster_id: &str, secret: &[u8]) -> String {
     let mut hash = Sha256::new_with_prefix(b"hearth cluster secret id\0");
     hash.update((cluster_id.len() as u64).to_be_bytes());

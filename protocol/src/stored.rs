@@ -1,13 +1,13 @@
-//! Rewrites a stored record without losing the fields that a later version added to it.
+//! Rewrites a stored record without losing fields that a later version added.
 //!
-//! A field is unknown if the stored JSON has it, and the record no longer has it after it was read and written. It stays as long
-//! as the object that holds it stays.
+//! A field is unknown if it is in the stored JSON but does not survive deserializing and reserializing. Unknown fields
+//! are kept as long as their parent object exists.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-/// Encodes a record that replaces `stored`, with the unknown fields of that. `stored` is empty for a new record.
+/// Encodes a replacement for `stored`, preserving its unknown fields. `stored` is empty for a new record.
 pub fn rewrite<T: Serialize + DeserializeOwned>(stored: &[u8], next: &T) -> Vec<u8> {
     keep_unknown::<T>(stored, encode(next))
 }
@@ -34,7 +34,7 @@ fn with_unknown<T: Serialize + DeserializeOwned>(stored: &[u8], next: &[u8]) -> 
 fn merge(stored: &Value, known: &Value, next: &mut Value) {
     match (stored, known, next) {
         (Value::Object(stored), Value::Object(known), Value::Object(next)) => {
-            // The provider of a function of another type is another object.
+            // If the function's type changed, the old provider's unknown fields no longer apply.
             let is_same_type = known.get("type") == next.get("type");
             for (name, value) in stored {
                 match (known.get(name), next.get_mut(name)) {
@@ -55,7 +55,7 @@ fn merge(stored: &Value, known: &Value, next: &mut Value) {
     }
 }
 
-/// An item continues an equal one, wherever that stood, or else the one that was changed in its place.
+/// Merges each array item with an equal stored item at any position, or else with the item that it replaced in place.
 fn merge_items(stored: &[Value], known: &[Value], next: &mut [Value]) {
     let equal = |item| known.iter().position(|known| known == item);
     let origins: Vec<_> = next.iter().map(equal).collect();

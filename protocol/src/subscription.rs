@@ -25,21 +25,21 @@ pub use id::{SubscriptionId, escape_segment};
 pub(crate) use parse::METHOD_TAG;
 pub use parse::{Invalid, PATH_BYTES_MAX};
 
-/// A registered subscription. It is written in the dialect that it was created in: a *typed* one, which has a mode, in that of
-/// Event Gateway's last versions, with `type` and `eventType`; any other with `event`.
+/// A registered subscription, serialized in the dialect that it was created in. A *typed* subscription has a mode, and
+/// uses `type` and `eventType` like Event Gateway's last versions. Others use `event`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Subscription {
     /// The space of the subscription and of its function.
     pub space: Space,
-    /// Its id within the space, derived from its other fields.
+    /// The ID within the space, derived from the other fields.
     pub subscription_id: SubscriptionId,
     /// Whether the client waits for the function; only for a typed subscription.
     pub mode: Option<Mode>,
     /// The name of the event, or a pattern that ends with `*`; for a typed subscription, the name of a registered event type.
     pub event: EventType,
-    /// The function that gets the event.
+    /// The function that receives the event.
     pub function_id: FunctionId,
-    /// The alias that selects the version to call; without one, the function's current record is called. It is no part of the id.
+    /// The alias to call; defaults to the function's current record. The alias is not part of the ID.
     pub alias: Option<AliasName>,
     /// The method of an `http` or a typed subscription; others ignore it.
     pub method: Option<Method>,
@@ -50,52 +50,53 @@ pub struct Subscription {
     /// The function of the same space that authorizes each request before `function_id` is called, where
     /// [`Subscription::is_http`].
     pub authorizer_id: Option<FunctionId>,
-    /// The token that each request needs, where [`Subscription::is_http`].
+    /// The JWT that each request must carry. Only if [`Subscription::is_http`].
     pub jwt: Option<Box<JwtRequirement>>,
-    /// Names and values that the owner attaches.
+    /// User-defined key-value pairs.
     pub metadata: Option<BTreeMap<String, String>>,
     /// The attributes that an event must have, by name, with their allowed values.
     pub filter: Option<BTreeMap<String, OneOrMany>>,
-    /// How its queued events are delivered, where that differs from the function's `delivery`.
+    /// Overrides the function's `delivery` for this subscription's events.
     pub delivery: Option<DeliverySpec>,
 }
 
-/// How a typed subscription gets its events.
+/// Whether a typed subscription is synchronous or queued.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Mode {
-    /// The client waits for the function's answer; one subscription for each method, path and event type.
+    /// The client waits for the function's response. Only one subscription can exist per method, path and event type.
     Sync,
     /// The event is queued, for any number of functions.
     Async,
 }
 
-/// A value of a filter: a text, or several of which one must match.
+/// A filter value: a string, or a list of strings of which one must match.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(untagged)]
 pub enum OneOrMany {
-    /// The one value.
+    /// A single value.
     One(String),
-    /// The values; at least one.
+    /// A non-empty list of alternatives.
     Many(Vec<String>),
 }
 
-/// `delivery` as it was set; the function's own applies where a field is absent.
+/// A subscription's retry settings. Absent fields default to the function's `delivery`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 #[schema(as = SubscriptionDelivery)]
 pub struct DeliverySpec {
-    /// How often an event is tried.
+    /// Maximum number of attempts per event.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub attempts: Option<u32>,
     /// Seconds after which the function is no longer called for an event.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_age_seconds: Option<u32>,
-    /// Statuses of the function's answer that are retried, besides those that always are: at most 32, each from 300 to 599.
+    /// Additional response statuses to retry: at most 32, each from 300 to 599.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry_on: Option<Vec<u16>>,
-    /// What happens to an event while the function fails and its share of the queue is full; `refuse` when absent. A new subscription
-    /// gets `deadLetter`. An update without the field keeps the stored value.
+    /// What happens to an event while the function is failing and its share of the queue is full. New subscriptions
+    /// default to `deadLetter`, and stored ones without the field use `refuse`. An update without the field keeps the
+    /// stored value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub when_full: Option<WhenFull>,
 }
@@ -104,7 +105,7 @@ pub struct DeliverySpec {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum WhenFull {
-    /// The event is refused, for all its subscribers.
+    /// The event is rejected for all its subscribers.
     Refuse,
     /// The other subscribers get the event, and the delivery to this one becomes a dead letter.
     DeadLetter,
@@ -179,7 +180,8 @@ impl Record for Subscription {
         self.subscription_id == derived
     }
 
-    /// `delivery.whenFull` is none: subscriptions get it without asking for it, and earlier nodes refuse events as they did.
+    /// `delivery.whenFull` needs no feature, because nodes fill it in by default and earlier nodes just keep rejecting
+    /// events.
     fn features(&self) -> Vec<Feature> {
         let delivery = self.delivery.as_ref();
         let retry_on = delivery.and_then(|delivery| delivery.retry_on.as_ref());
@@ -209,7 +211,7 @@ impl Subscription {
         })
     }
 
-    /// Sets an absent `delivery.whenFull` to that of the record that this one replaces, or to the default of new records.
+    /// Fills in an absent `delivery.whenFull` from the previous record, or with the default for new records.
     pub fn fill_when_full(&mut self, previous: Option<&Self>) {
         if self.answers() || self.event.is_invoke() || self.is_system() {
             return;
@@ -221,35 +223,35 @@ impl Subscription {
         }
     }
 
-    /// The functions that it needs, each once.
+    /// The target function and the authorizer, without duplicates.
     pub fn functions(&self) -> impl Iterator<Item = &FunctionId> {
         let authorizer = self.authorizer_id.as_ref();
         let authorizer = authorizer.filter(|authorizer| **authorizer != self.function_id);
         std::iter::once(&self.function_id).chain(authorizer)
     }
 
-    /// Whether it is of the dialect of Event Gateway's last versions.
+    /// Whether the subscription uses the dialect of Event Gateway's last versions.
     pub fn is_typed(&self) -> bool {
         self.mode.is_some()
     }
 
-    /// Whether the client gets the function's answer, so that only one subscription can have the path.
+    /// Whether the client receives the function's response, so that only one subscription can use the path.
     pub fn answers(&self) -> bool {
         self.is_http() || self.mode == Some(Mode::Sync)
     }
 
-    /// Whether it is for system events of the gateway, which are queued separately from the events of clients.
+    /// Whether the subscription is for system events, which are queued separately from client events.
     pub fn is_system(&self) -> bool {
         let name = self.event.as_str();
         name.starts_with(SYSTEM_PREFIX) || name.starts_with(TYPED_SYSTEM_PREFIX)
     }
 
-    /// The method of the requests that it is for, where [`Subscription::is_http`].
+    /// The request method, if [`Subscription::is_http`].
     pub fn http_method(&self) -> Option<Method> {
         self.method.filter(|_| self.is_http())
     }
 
-    /// Whether it is for plain HTTP requests, by method and path.
+    /// Whether the subscription routes plain HTTP requests by method and path.
     pub fn is_http(&self) -> bool {
         match self.mode {
             None => self.event.is_http(),
@@ -278,7 +280,7 @@ impl Method {
         Self::Options,
     ];
 
-    /// The method as HTTP writes it.
+    /// The upper-case method name.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Get => "GET",
@@ -291,7 +293,7 @@ impl Method {
         }
     }
 
-    /// The method of that name, as HTTP writes it.
+    /// Parses an upper-case method name.
     pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|method| method.as_str() == name)
     }
@@ -311,12 +313,12 @@ impl EventType {
         &self.0
     }
 
-    /// The name as ids of subscriptions have it, which are one segment of a URL.
+    /// Escapes the name for use in a subscription ID, which must be a single URL segment.
     pub fn escaped(&self) -> String {
         self.0.replace('/', ESCAPED_SLASH)
     }
 
-    /// The name that [`EventType::escaped`] was made of. No name has a `%`.
+    /// Reverses [`EventType::escaped`]. This is unambiguous, because names cannot contain `%`.
     pub fn unescape(escaped: &str) -> String {
         escaped.replace(ESCAPED_SLASH, "/")
     }
@@ -327,20 +329,20 @@ impl EventType {
         has_separator.then_some(Feature::EventTypeSeparators)
     }
 
-    /// Whether it is the event of plain requests.
+    /// Whether this is the event type of plain HTTP requests.
     pub fn is_http(&self) -> bool {
         self.as_str() == "http"
     }
 
-    /// Whether it is the event of direct calls.
+    /// Whether this is the event type of direct calls.
     pub fn is_invoke(&self) -> bool {
         self.as_str() == "invoke"
     }
 
-    /// Checks whether a record may emit such an event.
+    /// Checks that a schedule or destination may emit this event type.
     ///
     /// # Errors
-    /// What is expected instead.
+    /// Describes what was expected instead.
     pub fn check_emitted(&self) -> Result<(), &'static str> {
         let is_reserved = |prefix: &&str| self.as_str().starts_with(prefix);
         if self.pattern_prefix().is_some() {

@@ -6,10 +6,10 @@ use std::borrow::Cow;
 /// Why bytes cannot be decoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidText {
-    /// It is UTF-32, which no program writes by default.
+    /// The text is UTF-32, which no program writes by default.
     #[error("it is UTF-32, expected UTF-8")]
     Utf32,
-    /// It ends within a character, or has half of one.
+    /// The text is UTF-16 with a truncated character or an unpaired surrogate at this byte offset.
     #[error("it is UTF-16 that is broken at byte {0}, expected UTF-8")]
     Utf16(usize),
 }

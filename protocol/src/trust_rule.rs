@@ -8,30 +8,33 @@ use crate::jwt::{check_issuer, check_text};
 
 const NAME_LEN_MAX: usize = 64;
 
-/// The jobs that may act as members of a space. It pins `subject`, or `repositoryId` with a branch, a tag or an environment.
+/// A rule that lets matching CI jobs act as members of a space. It must set `subject`, or `repositoryId` together with
+/// a branch, tag or environment.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct TrustRule {
-    /// Its name in the space: 1 to 64 letters, digits, `-` and `_`.
+    /// The rule's name in the space: 1 to 64 letters, digits, `-` and `_`.
     pub name: String,
-    /// Set by the node. Tokens name it, so a later rule of the same name does not revive them.
+    /// An ID assigned by the node. Tokens refer to it, so recreating a deleted rule under the same name does not make
+    /// them valid again.
     #[serde(default)]
     #[schema(read_only)]
     pub id: String,
-    /// The claim `iss`.
+    /// The required `iss` claim.
     pub issuer: String,
-    /// A value of the claim `aud`.
+    /// A value that the `aud` claim must contain.
     pub audience: String,
-    /// The claim `sub`, exactly.
+    /// The required `sub` claim, matched exactly.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub subject: Option<String>,
-    /// The claim `repository_id` of GitHub, or `project_id` of GitLab. Unlike a name, it is never given to another repository.
+    /// The required `repository_id` claim (GitHub) or `project_id` claim (GitLab). Unlike a name, an ID is never
+    /// reassigned to another repository.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub repository_id: Option<String>,
     /// The branch of the job.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub branch: Option<String>,
-    /// The tag of the job. A final `*` matches any rest.
+    /// The tag of the job. A trailing `*` matches any suffix.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tag: Option<String>,
     /// The deployment environment of the job.
@@ -44,7 +47,7 @@ pub struct TrustRule {
 pub struct JobClaims<'a>(pub &'a Value);
 
 impl TrustRule {
-    /// Checks the fields, and that they pin enough.
+    /// Checks that the fields are valid and the rule is specific enough.
     ///
     /// # Errors
     /// A message that begins with the invalid field.
@@ -95,7 +98,7 @@ impl TrustRule {
         Ok(())
     }
 
-    /// Whether the rule is about the repository or subject of a job.
+    /// Whether the rule applies to the job's issuer, repository and subject.
     pub fn concerns(&self, job: JobClaims<'_>) -> bool {
         job.text("iss") == Some(&self.issuer)
             && (self.subject.is_some() || self.repository_id.is_some())
@@ -103,9 +106,10 @@ impl TrustRule {
             && is_met(self.repository_id.as_deref(), job.repository_id())
     }
 
-    /// Why the rule refuses a job that it [concerns](Self::concerns). The verifier of the token checks the audience.
+    /// Why the rule rejects a job that it [concerns](Self::concerns). The token verifier checks the audience.
     pub fn refusal(&self, job: JobClaims<'_>) -> Option<String> {
-        // `pull_request_target` has the subject and the branch of the base, and a merge request those of its source.
+        // A pull request can look like a trusted job: `pull_request_target` carries the base's subject and branch, and
+        // a merge request carries its source's.
         let names_pull_requests = self
             .subject
             .as_ref()
@@ -141,12 +145,12 @@ fn is_met(wanted: Option<&str>, actual: Option<&str>) -> bool {
 }
 
 impl<'a> JobClaims<'a> {
-    /// A claim that is a text.
+    /// The value of a string claim.
     pub fn text(self, name: &str) -> Option<&'a str> {
         self.0[name].as_str()
     }
 
-    /// The number of the repository.
+    /// The repository's numeric ID.
     pub fn repository_id(self) -> Option<&'a str> {
         self.text("repository_id")
             .or_else(|| self.text("project_id"))
@@ -158,7 +162,8 @@ impl<'a> JobClaims<'a> {
         names.find_map(|name| self.text(name)).unwrap_or_default()
     }
 
-    /// GitHub has the full name in `ref`. GitLab has the short one, which may look like a full one.
+    /// The job's branch or tag. GitHub puts the full name in `ref`. GitLab puts the short name there, which may imitate
+    /// a full one.
     fn reference(self, kind: &str, prefix: &str) -> Option<&'a str> {
         let name = self.text("ref")?;
         if self.text("project_id").is_some() {

@@ -20,10 +20,10 @@ mod tests;
 
 pub use parse::{Invalid, check_description, description};
 
-/// The name of a function's record that can still be changed, in place of a version, as in AWS Lambda.
+/// The qualifier of a function's current, mutable record, as in AWS Lambda.
 pub const LATEST: &str = "$LATEST";
 
-/// The most versions that an alias distributes calls to, besides its own.
+/// Maximum number of weighted versions in an alias, in addition to its primary version.
 pub const WEIGHTS_MAX: usize = 8;
 
 const VERSION_EXPECTED: &str = "a version is a whole number from 1 to 4294967295";
@@ -35,35 +35,35 @@ pub struct Version(NonZeroU32);
 /// Which version of a function is meant.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Qualifier {
-    /// The record that can still be changed.
+    /// The current, mutable record.
     Latest,
     /// This version.
     Version(Version),
-    /// The version of this alias, or one of those that it distributes calls to.
+    /// One of the versions that this alias routes to.
     Alias(AliasName),
 }
 
-/// A version of a function: what its record was when it was published. It never changes.
+/// An immutable snapshot of a function's record.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct PublishedVersion {
-    /// Its number.
+    /// The version number.
     pub version: Version,
-    /// The description that it was published with.
+    /// The description given when the version was published.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub description: Option<String>,
-    /// The record, with the number in it.
+    /// The function's record, including the version number.
     pub function: Function,
-    /// When it was published, in milliseconds since 1970.
+    /// When the version was published, in milliseconds since 1970.
     pub published_at_ms: u64,
-    /// The digest of its code: see [`Function::code_digest`].
+    /// The image digest of a container, or the SHA-256 of `provider` for other types.
     pub digest: String,
-    /// The release of an application that published it. Such a version is deleted once no release and no alias needs it.
+    /// The application release that published the version. Such a version is deleted once no release or alias needs it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub release: Option<u64>,
 }
 
-/// Versions are stored by function, and those of a function in the order of their numbers.
+/// Version keys sort by function, and then by number.
 impl Record for PublishedVersion {
     const PREFIX: &'static str = "versions/";
     const NOUN: &'static str = "Version";
@@ -106,11 +106,11 @@ pub struct Alias {
     /// The owner's description.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub description: Option<String>,
-    /// Where its calls go; `None` is the record that can still be changed.
+    /// The versions that receive the alias's calls; `None` means `$LATEST`.
     #[serde(flatten, with = "latest")]
     #[schema(value_type = Target)]
     pub target: Option<Target>,
-    /// The target that got all calls before; a rollback returns to it.
+    /// The previous target that received all calls. A rollback returns to it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub previous: Option<Target>,
 }
@@ -134,34 +134,34 @@ impl Record for Alias {
     }
 }
 
-/// Where the calls of an alias go.
+/// How an alias routes calls to versions.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 #[schema(as = AliasTarget)]
 pub struct Target {
-    /// The version that gets all remaining calls.
+    /// The primary version, which receives all remaining calls.
     #[schema(schema_with = latest::schema)]
     pub version: Version,
     /// Other versions, each with its share of the calls, from 0 to 1.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schema(value_type = BTreeMap<String, f64>)]
     pub weights: BTreeMap<Version, f64>,
-    /// Calls that go to a version because of a header.
+    /// Routes calls with a certain header to a specific version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub canary: Option<Canary>,
 }
 
-/// Calls with a header that go to a version of their own, whatever the weights.
+/// A rule that routes calls with a certain header to one version, regardless of the weights.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 #[schema(as = AliasCanary)]
 pub struct Canary {
     /// The name of the header, in lower case.
     pub header: String,
-    /// The value that it must have; any when absent.
+    /// The required header value. If absent, any value matches.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value: Option<String>,
-    /// The version that gets them.
+    /// The version that receives the matching calls.
     pub version: Version,
 }
 
@@ -171,7 +171,7 @@ impl Version {
         NonZeroU32::new(number).map(Self)
     }
 
-    /// Its number.
+    /// The version number.
     pub fn number(self) -> u32 {
         self.0.get()
     }
@@ -205,7 +205,7 @@ impl Serialize for Version {
     }
 }
 
-/// From a number, or from a text, as keys of JSON objects are.
+/// Accepts strings as well as numbers, because JSON object keys are strings.
 impl<'de> Deserialize<'de> for Version {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         struct Number;
@@ -303,7 +303,7 @@ impl Qualifier {
 }
 
 impl Target {
-    /// All calls to one version.
+    /// Routes all calls to one version.
     pub fn all_to(version: Version) -> Self {
         Self {
             version,
@@ -312,12 +312,12 @@ impl Target {
         }
     }
 
-    /// Whether some calls go to other versions than its own.
+    /// Whether any calls go to versions other than the primary one.
     pub fn is_split(&self) -> bool {
         !self.weights.is_empty() || self.canary.is_some()
     }
 
-    /// The versions that it names, each once.
+    /// All versions that the target refers to, without duplicates.
     pub fn versions(&self) -> impl Iterator<Item = Version> {
         let canary = self.canary.as_ref().map(|canary| canary.version);
         let mut versions: Vec<Version> = self.weights.keys().copied().collect();
@@ -327,8 +327,8 @@ impl Target {
         versions.into_iter()
     }
 
-    /// The version that a call goes to. `header` looks one of its headers up, by its name in lower case; `draw` is a random number
-    /// from 0 to below 1.
+    /// Chooses the version for a call. `header` looks up a request header by its lower-case name, and `draw` is a
+    /// random number in `0.0..1.0`.
     pub fn choose<'a>(&self, header: impl FnOnce(&str) -> Option<&'a [u8]>, draw: f64) -> Version {
         if let Some(canary) = &self.canary
             && let Some(sent) = header(&canary.header)
@@ -356,13 +356,13 @@ impl Alias {
         format!("{function_id}/{name}")
     }
 
-    /// The published versions that it names, each once.
+    /// All published versions that the alias routes to, without duplicates.
     pub fn versions(&self) -> impl Iterator<Item = Version> {
         self.target.iter().flat_map(Target::versions)
     }
 
-    /// Changes the target. A rollback returns to the last published target that got all calls. When there is none, it returns to
-    /// the own version of the replaced target.
+    /// Changes the target. A rollback will return to the last published target that received all calls, or else to the
+    /// replaced target's primary version.
     pub fn set_target(&mut self, target: Option<Target>) {
         if target == self.target {
             return;
@@ -377,8 +377,8 @@ impl Alias {
         };
     }
 
-    /// Returns to the target that got all calls before; a second rollback undoes the first, unless that left `$LATEST`. False when
-    /// there is none.
+    /// Restores the previous target, or returns false if there is none. A second rollback undoes the first, unless the
+    /// first moved away from `$LATEST`.
     #[must_use]
     pub fn roll_back(&mut self) -> bool {
         let before = match (self.previous.take(), &self.target) {

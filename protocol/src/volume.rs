@@ -10,18 +10,18 @@ use crate::record::Record;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Volume {
-    /// Its space.
+    /// The volume's space.
     pub space: Space,
-    /// Its name within the space.
+    /// The volume's name within the space.
     pub name: VolumeName,
-    /// The function that named it last. No other function gets it.
+    /// The function that most recently declared the volume. No other function can mount it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub function_id: Option<FunctionId>,
-    /// Its size in MiB. The disk follows at the next start.
+    /// The capacity in MiB. The disk is resized at the next start.
     pub size_mb: u32,
-    /// The node that has its data.
+    /// The node that stores the data.
     pub node_id: NodeId,
-    /// The name of that node, for messages while it is away.
+    /// That node's name, for messages while it is down.
     pub node_name: String,
     /// The copy of the data that is in use. A move or a restore makes a new one.
     pub disk: DiskId,
@@ -29,11 +29,11 @@ pub struct Volume {
     pub generation: u64,
     /// Whether the disk was created. From then on a missing disk is an error.
     pub is_initialized: bool,
-    /// Whether the function that named it last had privileges that only admins grant. While no function names the volume, this
-    /// keeps members from changing files that such a function may mount again.
+    /// Whether the function that last declared the volume had admin-only privileges. While the volume is unattached,
+    /// this prevents members from changing files that such a function may mount again.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_privileged: bool,
-    /// When it was created, in milliseconds since 1970.
+    /// When the volume was created, in milliseconds since 1970.
     pub created_at_ms: u64,
 }
 

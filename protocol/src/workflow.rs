@@ -17,24 +17,24 @@ pub const RUNNING_PREFIX: &str = "workflows/running/";
 /// The prefix of the store's keys for the archives that hold large parts of histories: `<space>/<id>/<number>`.
 pub const ARCHIVES_PREFIX: &str = "workflows/archives/";
 
-/// What an execution has if it is a workflow.
+/// The workflow-specific fields of an execution.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Workflow {
-    /// Its name, which is unique for its function; its id if the caller chose none.
+    /// The workflow's name, unique within its function. Defaults to the execution ID.
     pub name: String,
-    /// The version that it runs; absent for `$LATEST`.
+    /// The function version that the workflow runs. Absent for `$LATEST`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<Version>,
-    /// Whether it has not ended, and holds no instance.
+    /// Whether the workflow is suspended: unfinished, but not using an instance.
     pub is_waiting: bool,
-    /// Whether its input, its operations and a large result were removed to make room in the store.
+    /// Whether the input, the operations and any large result were deleted to free storage.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub details_removed: bool,
-    /// Whether it waits for the trial that moves it to the live code.
+    /// Whether the workflow is waiting for the trial run that moves it to the live code.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_moving: bool,
-    /// Why its last move to the live code was rejected.
+    /// Why the last move to the live code was rejected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub move_error: Option<String>,
 }
@@ -46,22 +46,22 @@ pub struct Workflow {
 pub struct Resume {
     /// Discard the operations that ran after the failure, and repeat those without a known outcome.
     pub force: bool,
-    /// Move the workflow to the live code, if its history fits that. It may also be waiting then.
+    /// Move the workflow to the live code, if its history is compatible. This also works for a waiting workflow.
     pub latest: bool,
 }
 
-/// `GET /v1/spaces/{space}/executions/{id}/operations`.
+/// The response to `GET /v1/spaces/{space}/executions/{id}/operations`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Timeline {
-    /// The operations of this page, in the order of their starts.
+    /// The operations on this page, in start order.
     pub operations: Vec<TimelineOperation>,
     /// The last 100 invocations of the function, oldest first.
     pub invocations: Vec<TimelineInvocation>,
-    /// The last 100 times that it was resumed or moved, oldest first.
+    /// The last 100 times that the workflow was resumed or moved, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub resumptions: Vec<TimelineResumption>,
-    /// The `after` of the next page; absent on the last page.
+    /// The cursor to pass as `after` for the next page. Absent on the last page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<usize>,
 }
@@ -70,52 +70,52 @@ pub struct Timeline {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct TimelineOperation {
-    /// The id that the SDK gave it.
+    /// The ID assigned by the SDK.
     pub id: String,
-    /// The id of the context that contains it.
+    /// The ID of the parent context.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parent_id: Option<String>,
-    /// The name that the function gave it.
+    /// The name given in the function's code.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
-    /// Its type.
+    /// The operation's type.
     #[serde(rename = "type")]
     pub kind: OperationType,
-    /// The SDK's name for what it does, such as `Map` or `WaitForCallback`.
+    /// The SDK's more specific type, such as `Map` or `WaitForCallback`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sub_type: Option<String>,
-    /// Its status.
+    /// The operation's status.
     pub status: OperationStatus,
-    /// When it started.
+    /// When the operation started.
     pub started_at_ms: u64,
-    /// When it ended.
+    /// When the operation finished.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended_at_ms: Option<u64>,
     /// When a wait ends, a step is retried, or a callback times out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub due_at_ms: Option<u64>,
-    /// The id that completes a callback.
+    /// The ID with which a client completes the callback.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub callback_id: Option<String>,
-    /// The function of a call.
+    /// The function that this operation calls.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub function: Option<String>,
-    /// The execution of a call.
+    /// The execution that the call created.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub execution: Option<ExecutionId>,
-    /// The first 4096 bytes of its result, as the SDK serialized it.
+    /// The first 4096 bytes of the result, as serialized by the SDK.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub result: Option<String>,
-    /// Whether the result is longer.
+    /// Whether `result` is truncated.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub truncated: bool,
-    /// Its error, as `Type: message`.
+    /// The operation's error, as `Type: message`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
     /// The last 100 attempts of a step, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub attempts: Vec<StepAttempt>,
-    /// Whether a resumption has taken it back. A later operation can have the same id.
+    /// Whether the operation was discarded when the workflow was resumed. A later operation can have the same ID.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub discarded: bool,
 }
@@ -124,31 +124,31 @@ pub struct TimelineOperation {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct TimelineResumption {
-    /// When it happened.
+    /// When the workflow was resumed or moved.
     pub at_ms: u64,
     /// The version that the workflow ran from then on; absent for `$LATEST`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<Version>,
-    /// The error that it had ended with, as `Type: message`.
+    /// The error that the workflow had failed with, as `Type: message`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
 }
 
-/// One attempt of a step. Its times are those of its checkpoints, which the SDK may send together.
+/// One attempt of a step. The times come from checkpoints, which the SDK may send in batches.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct StepAttempt {
-    /// Its number, from 1.
+    /// The attempt number, starting at 1.
     pub number: u32,
-    /// The invocation that ran it, which selects its logs.
+    /// The invocation that ran the attempt. Use this ID to find its logs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub invocation: Option<InvocationId>,
-    /// When it started.
+    /// When the attempt started.
     pub started_at_ms: u64,
-    /// When it ended.
+    /// When the attempt finished.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended_at_ms: Option<u64>,
-    /// Its error, as `Type: message`.
+    /// The attempt's error, as `Type: message`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
 }
@@ -157,19 +157,19 @@ pub struct StepAttempt {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct TimelineInvocation {
-    /// Its id, which selects its logs.
+    /// The invocation ID. Use it to find the logs.
     pub id: InvocationId,
-    /// When it started.
+    /// When the invocation started.
     pub started_at_ms: u64,
-    /// When it ended.
+    /// When the invocation finished.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended_at_ms: Option<u64>,
-    /// Why it gave no answer, as `Type: message`.
+    /// Why the function did not respond, as `Type: message`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
 }
 
-/// The type of an operation, by AWS's name.
+/// The type of an operation, using AWS's names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 pub enum OperationType {
@@ -187,30 +187,30 @@ pub enum OperationType {
     ChainedInvoke,
 }
 
-/// The status of an operation, by AWS's name. All but the first three are final.
+/// The status of an operation, using AWS's names. All except `STARTED`, `PENDING` and `READY` are final.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 pub enum OperationStatus {
-    /// It runs or waits.
+    /// The operation is running or waiting.
     Started,
     /// A step waits for its next attempt.
     Pending,
     /// The next attempt of a step may start.
     Ready,
-    /// It has a result.
+    /// The operation returned a result.
     Succeeded,
-    /// It has an error.
+    /// The operation failed with an error.
     Failed,
     /// The function cancelled the wait, or the workflow ended first.
     Cancelled,
-    /// Its time limit passed.
+    /// The operation exceeded its time limit.
     TimedOut,
-    /// Somebody stopped the execution.
+    /// The execution was stopped.
     Stopped,
 }
 
 impl OperationStatus {
-    /// Whether it is final.
+    /// Whether the status is final.
     pub fn is_end(self) -> bool {
         !matches!(self, Self::Started | Self::Pending | Self::Ready)
     }
@@ -234,7 +234,7 @@ pub fn is_name(text: &str) -> bool {
     (1..=64).contains(&text.len()) && text.bytes().all(is_allowed)
 }
 
-/// A name for any idempotency key: the key itself if that is a valid name.
+/// Converts an idempotency key to a workflow name, hashing it unless it is already a valid name.
 pub fn name_of_key(key: &str) -> String {
     if is_name(key) {
         return key.to_owned();
@@ -242,7 +242,7 @@ pub fn name_of_key(key: &str) -> String {
     hashed_name("key", &[key.as_bytes()])
 }
 
-/// A name that only these parts have.
+/// Derives a unique name by hashing these parts.
 pub fn hashed_name(prefix: &str, parts: &[&[u8]]) -> String {
     let mut hash = Sha256::new();
     for part in parts {
@@ -272,7 +272,7 @@ pub fn resumable_prefix(release: &ReleaseId) -> String {
     )
 }
 
-/// Those whose retention ends at this time or later have the keys after this.
+/// The lower key bound for failed workflows whose retention expires at or after `at_ms`.
 pub fn resumable_until(release: &ReleaseId, at_ms: u64) -> String {
     format!("{}{at_ms:015}", resumable_prefix(release))
 }
@@ -282,7 +282,7 @@ pub fn running_prefix(space: &str, function_id: &str) -> String {
     format!("{RUNNING_PREFIX}{space}/{function_id}/")
 }
 
-/// The same for those that run one version; `None` is `$LATEST`.
+/// The key prefix for the running workflows of one version; `None` means `$LATEST`.
 pub fn version_prefix(space: &str, function_id: &str, version: Option<Version>) -> String {
     let number = version.map_or(0, Version::number);
     format!("{}{number}/", running_prefix(space, function_id))

@@ -15,7 +15,7 @@ pub struct NodeAddresses {
     pub events_api: String,
 }
 
-/// `GET /v1/cluster/addresses`.
+/// The response to `GET /v1/cluster/addresses`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ClusterAddresses {
     /// The nodes, live ones first. Nodes of earlier versions are left out.
@@ -23,7 +23,7 @@ pub struct ClusterAddresses {
 }
 
 impl From<[String; 3]> for NodeAddresses {
-    /// From the URLs of the functions, events and config APIs.
+    /// Takes the URLs of the functions, events and config APIs, in that order.
     fn from([functions_api, events_api, api]: [String; 3]) -> Self {
         Self {
             api,

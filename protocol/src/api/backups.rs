@@ -1,4 +1,4 @@
-//! The schedule of a cluster's backups, and how the last one went.
+//! The schedule and status of a cluster's backups.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -9,15 +9,15 @@ use utoipa::ToSchema;
 pub struct BackupSchedule {
     /// An absolute directory on the nodes, or `s3://BUCKET/PREFIX`.
     pub destination: String,
-    /// The time between two backups in milliseconds, from a minute to 365 days; 6 hours when absent.
+    /// The interval between backups in milliseconds, from 1 minute to 365 days. Defaults to 6 hours.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub every_ms: Option<u64>,
-    /// How many backups are kept, from 1 to 1,000; 7 when absent.
+    /// The number of backups to keep, from 1 to 1,000. Defaults to 7.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keep: Option<u32>,
 }
 
-/// The answer of the routes below `/v1/cluster/backups`.
+/// The response of the routes under `/v1/cluster/backups`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct BackupReport {
     /// Null if no backups are scheduled.
@@ -36,26 +36,26 @@ pub struct BackupStatus {
     pub keep: u32,
     /// When this destination was set.
     pub scheduled_at: u64,
-    /// When the last attempt that has ended began.
+    /// When the most recently finished attempt began.
     pub last_attempt_at: Option<u64>,
-    /// Why that attempt failed, with its node; null if it succeeded.
+    /// The error and node of the last attempt. Null if it succeeded.
     pub last_error: Option<String>,
     /// When the newest complete backup began.
     pub last_success_at: Option<u64>,
-    /// The name of the node that took it.
+    /// The name of the node that took the newest backup.
     pub node: Option<String>,
-    /// Its location.
+    /// The location of the newest backup.
     pub location: Option<String>,
-    /// Its size in bytes, with the code that it shares with other backups.
+    /// The size of the newest backup in bytes, including code shared with other backups.
     pub bytes: u64,
-    /// The number of its archives and blobs.
+    /// The number of archives and blobs in the newest backup.
     pub code_count: usize,
-    /// The code that it lacks, and why old backups were not removed.
+    /// Warnings about code missing from the backup, and about old backups that could not be removed.
     pub warnings: Vec<String>,
     /// The name of the node that is taking a backup.
     pub running_on: Option<String>,
     /// How often a backup was requested with `POST /v1/cluster/backups`.
     pub requested: u64,
-    /// How many of these requests were followed by an attempt that has ended.
+    /// How many of the `requested` backups were followed by a finished attempt.
     pub served: u64,
 }

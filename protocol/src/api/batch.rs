@@ -11,7 +11,7 @@ use utoipa::ToSchema;
 use crate::execution::{self, ExecutionId};
 use crate::id::Space;
 
-/// The most items of a batch.
+/// Maximum number of items in a batch.
 pub const BATCH_ITEMS_MAX: usize = 1_000;
 
 /// The body of `POST /invoke/batch`. Field names are also accepted in camelCase.
@@ -33,7 +33,7 @@ pub struct BatchRequest {
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct BatchItem {
-    /// The payload, any JSON, handed on as it was written; `null` when absent.
+    /// Any JSON value, passed to the function unchanged. Defaults to `null`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<serde_json::Value>)]
     pub payload: Option<Box<RawValue>>,
@@ -49,10 +49,10 @@ pub struct BatchItem {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(alias = "notBeforeMs")]
     pub not_before_ms: Option<u64>,
-    /// A URL that is notified when the execution ends.
+    /// A URL that is notified when the execution finishes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub callback: Option<String>,
-    /// Its group. The items of a group are accepted in the order of the request.
+    /// The item's group. Items of the same group are accepted in request order.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub group: Option<String>,
 }
@@ -70,7 +70,7 @@ pub struct BatchResult {
     /// The execution's id.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub execution: Option<ExecutionId>,
-    /// Its status; absent when it has ended and is no longer stored.
+    /// The execution's status. Absent if it has finished and is no longer stored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub status: Option<execution::Status>,
     /// Why the item was not accepted.
@@ -78,7 +78,7 @@ pub struct BatchResult {
     pub error: Option<BatchError>,
 }
 
-/// The error that an item would have got as a single call.
+/// The error that the item would have received as a single call.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct BatchError {
     /// The HTTP status.
@@ -87,12 +87,12 @@ pub struct BatchError {
     pub code: String,
     /// What went wrong.
     pub message: String,
-    /// When to send the item again.
+    /// Seconds to wait before retrying the item.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry_after_seconds: Option<u64>,
 }
 
-/// Reads the items, and keeps none beyond their limit in memory.
+/// Deserializes the items without buffering any beyond the limit.
 fn items<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<BatchItem>, D::Error> {
     deserializer.deserialize_seq(ItemsVisitor)
 }

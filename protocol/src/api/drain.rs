@@ -1,17 +1,18 @@
-//! The drain of a node by an admin.
+//! Responses about a node that an admin is draining.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// `PUT /v1/cluster/nodes/{name}/drain`: the node is marked as drained.
+/// The response to `PUT /v1/cluster/nodes/{name}/drain`, which confirms that the drain request was stored.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DrainRequested {
     /// The name of the node.
     pub node: String,
-    /// The revision of the mark. The node is empty once its state is `drained` and its `drain.revision` is at least this.
+    /// The store revision of the drain request. The node is empty once its state is `drained` and its `drain.revision`
+    /// is at least this value.
     pub revision: u64,
-    /// Why the node must not be switched off, if `force` overrode a refusal.
+    /// Why the node must not be switched off, if `force` overrode a safety check.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
     /// The volumes of the node, as `SPACE/NAME`. Their functions are down while it is drained.
@@ -19,14 +20,14 @@ pub struct DrainRequested {
     pub volumes: Vec<String>,
 }
 
-/// What a node reports once it takes no more work because an admin drained it.
+/// The progress of a node that has stopped accepting work because an admin drained it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DrainProgress {
-    /// The revision of the mark that the node has read; 0 until it has reached the store after a restart.
+    /// The revision of the drain request that the node has seen. After a restart, 0 until it reaches the store.
     #[serde(default)]
     pub revision: u64,
-    /// What keeps the node from being empty; absent once it is.
+    /// What the drain is still waiting for. Absent once the node is empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waiting_for: Option<String>,
 }

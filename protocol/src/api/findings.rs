@@ -1,9 +1,9 @@
-//! What the checks of a cluster found.
+//! Results of the cluster checks behind `hearth doctor`.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// `GET /v1/cluster/findings`.
+/// The response to `GET /v1/cluster/findings`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Findings {
     /// The names of the checks that ran. Those without a finding have passed.
@@ -15,7 +15,7 @@ pub struct Findings {
 /// A problem of a node or of the cluster, with its remedy.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 pub struct Finding {
-    /// How urgent it is.
+    /// How urgent the problem is.
     pub severity: Severity,
     /// The name of the check, such as `disk`.
     pub check: String,
@@ -23,7 +23,7 @@ pub struct Finding {
     pub node: Option<String>,
     /// What is wrong.
     pub problem: String,
-    /// The command or setting that corrects it.
+    /// The command or setting that fixes the problem.
     pub remedy: String,
 }
 
@@ -38,7 +38,7 @@ pub enum Severity {
 }
 
 impl Severity {
-    /// Its name in JSON and in metrics.
+    /// The name used in JSON and metrics.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Error => "error",

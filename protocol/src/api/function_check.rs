@@ -1,22 +1,22 @@
-//! Bodies of the check of a function with `GET`.
+//! Request and response bodies for checking a function with a `GET` request.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// The request that a function is to get.
+/// The `GET` request to send to the function.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct CheckFunction {
-    /// Its path, with a query if it has one.
+    /// The request path, with an optional query.
     pub path: String,
 }
 
-/// What the function answered.
+/// The result of checking a function.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct FunctionChecked {
-    /// The status of its answer.
+    /// The HTTP status of the function's response.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub status: Option<u16>,
-    /// Why there was no answer.
+    /// Why there was no response.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
 }

@@ -10,7 +10,7 @@ use utoipa::ToSchema;
 
 use crate::id::Space;
 
-/// The most unknown fields whose names are kept. A client can send any number.
+/// Maximum number of unknown field names to keep, because a client can send any number.
 const UNKNOWN_FIELDS_MAX: usize = 32;
 
 /// The body of `POST /invoke`. Field names are also accepted in camelCase. Ignored fields are reported in `x-hearth-warning`.
@@ -21,7 +21,7 @@ pub struct InvokeRequest<'a> {
     pub function_name: Cow<'a, str>,
     /// The function's space. Defaults to the `Space` header, then to the space of the calling function, then to `default`.
     pub space: Option<Space>,
-    /// The payload, any JSON, handed on as it was written; `null` when absent.
+    /// Any JSON value, passed to the function unchanged. Defaults to `null`.
     #[schema(value_type = Option<serde_json::Value>)]
     pub payload: Option<&'a RawValue>,
     /// Whether to queue the call and respond at once, without waiting for the function.
@@ -45,7 +45,7 @@ pub struct InvokeRequest<'a> {
 }
 
 impl InvokeRequest<'_> {
-    /// The names of its fields in JSON.
+    /// The JSON field names.
     pub const FIELDS: [&'static str; 9] = [
         "function_name",
         "space",

@@ -1,18 +1,18 @@
-//! What the replacement of the cluster's keys affects.
+//! The effects of rotating the cluster's keys.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// The answer of `/v1/cluster/key-rotation`.
+/// The response of `/v1/cluster/key-rotation`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub struct KeyRotation {
-    /// The IDs of the access keys for AWS clients, which end.
+    /// The IDs of the AWS-style access keys that the rotation revokes.
     pub access_keys: Vec<String>,
     /// The hosts whose certificates are ordered again, with a new account.
     pub issued_certificates: Vec<String>,
-    /// The secrets, as `SPACE/NAME`, which stay and must be changed at their source.
+    /// The secrets, as `SPACE/NAME`. The rotation keeps their values, so change them at their source.
     pub secrets: Vec<String>,
-    /// The uploaded certificates, as `SPACE/HOST`, which stay and must be replaced.
+    /// The uploaded certificates, as `SPACE/HOST`. The rotation keeps them, so replace them yourself.
     pub uploaded_certificates: Vec<String>,
 }

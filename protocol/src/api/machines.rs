@@ -1,20 +1,20 @@
-//! The machines of a cluster that `hearth cluster init` made, and the tokens with which more join.
+//! The machines and join tokens of a cluster created with `hearth cluster init`.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// What a join token begins with. Its ID, `-` and the rest follow.
+/// The prefix of a join token, which is followed by the token's ID, `-` and the remainder.
 pub const JOIN_TOKEN_PREFIX: &str = "hearth1-";
 
 /// The machines of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Machines {
-    /// The name of the machine that answers.
+    /// The name of the responding machine.
     pub node: String,
-    /// Whether the store is an etcd that the cluster does not run.
+    /// Whether the store is an external etcd that the cluster does not manage.
     pub is_etcd_shared: bool,
-    /// Whether the cluster is replacing its secret and its authority, after a removal or a recovery.
+    /// Whether the cluster is rotating its secret and its CA after a removal or recovery.
     pub is_rotating: bool,
     /// The machines, in the order in which they joined.
     pub machines: Vec<MachineState>,
@@ -24,27 +24,27 @@ pub struct Machines {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct MachineState {
-    /// The name of its node.
+    /// The name of the machine's node.
     pub name: String,
-    /// The host at which other machines reach it.
+    /// The host at which other machines reach this one.
     pub host: String,
-    /// Its part in etcd.
+    /// The machine's role in etcd.
     pub role: EtcdRole,
-    /// Whether its node answers.
+    /// Whether the machine's node responds.
     pub is_up: bool,
-    /// Whether its node reads from etcd, and its own member is part of the quorum if it has one.
+    /// Whether the node can read from etcd, and its own etcd member, if any, is part of the quorum.
     pub is_healthy: bool,
 }
 
-/// A machine's part in the cluster's etcd.
+/// A machine's role in the cluster's etcd.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum EtcdRole {
-    /// It runs no member.
+    /// The machine runs no etcd member.
     Client,
-    /// Its member copies the data, and then becomes a voter.
+    /// The machine's member is replicating the data, and then becomes a voter.
     Learner,
-    /// Its member counts for the quorum.
+    /// The machine's member counts towards the quorum.
     Voter,
 }
 
@@ -60,7 +60,7 @@ impl EtcdRole {
 }
 
 impl Machines {
-    /// Says how many machines etcd can lose. `None` for a shared etcd.
+    /// Describes how many machine failures etcd can tolerate. `None` for an external etcd.
     pub fn resilience(&self) -> Option<&'static str> {
         let voters = self
             .machines
@@ -80,7 +80,7 @@ impl Machines {
     }
 }
 
-/// Says how many machines an etcd can lose that has this many.
+/// Describes how many failures an etcd with this many machines can tolerate.
 pub fn etcd_resilience(machines: usize) -> &'static str {
     match machines {
         0 | 1 => "One machine survives no loss. Three survive the loss of one.",
@@ -93,9 +93,9 @@ pub fn etcd_resilience(machines: usize) -> &'static str {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct JoinToken {
-    /// Its ID, which is no secret.
+    /// The token's ID, which is not secret.
     pub id: String,
-    /// When it expires, in milliseconds since 1970.
+    /// When the token expires, in milliseconds since 1970.
     pub expires_at: u64,
     /// The token. Only the response that creates it has this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -112,7 +112,7 @@ pub struct JoinTokens {
 /// The certificate authority of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ClusterAuthority {
-    /// Its certificate, in PEM format.
+    /// The CA certificate, in PEM format.
     pub certificate: String,
     /// `sha256:` and the SHA-256 of the certificate in DER format, in hexadecimal.
     pub hash: String,
@@ -125,19 +125,19 @@ pub struct AdminToken {
     pub token: String,
 }
 
-/// What `hearth cluster init`, `join` or `recover` has made of a machine.
+/// The result of `hearth cluster init`, `join` or `recover` on a machine.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MachineSetup {
-    /// The name of its node.
+    /// The name of the machine's node.
     pub node: String,
     /// Whether a service or the user already runs the node.
     pub is_running: bool,
-    /// The settings of the node.
+    /// The path of the node's settings file.
     pub settings_file: String,
-    /// The certificate of the authority; empty for a restored single node.
+    /// The path of the CA certificate; empty for a restored single node.
     pub ca_file: String,
-    /// Its hash, as [`ClusterAuthority`] has it.
+    /// The CA certificate's hash, in the format of [`ClusterAuthority`].
     pub ca_hash: String,
     /// The URL of the config API.
     pub api: String,

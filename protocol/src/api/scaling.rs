@@ -1,4 +1,5 @@
-//! The report on how a function is scaled. States and actions are text, so that nodes can pass on those of later versions.
+//! A function's autoscaling report. States and actions are strings, so that nodes can relay values added by later
+//! versions.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +9,7 @@ use utoipa::ToSchema;
 use crate::id::{FunctionId, Space};
 use crate::version::Version;
 
-/// `GET /v1/spaces/{space}/functions/{id}/scaling`.
+/// The response to `GET /v1/spaces/{space}/functions/{id}/scaling`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct FunctionScaling {
@@ -20,7 +21,7 @@ pub struct FunctionScaling {
     pub min: u32,
     /// The effective `scaling.max`.
     pub max: u32,
-    /// `scaling.idleSeconds`; absent when instances are kept by demand.
+    /// The value of `scaling.idleSeconds`. Absent if demand decides how long idle instances are kept.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub idle_seconds: Option<u64>,
     /// The effective `scaling.freeze`.
@@ -28,7 +29,7 @@ pub struct FunctionScaling {
     /// The function's `placement`, if no live node has all its labels; otherwise absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unsatisfied_placement: Option<BTreeMap<String, String>>,
-    /// The nodes, by name.
+    /// The report of each node, sorted by name.
     pub nodes: Vec<NodeScaling>,
 }
 
@@ -38,32 +39,32 @@ pub struct FunctionScaling {
 pub struct NodeScaling {
     /// The name of the node.
     pub node: String,
-    /// Why the node gave no report; its lists are empty then.
+    /// Why the node did not report. If set, the lists are empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
-    /// What the node expects, for each version that it has run.
+    /// The node's demand forecast for each version that it has run.
     pub expected: Vec<ScalingForecast>,
     /// The instances on the node.
     pub instances: Vec<ScalingInstance>,
-    /// The copies of a worker that start, run or stop on the node; absent without any.
+    /// The number of a worker's replicas that are starting, running or stopping on the node. Absent if there are none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copies: Option<u32>,
     /// The last decisions, oldest first.
     pub decisions: Vec<ScalingDecision>,
 }
 
-/// The calls that a node expects.
+/// A node's demand forecast for one version.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ScalingForecast {
-    /// The published version; absent for the record that can still be changed.
+    /// The published version. Absent for `$LATEST`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<Version>,
-    /// The instances that the demand justifies. `min`, `max` and `idleSeconds` take precedence.
+    /// The number of instances that demand justifies. `min`, `max` and `idleSeconds` take precedence.
     pub instances: u32,
-    /// Why that many.
+    /// The reason for the number of instances.
     pub reason: String,
-    /// When the next of regular calls is due, in milliseconds since 1970.
+    /// When the next call is expected if calls are periodic, in milliseconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_call_at_ms: Option<u64>,
 }
@@ -72,18 +73,18 @@ pub struct ScalingForecast {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ScalingInstance {
-    /// Its id.
+    /// The instance ID.
     pub id: String,
-    /// The published version; absent for the record that can still be changed.
+    /// The published version. Absent for `$LATEST`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<Version>,
     /// `busy`, `idle`, `freezing`, `frozen`, `unhealthy` or `stopping`.
     pub state: String,
-    /// Milliseconds since its last invocation ended; 0 while it is busy.
+    /// Milliseconds since the last invocation finished; 0 while the instance is busy.
     pub idle_ms: u64,
-    /// Its share of `executor.memory_max`, in MiB.
+    /// The instance's share of `executor.memory_max`, in MiB.
     pub memory_mb: u64,
-    /// Whether it is frozen and has given memory back.
+    /// Whether the instance is frozen and its memory was reclaimed.
     pub reclaimed: bool,
 }
 
@@ -91,16 +92,16 @@ pub struct ScalingInstance {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ScalingDecision {
-    /// When, in milliseconds since 1970.
+    /// When the decision was made, in milliseconds since 1970.
     pub at_ms: u64,
     /// `start`, `adopt`, `freeze`, `thaw`, `reclaim`, `stop`, or `fail` for a failed start, freeze or thaw.
     pub action: String,
     /// The instance; absent for a start.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub instance: Option<String>,
-    /// The published version; absent for the record that can still be changed.
+    /// The published version. Absent for `$LATEST`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<Version>,
-    /// Why.
+    /// The reason for the decision.
     pub reason: String,
 }

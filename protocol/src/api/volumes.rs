@@ -10,53 +10,53 @@ use crate::id::{FunctionId, Space, VolumeName};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct VolumeList {
-    /// The volumes, by space and name.
+    /// The volumes, sorted by space and name.
     pub volumes: Vec<VolumeView>,
 }
 
-/// A volume with its use and its last backup.
+/// A volume with its disk usage and latest backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct VolumeView {
-    /// Its space.
+    /// The volume's space.
     pub space: Space,
-    /// Its name.
+    /// The volume's name.
     pub name: VolumeName,
-    /// The function that named it last.
+    /// The function that most recently declared the volume.
     pub function_id: Option<FunctionId>,
-    /// The name of the node that has its data.
+    /// The name of the node that stores the volume's data.
     pub node: String,
-    /// What that node reports.
+    /// The state that the volume's node reports.
     pub state: VolumeState,
-    /// Its size in MiB.
+    /// The volume's capacity in MiB.
     pub size_mb: u32,
-    /// What its files take, if its node reports that.
+    /// The disk space in use, in bytes, if the node reports it.
     pub used_bytes: Option<u64>,
-    /// Its newest backup.
+    /// The newest backup.
     pub last_backup: Option<VolumeBackup>,
-    /// Why the last attempt of a backup failed; null if it succeeded.
+    /// Why the last backup attempt failed. Null if it succeeded.
     pub backup_error: Option<String>,
     /// Like `served` of `GET /v1/cluster/backups`, for this volume.
     pub backups_served: u64,
-    /// What is being done with it.
+    /// The operation in progress on the volume.
     pub operation: Option<VolumeOperation>,
-    /// What `hearth doctor` reports about it.
+    /// The `hearth doctor` findings about the volume.
     pub problems: Vec<Finding>,
 }
 
-/// What the node of a volume reports.
+/// The state of a volume, as its node reports it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum VolumeState {
-    /// No instance has started with it yet.
+    /// No instance has used the volume yet.
     New,
-    /// A container has it.
+    /// The volume is mounted in a container.
     Mounted,
-    /// No container has it.
+    /// The volume is not mounted.
     Idle,
-    /// Its node does not answer.
+    /// The volume's node is unavailable.
     Away,
-    /// Its node lacks its data.
+    /// The volume's data is missing from its node.
     Missing,
 }
 
@@ -85,67 +85,69 @@ pub struct VolumeBackups {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct VolumeBackup {
-    /// Its number. The volumes of a function share it.
+    /// The backup number, which all volumes of a function share.
     pub number: u64,
-    /// The instant that it shows.
+    /// When the snapshot was taken, in milliseconds since 1970.
     pub taken_at: u64,
-    /// The size of its archive, before restic compresses and deduplicates it.
+    /// The archive's size before restic compresses and deduplicates it.
     pub bytes: u64,
     /// How long writes were paused, in milliseconds.
     pub pause_ms: u64,
-    /// Whether it was requested for this volume alone. Such backups do not displace the others.
+    /// Whether the backup was requested for this volume alone. Such backups do not cause scheduled ones to be pruned.
     pub is_manual: bool,
-    /// The location of its restic repository.
+    /// The location of the restic repository.
     pub repository: String,
-    /// The ID of its snapshot there.
+    /// The restic snapshot ID.
     pub snapshot: String,
 }
 
-/// The body of a restore.
+/// A request to restore a volume.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct VolumeRestore {
-    /// The number of the backup; the newest when absent.
+    /// The number of the backup. Defaults to the newest.
     pub backup: Option<u64>,
-    /// The name of a new volume that gets the data. The volume itself then stays as it is.
+    /// Restores into a new volume with this name, and leaves the original unchanged.
     pub new_name: Option<VolumeName>,
-    /// The node that gets the data; by default the volume's, or else the one with the most room. For admins.
+    /// The node to restore to. Defaults to the volume's node, or else the node with the most free disk space. Admins
+    /// only.
     pub node: Option<String>,
-    /// The name of the volume's node, to confirm that its machine is off. It is removed from the cluster. For admins.
+    /// The name of the volume's node, as confirmation that its machine is off. That node is removed from the cluster.
+    /// Admins only.
     pub node_is_off: Option<String>,
 }
 
-/// The body of a move.
+/// A request to move a volume.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct VolumeMove {
-    /// The name of the node that gets the volume.
+    /// The name of the destination node.
     pub node: String,
 }
 
-/// A backup, restore, move or deletion. It goes on without its client.
+/// A backup, restore, move or deletion. The operation continues if its client disconnects.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct VolumeOperation {
-    /// Its ID.
+    /// The operation's ID.
     pub id: String,
-    /// What it is doing.
+    /// The current step.
     pub step: String,
     /// The bytes that this step has copied.
     pub done_bytes: u64,
-    /// About how many it will copy; 0 if it copies none.
+    /// The approximate number of bytes that this step will copy; 0 if it copies nothing.
     pub total_bytes: u64,
-    /// Whether it has ended.
+    /// Whether the operation has finished.
     pub has_ended: bool,
-    /// Why it failed.
+    /// Why the operation failed.
     pub error: Option<String>,
-    /// What it has done, for people.
+    /// Human-readable notes on what the operation has done.
     pub notes: Vec<String>,
-    /// The backup that it took or restored.
+    /// The backup that was taken or restored.
     pub backup: Option<VolumeBackup>,
 }
 
-/// The password of the backups of volumes.
+/// The password that encrypts volume backups.
 #[derive(Clone, Serialize, Deserialize, ToSchema)]
 pub struct VolumePassword {
     /// The password of all restic repositories.

@@ -1,4 +1,4 @@
-//! Reads the records that an application's spec asks for.
+//! Converts an application's spec into validated records.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +19,7 @@ const COMMIT_LEN_MAX: usize = 200;
 /// How long a release command may run: ten minutes.
 const COMMAND_TIMEOUT_MS: u32 = 600_000;
 
-/// Why a spec is refused. The text begins with the field.
+/// Why a spec is invalid. The message begins with the field's path.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Invalid(pub String);
@@ -152,7 +152,7 @@ impl FunctionSpec {
 }
 
 impl ReleasedFunction {
-    /// Whether schedules are its only triggers.
+    /// Whether schedules are the function's only triggers.
     pub fn is_scheduled_job(&self) -> bool {
         !self.schedules.is_empty() && self.domains.is_empty() && self.subscriptions.is_empty()
     }
@@ -167,7 +167,7 @@ impl ReleasedFunction {
         Some(record)
     }
 
-    /// The function's current record. It has no `scaling.min`, since the version in service keeps those instances.
+    /// The function's `$LATEST` record. It has no `scaling.min`, because the live version runs those instances.
     pub fn current_record(&self) -> Function {
         let mut record = self.record.clone();
         if record.worker || record.has_volumes() {
@@ -179,7 +179,7 @@ impl ReleasedFunction {
     }
 }
 
-/// The JSON of a record that calls the version in service.
+/// Returns a trigger's JSON with the function's live alias as its target.
 fn with_target(fields: &Map<String, Value>, id: &FunctionId) -> String {
     let mut fields = fields.clone();
     fields.insert("functionId".to_owned(), id.as_str().into());

@@ -14,80 +14,83 @@ use crate::schedule::ScheduleRecord;
 use crate::subscription::Subscription;
 use crate::version::Version;
 
-/// The error of a release whose node did not store another one.
+/// The error shown for a failed release whose node recorded no reason.
 const ABANDONED: &str = "the node that ran the release stopped, or lost the store";
 
-/// An application: the release in service, and the records that belong to it.
+/// An application: its live release, and the records that it owns.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Application {
-    /// Its space.
+    /// The application's space.
     pub space: Space,
-    /// Its name within the space.
+    /// The application's name, unique within the space.
     pub name: ApplicationName,
-    /// The highest number that a release has had.
+    /// The highest release number assigned so far.
     #[serde(default)]
     pub last_release: u64,
-    /// The release in service.
+    /// The live release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub live: Option<u64>,
-    /// Its functions, with their versions in service.
+    /// The live version of each function.
     #[serde(default)]
     pub functions: BTreeMap<FunctionId, Version>,
     /// For each version that is kept, the last release that ran it.
     #[serde(default)]
     pub versions: BTreeMap<FunctionId, BTreeMap<Version, u64>>,
-    /// The versions of the releases whose code may run: those that are kept or have workflows, and the one that is being checked.
+    /// The function versions of each release whose code may run: retained releases, releases with workflows, and the
+    /// one being checked.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub releases: BTreeMap<u64, BTreeMap<FunctionId, Version>>,
-    /// The functions that only earlier releases have. They stay while something needs them, such as a workflow.
+    /// Functions that exist only in earlier releases. They are kept while something, such as a workflow, needs them.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub retained: BTreeSet<FunctionId>,
-    /// The names of its domains.
+    /// The names of the application's domains.
     #[serde(default)]
     pub domains: BTreeSet<String>,
-    /// The ids of its subscriptions.
+    /// The IDs of the application's subscriptions.
     #[serde(default)]
     pub subscriptions: BTreeSet<String>,
-    /// The ids of its schedules.
+    /// The IDs of the application's schedules.
     #[serde(default)]
     pub schedules: BTreeSet<String>,
-    /// The release or deletion that is under way.
+    /// The release or deletion in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub claim: Option<ApplicationClaim>,
 }
 
-/// The right of one node to change an application, and what must be cleaned up when it ends.
+/// One node's exclusive right to change an application, and what to clean up afterwards.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ApplicationClaim {
     /// Names the lease that the node renews.
     pub lease: String,
-    /// The release; `None` while the application is deleted.
+    /// The release in progress; `None` while the application is being deleted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub release: Option<u64>,
-    /// The functions of no application that the release takes over if it succeeds.
+    /// Unowned functions that the release adopts if it succeeds.
     #[serde(default)]
     pub adopting: BTreeSet<FunctionId>,
-    /// The functions to delete: those that the release created, and after its switch those that it no longer names.
+    /// The functions to delete during cleanup. Before the switch, these are the ones that the release created;
+    /// afterwards, the ones that it dropped.
     #[serde(default)]
     pub leftovers: BTreeSet<FunctionId>,
-    /// Whether the release has come to its workers. One that must run alone stops for its successor.
+    /// Whether the release has begun starting its workers. An exclusive worker then stops for its successor.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub starts_workers: bool,
-    /// The versions that the release has started in place of those in service: of functions with volumes, and of those that others need.
+    /// Versions that the release has already started in place of the live ones, for functions that have volumes or that
+    /// others depend on.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub started: BTreeMap<FunctionId, Version>,
 }
 
-/// Names a release.
+/// Identifies a release across all applications.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReleaseId {
-    /// The space of its application.
+    /// The application's space.
     pub space: Space,
-    /// Its application.
+    /// The application's name.
     pub application: ApplicationName,
-    /// Its number.
+    /// The release number.
     pub number: u64,
 }
 
@@ -95,18 +98,18 @@ pub struct ReleaseId {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Release {
-    /// The space of its application.
+    /// The application's space.
     pub space: Space,
-    /// Its application.
+    /// The application's name.
     pub application: ApplicationName,
-    /// Its number.
+    /// The release number.
     pub number: u64,
-    /// Who made it.
+    /// Who created the release.
     pub author: String,
-    /// The commit that it was built from.
+    /// The commit that the release was built from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commit: Option<String>,
-    /// When it began, in milliseconds since 1970.
+    /// When the release began, in milliseconds since 1970.
     pub created_at_ms: u64,
     /// The release that this rollback restores.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -114,29 +117,29 @@ pub struct Release {
     /// The release to which a rollback returns from this one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub previous: Option<u64>,
-    /// Its functions.
+    /// The release's functions, by ID.
     pub functions: BTreeMap<FunctionId, ReleasedFunction>,
-    /// How it differs from what was in service.
+    /// The changes from the previously live release.
     #[serde(default)]
     pub changes: Vec<RecordChange>,
-    /// Whether it is or was in service.
+    /// Whether the release has ever been live.
     #[serde(default)]
     pub has_served: bool,
-    /// Why it failed.
+    /// Why the release failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
-    /// The last output of what failed.
+    /// The last output of the command or version that failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub output: Option<String>,
 }
 
-/// A function of a release, and the records that call it.
+/// A function of a release, and its triggers.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ReleasedFunction {
-    /// Its record, with all defaults.
+    /// The function's record, with defaults filled in.
     pub record: Function,
-    /// The version with that record, once there is one.
+    /// The version of `record`, once it is published.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<Version>,
     /// How the version is checked.
@@ -148,13 +151,13 @@ pub struct ReleasedFunction {
     /// The command that runs before a new version starts.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub command: Vec<String>,
-    /// Its domains.
+    /// The function's domains.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub domains: Vec<Domain>,
-    /// Its subscriptions.
+    /// The function's subscriptions.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub subscriptions: Vec<Subscription>,
-    /// Its schedules.
+    /// The function's schedules.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub schedules: Vec<ScheduleRecord>,
 }
@@ -177,7 +180,7 @@ impl Record for Application {
     }
 }
 
-/// Releases are stored by application, and those of an application in the order of their numbers.
+/// Release keys sort by application, and then by number.
 impl Record for Release {
     const PREFIX: &'static str = "releases/";
     const NOUN: &'static str = "Release";
@@ -215,12 +218,12 @@ impl Application {
         }
     }
 
-    /// The release that is under way.
+    /// The release in progress.
     pub fn deploying(&self) -> Option<u64> {
         self.claim.as_ref()?.release
     }
 
-    /// Whether a function belongs to it, or to its release that is under way.
+    /// Whether a function belongs to the application, or to its release in progress.
     pub fn has_function(&self, id: &str) -> bool {
         let is_claimed =
             |claim: &ApplicationClaim| claim.adopting.contains(id) || claim.leftovers.contains(id);
@@ -229,17 +232,17 @@ impl Application {
             || self.claim.as_ref().is_some_and(is_claimed)
     }
 
-    /// The release that is under way, and has not switched.
+    /// The release in progress, unless it is already live.
     pub fn checking(&self) -> Option<u64> {
         self.deploying().filter(|number| self.live != Some(*number))
     }
 
-    /// The version that one of its `releases` has of a function.
+    /// A function's version in one of the `releases`.
     pub fn version_in(&self, release: u64, id: &str) -> Option<Version> {
         self.releases.get(&release)?.get(id).copied()
     }
 
-    /// Names one of its releases.
+    /// The ID of this application's release with the given number.
     pub fn release_id(&self, number: u64) -> ReleaseId {
         ReleaseId {
             space: self.space.clone(),
@@ -248,7 +251,7 @@ impl Application {
         }
     }
 
-    /// Shows it as the API does.
+    /// Returns the API representation.
     pub fn view(&self) -> ApplicationView {
         let domains = self.domains.iter().filter_map(|name| name.parse().ok());
         ApplicationView {
@@ -268,7 +271,7 @@ impl Release {
         format!("{application}/{number:010}")
     }
 
-    /// Its name among the releases of all applications.
+    /// The release's cluster-wide ID.
     pub fn release_id(&self) -> ReleaseId {
         ReleaseId {
             space: self.space.clone(),
@@ -277,16 +280,17 @@ impl Release {
         }
     }
 
-    /// The versions of its functions, as far as they are published.
+    /// The function versions that have been published so far.
     pub fn versions(&self) -> BTreeMap<FunctionId, Version> {
         let all = self.functions.iter();
         all.filter_map(|(id, function)| Some((id.clone(), function.version?)))
             .collect()
     }
 
-    /// Shows it as the API does. It counts as checking until its cleanup has ended, so that a client then finds the final state.
+    /// Returns the API representation. The status stays `Checking` until cleanup finishes, so that a waiting client
+    /// then sees the final state.
     pub fn view(&self, application: &Application) -> ReleaseView {
-        // A release may be newer than the application as it was read.
+        // The release may have been created after `application` was read.
         let is_checking =
             application.deploying() == Some(self.number) || self.number > application.last_release;
         let status = if is_checking {

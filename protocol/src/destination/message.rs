@@ -1,4 +1,4 @@
-//! Messages for SQS queues and SNS topics, and the ARNs of these.
+//! Messages and ARNs for SQS queues and SNS topics.
 
 use std::str::FromStr;
 
@@ -14,20 +14,20 @@ pub struct MessageArn(String);
 /// A message for a queue or a topic.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Message {
-    /// Its text.
+    /// The message text.
     pub body: String,
-    /// Its attributes.
+    /// The message attributes.
     pub attributes: Vec<MessageAttribute>,
 }
 
 /// An attribute of a message.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MessageAttribute {
-    /// Its name.
+    /// The attribute's name.
     pub name: String,
     /// `String` or `Number`.
     pub data_type: String,
-    /// Its value, which must not be empty.
+    /// The attribute's value, which must not be empty.
     pub value: String,
 }
 
@@ -37,7 +37,7 @@ impl MessageArn {
         &self.0
     }
 
-    /// Whether it names a topic, and not a queue.
+    /// Whether the ARN names a topic rather than a queue.
     pub fn is_topic(&self) -> bool {
         self.part(2) == "sns"
     }
@@ -47,12 +47,12 @@ impl MessageArn {
         self.part(3)
     }
 
-    /// The account that owns it.
+    /// The account that owns the queue or topic.
     pub fn account(&self) -> &str {
         self.part(4)
     }
 
-    /// Its name.
+    /// The name of the queue or topic.
     pub fn name(&self) -> &str {
         self.part(5)
     }

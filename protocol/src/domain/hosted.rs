@@ -1,8 +1,8 @@
-//! Hosted domains, which many users share: the first label of the host names the user whose events they are.
+//! Hosted domains, which many users share. The first label of the host identifies the user who owns the events.
 
 /// The first label of a host that matches `eventgateway<letters or dashes>.io` or `slsgateway.com` anywhere.
 pub fn label(host: &str) -> Option<&str> {
-    // Spares nearly all requests the two searches.
+    // Fast path that skips both searches for nearly all requests.
     if !host.contains("gateway") {
         return None;
     }
@@ -19,7 +19,6 @@ pub fn label(host: &str) -> Option<&str> {
 mod tests {
     use super::*;
 
-    /// Section 5: hosted domains.
     #[test]
     fn hosted_domain_label_is_extracted() {
         for (host, expected) in [

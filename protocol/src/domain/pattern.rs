@@ -1,4 +1,4 @@
-//! Patterns of host names: `shop.org`, `*.example.com` for all names below that one, or `*` for all.
+//! Host name patterns: `shop.org`, `*.example.com` for all subdomains, or `*` for any host.
 
 use super::DomainName;
 

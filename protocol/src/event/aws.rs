@@ -1,4 +1,4 @@
-//! Events in the shapes in which services of AWS send them to Lambda functions, a file for each service.
+//! The formats in which AWS services send events to Lambda functions, with one module per service.
 
 pub(super) mod eventbridge;
 pub(super) mod s3;
@@ -6,7 +6,7 @@ pub(super) mod sns;
 
 use super::Event;
 
-/// The account and region that events name.
+/// The AWS account and region that appear in events.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AwsAccount {
     /// The account id, 12 digits.

@@ -1,4 +1,4 @@
-//! Events with compressed data. It is stored compressed, and decompressed for functions that need JSON or text.
+//! Events with compressed data. The data is stored compressed, and decompressed for functions that need JSON or text.
 
 use std::borrow::Cow;
 
@@ -10,15 +10,15 @@ use super::{Attributes, ContentCoding, Event, Payload};
 /// How the data of an event is compressed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Compression {
-    /// Its content codings.
+    /// The content codings.
     pub coding: ContentCoding,
-    /// Its length without them, as found when the event was accepted; absent where it cannot be decompressed.
+    /// The decompressed length, measured when the event was accepted. Absent if the data cannot be decompressed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub plain_bytes: Option<u64>,
 }
 
 impl Event {
-    /// The event with its data decompressed, as far as that is possible.
+    /// Returns the event with decompressed data, or unchanged if that is not possible.
     pub fn plain(&self) -> Cow<'_, Self> {
         match self.plain_data() {
             None => Cow::Borrowed(self),
@@ -33,7 +33,7 @@ impl Event {
         }
     }
 
-    /// The header that says how its data is compressed.
+    /// The `content-encoding` header, if the data is compressed.
     pub(super) fn content_encoding(&self) -> Option<(String, Bytes)> {
         let compression = self.attributes.compression.as_ref()?;
         let value = Bytes::copy_from_slice(compression.coding.as_str().as_bytes());

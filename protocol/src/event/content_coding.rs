@@ -7,7 +7,7 @@ use flate2::read::{DeflateDecoder, MultiGzDecoder, ZlibDecoder};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
-/// The most codings that are removed from one body; each costs as much as reading the whole body.
+/// Maximum number of codings per body, because each costs a full pass over it.
 const CODINGS_MAX: usize = 4;
 
 /// The codings of a body in the order in which they were applied, as `Content-Encoding` names them.
@@ -23,7 +23,7 @@ pub enum DecompressError {
         "content-encoding is \"{0}\", expected gzip, deflate or none: the body is needed uncompressed"
     )]
     Unsupported(String),
-    /// The body is not what its coding says.
+    /// The body does not match its declared coding.
     #[error("content-encoding is \"{0}\", but the body is not compressed with it")]
     Malformed(String),
     /// The decompressed body is over the limit.
@@ -97,7 +97,7 @@ impl ContentCoding {
     }
 }
 
-/// A coding that can be removed.
+/// A supported coding.
 #[derive(Debug, Clone, Copy)]
 enum Coding {
     Gzip,

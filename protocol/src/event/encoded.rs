@@ -18,7 +18,7 @@ pub struct EncodedEvent {
     pub payload: Bytes,
     /// The payload's media type.
     pub content_type: String,
-    /// How the function is called, with the answer rule of a call that does not wait for the answer.
+    /// How the function is called. The response rule assumes that the caller does not wait for the response.
     pub call: Call,
 }
 
@@ -30,24 +30,24 @@ pub enum Unencodable {
         "the event's data has the content-encoding \"{0}\" and cannot be decompressed, which the function's eventFormat needs"
     )]
     Compressed(String),
-    /// The data does not describe an object of a bucket.
+    /// The data does not describe an S3 object.
     #[error("{field} is {value}, expected {expected} for the eventFormat \"s3\"")]
     NoS3Object {
-        /// The part of the event.
+        /// The path of the invalid field.
         field: String,
-        /// The beginning of its value.
+        /// The field's value, truncated.
         value: String,
-        /// What it must be.
+        /// A description of valid values.
         expected: &'static str,
     },
 }
 
 impl Event {
-    /// Encodes the event in a function's format, decompressed unless the function learns how the data is compressed.
-    /// `is_typed` says whether it is for a typed subscription.
+    /// Encodes the event in a function's format. The data is decompressed unless the function can receive its
+    /// `content-encoding`. `is_typed` selects the envelope of typed subscriptions.
     ///
     /// # Errors
-    /// When the data has to be decompressed and cannot be, or does not fit the format.
+    /// Fails if the data cannot be decompressed when necessary, or does not fit the format.
     pub fn encode_for(
         &self,
         function: &Function,
@@ -120,7 +120,7 @@ impl Event {
         })
     }
 
-    /// The data as the payload, with these headers and that of its compression.
+    /// Uses the data as the payload, with these headers plus `content-encoding`.
     fn encode_data(&self, headers: Vec<(String, String)>) -> EncodedEvent {
         let mut encoded = EncodedEvent::new(self.data.bare_bytes(&self.data_type), &self.data_type);
         let headers = headers.into_iter();

@@ -7,8 +7,8 @@ use super::payload::write_text;
 use super::{Event, HTTP};
 
 impl Event {
-    /// Writes the event as Event Gateway's functions expect it: `event`, `id`, `receivedAt`, `data` and `dataType`. A request that an
-    /// authorizer allowed has a sixth member, `extensions`, with the authorizer's answer.
+    /// Writes the event as Event Gateway's functions expect it: `event`, `id`, `receivedAt`, `data` and `dataType`. An
+    /// authorized request also has `extensions`, which holds the authorizer's response.
     pub fn to_envelope(&self) -> Bytes {
         let plain = self.plain();
         let texts = self.event_type.len() + self.id.len() + self.data_type.len();
@@ -23,7 +23,7 @@ impl Event {
         plain.data.write_json(&mut json);
         json.extend_from_slice(br#","dataType":"#);
         write_text(&self.data_type, &mut json);
-        // Functions of `http` events may rely on this extension, so clients cannot set it: other events do not have it here.
+        // Functions may trust this extension, so include it only in `http` events, where clients cannot set it.
         let extension = self.attributes.json_extensions.get(OWN_EXTENSION);
         if let Some(extension) = extension.filter(|_| self.event_type == HTTP) {
             json.extend_from_slice(br#","extensions":{"#);
@@ -53,7 +53,7 @@ mod tests {
         assert_eq!(event.to_envelope(), expected);
     }
 
-    /// Section 7: five members, in this order.
+    /// The order of the fields matches Event Gateway's.
     #[test]
     fn the_envelope_has_exactly_five_members() {
         let json = |text: &'static str| Payload::Json(Bytes::from_static(text.as_bytes()));

@@ -7,12 +7,12 @@ use bytes::Bytes;
 use super::Payload;
 use super::payload::write_text;
 
-/// The request in an event named `http`. Each list has a name only once.
+/// The request carried by an `http` event. Names are unique within each list.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HttpData<'a> {
     /// Headers by name in lower case; repeated ones joined by `, `. Without `Host`.
     pub headers: Vec<(&'a str, Cow<'a, str>)>,
-    /// Parameters of the query in the order they first came, each with its values in order.
+    /// Query parameters in order of first appearance, each with its values in order.
     pub query: Vec<(String, Vec<String>)>,
     /// The body.
     pub body: Payload,
@@ -27,7 +27,7 @@ pub struct HttpData<'a> {
 }
 
 impl HttpData<'_> {
-    /// Writes it as one JSON object with exactly these members.
+    /// Serializes the request as a JSON object with exactly these fields.
     pub fn to_payload(&self) -> Payload {
         let lengths = self
             .headers
@@ -77,7 +77,7 @@ impl HttpData<'_> {
     }
 }
 
-/// Gives a header's name the canonical form of Go: a capital at the start and after each `-`, such as `X-Request-Id`.
+/// Converts a header name to Go's canonical form, such as `X-Request-Id`.
 pub fn capitalize_header(name: &mut [u8]) {
     for word in name.split_mut(|letter| *letter == b'-') {
         if let Some(first) = word.first_mut() {
@@ -114,7 +114,7 @@ mod tests {
             .collect()
     }
 
-    /// Section 7: the members of `data`, exactly and in order.
+    /// The order of the fields matches Event Gateway's.
     #[test]
     fn data_of_http_events_has_exactly_seven_members() {
         let data = HttpData {

@@ -1,5 +1,5 @@
-//! HTTP requests and answers in the formats that AWS uses between its gateways and functions of Lambda ("Lambda proxy integration").
-//! Each format is one file, which encodes requests and decodes answers; what they have in common is here.
+//! HTTP requests and responses in the formats that AWS gateways use with Lambda functions ("Lambda proxy integration").
+//! Each format has a module that encodes requests and decodes responses. This module holds their shared types.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -21,10 +21,10 @@ pub use answer::{Answer, MalformedResponse};
 pub use apigateway_v2::decode_url_answer;
 pub use stream::HeadReader;
 
-/// What AWS puts where an API has no route or no stage.
+/// AWS's placeholder for a missing route or stage.
 const DEFAULT: &str = "$default";
 
-/// One of the formats.
+/// A Lambda proxy integration format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Format {
     /// Payload format 1.0.
@@ -47,10 +47,10 @@ impl Format {
         }
     }
 
-    /// Reads the complete answer of a function, whose media type is `content_type`.
+    /// Decodes a function's complete response, whose media type is `content_type`.
     ///
     /// # Errors
-    /// When it is no response of this format.
+    /// Fails if the response is not valid in this format.
     pub fn decode(
         self,
         answer: &Bytes,
@@ -119,19 +119,19 @@ pub struct Request<'a> {
     pub query: &'a str,
     /// The decoded parameters of the query, each with its values in order.
     pub query_parameters: Vec<(String, Vec<String>)>,
-    /// The subscribed path that it matched, such as `/users/:id`; `None` where no path was matched.
+    /// The path pattern that matched, such as `/users/:id`, if any.
     pub route: Option<&'a str>,
     /// The parameters of the path: decoded for format 2.0, else as they were sent.
     pub path_parameters: Vec<(String, String)>,
-    /// Its headers by name in lower case; names may repeat.
+    /// The headers, with lower-case names that may repeat.
     pub headers: Vec<(String, Bytes)>,
     /// The client's address.
     pub source_ip: IpAddr,
-    /// When a node accepted it, in milliseconds since 1970.
+    /// When a node accepted the request, in milliseconds since 1970.
     pub received_at_ms: u64,
-    /// The answer of the authorizer, a JSON object.
+    /// The authorizer's response, a JSON object.
     pub authorization: Option<&'a Value>,
-    /// The caller of a function URL that requires one.
+    /// The caller, if the function URL requires authentication.
     pub caller: Option<&'a IamCaller>,
     /// The account of the function.
     pub account: &'a AwsAccount,
@@ -174,7 +174,7 @@ impl<'a> Request<'a> {
         }
     }
 
-    /// The lines of a header, joined by commas.
+    /// All values of a header, joined by commas.
     fn header(&self, name: &str) -> Option<String> {
         let lines = self.headers.iter().filter(|(known, _)| known == name);
         let lines = lines.map(|(_, value)| String::from_utf8_lossy(value));

@@ -54,7 +54,7 @@ impl Payload {
         }
     }
 
-    /// The text of a form, which typed subscriptions get as it is.
+    /// The text of form data, which typed subscriptions receive without base64 encoding.
     pub fn form_text(&self, data_type: &str) -> Option<&str> {
         let essence = data_type.split(';').next().unwrap_or("").trim();
         let is_form = ["application/x-www-form-urlencoded", "multipart/form-data"]
@@ -71,7 +71,7 @@ impl Payload {
         self.bytes().is_empty()
     }
 
-    /// Writes it as a JSON value: JSON as it is, bytes as a string of base64.
+    /// Writes the data as a JSON value: JSON unchanged, and bytes as a base64 string.
     pub fn write_json(&self, json: &mut Vec<u8>) {
         match self {
             Self::Json(text) => json.extend_from_slice(text),
@@ -148,7 +148,6 @@ mod tests {
         assert_eq!(json.as_deref(), expected.ok(), "{content_type:?} {body:?}");
     }
 
-    /// Section 7: how a body is read, by its content type.
     #[test]
     fn a_body_is_read_by_its_media_type() {
         let json = Some("application/json");

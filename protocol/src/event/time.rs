@@ -4,7 +4,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 /// Formats a time, in milliseconds since 1970, such as `2023-11-14T22:13:20.123Z`.
 pub fn rfc3339(since_1970_ms: u64) -> String {
-    // The format ends with the year 9999.
+    // RFC 3339 cannot represent years after 9999.
     const LAST_MS: u64 = 253_402_300_799_999;
     let moment = UNIX_EPOCH + Duration::from_millis(since_1970_ms.min(LAST_MS));
     humantime::format_rfc3339_millis(moment).to_string()

@@ -1,7 +1,7 @@
-//! What AWS Lambda's API adds to `delivery`: settings for a version or an alias, a target for dead letters, and a reserved
-//! concurrency of 0. All are in the metadata of the function's current record, and no version has them.
+//! Delivery settings that only the Lambda API has: settings per version or alias, a dead-letter target, and a reserved
+//! concurrency of 0. They are stored in the metadata of the function's current record, and are not copied to versions.
 //!
-//! Clients can write any metadata, so values are checked when they are read.
+//! Clients can write any metadata, so values are validated when they are read.
 
 use std::borrow::Cow;
 
@@ -12,7 +12,7 @@ use crate::destination::{Destination, MessageArn};
 use crate::feature::Feature;
 use crate::version::Qualifier;
 
-/// Followed by the qualifier.
+/// A metadata key prefix, followed by the qualifier.
 const QUALIFIED: &str = "aws:attached:delivery:";
 const DEAD_LETTERS: &str = "aws:attached:deadLetters:";
 const ZERO_RESERVED: &str = "aws:attached:zeroReserved:";
@@ -24,14 +24,14 @@ const QUALIFIED_ATTEMPTS: u32 = 3;
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct QualifiedDelivery {
-    /// Its attempts, maximum age and destinations.
+    /// The attempts, maximum age and destinations.
     pub delivery: DeliverySpec,
-    /// The time of its last change, in milliseconds since 1970.
+    /// When the settings last changed, in milliseconds since 1970.
     pub modified_at_ms: u64,
 }
 
 impl Function {
-    /// The `delivery` of calls with this qualifier: its own settings if it has some, else those of the function.
+    /// The effective `delivery` for a qualifier, falling back to the function's settings.
     pub fn delivery_of(&self, qualifier: Option<&Qualifier>) -> Option<Cow<'_, DeliverySpec>> {
         let Some(own) = qualifier.and_then(|qualifier| self.qualified_delivery(qualifier)) else {
             return self.delivery.as_ref().map(Cow::Borrowed);
@@ -77,12 +77,13 @@ impl Function {
         self.entry(DEAD_LETTERS)?.parse().ok()
     }
 
-    /// Stores or removes that target.
+    /// Sets or removes the dead-letter target.
     pub fn set_dead_letter_target(&mut self, target: Option<&MessageArn>) {
         self.set_entry(DEAD_LETTERS, target.map(MessageArn::as_str));
     }
 
-    /// Whether its reserved concurrency is 0, with which queued work fails. With a plain `limits.concurrent` of 0, it waits.
+    /// Whether the reserved concurrency is 0, which makes queued work fail. A plain `limits.concurrent` of 0 makes it
+    /// wait instead.
     pub fn has_zero_reserved(&self) -> bool {
         let concurrent = self.limits.as_ref().and_then(|limits| limits.concurrent);
         concurrent == Some(0) && self.entry(ZERO_RESERVED).is_some()

@@ -13,12 +13,12 @@ use super::parse::{Invalid, UnknownField};
 pub struct AwsLambdaProvider {
     /// The function's ARN.
     pub arn: String,
-    /// Its region.
+    /// The function's AWS region.
     pub region: String,
-    /// The URL that requests go to; when absent, the setting `aws.endpoint` or AWS's own.
+    /// A custom endpoint URL. Defaults to the `aws.endpoint` setting, or else the AWS endpoint.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub endpoint: Option<String>,
-    /// The credentials that it is called with.
+    /// The credentials for invoking the function.
     #[serde(flatten)]
     pub credentials: AwsCredentials,
 }
@@ -29,12 +29,12 @@ pub struct AwsLambdaProvider {
 pub struct AwsKinesisProvider {
     /// The stream's name.
     pub stream_name: String,
-    /// Its region.
+    /// The stream's AWS region.
     pub region: String,
-    /// The URL that requests go to; when absent, the setting `aws.endpoint` or AWS's own.
+    /// A custom endpoint URL. Defaults to the `aws.endpoint` setting, or else the AWS endpoint.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub endpoint: Option<String>,
-    /// The credentials that records are put with.
+    /// The credentials for writing to the stream.
     #[serde(flatten)]
     pub credentials: AwsCredentials,
 }
@@ -45,12 +45,12 @@ pub struct AwsKinesisProvider {
 pub struct AwsFirehoseProvider {
     /// The delivery stream's name.
     pub delivery_stream_name: String,
-    /// Its region.
+    /// The delivery stream's AWS region.
     pub region: String,
-    /// The URL that requests go to; when absent, the setting `aws.endpoint` or AWS's own.
+    /// A custom endpoint URL. Defaults to the `aws.endpoint` setting, or else the AWS endpoint.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub endpoint: Option<String>,
-    /// The credentials that records are put with.
+    /// The credentials for writing to the delivery stream.
     #[serde(flatten)]
     pub credentials: AwsCredentials,
 }
@@ -61,33 +61,33 @@ pub struct AwsFirehoseProvider {
 pub struct AwsSqsProvider {
     /// The queue's URL.
     pub queue_url: String,
-    /// Its region.
+    /// The queue's AWS region.
     pub region: String,
-    /// The URL that requests go to; when absent, the setting `aws.endpoint` or AWS's own.
+    /// A custom endpoint URL. Defaults to the `aws.endpoint` setting, or else the AWS endpoint.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub endpoint: Option<String>,
-    /// The credentials that messages are sent with.
+    /// The credentials for sending messages.
     #[serde(flatten)]
     pub credentials: AwsCredentials,
 }
 
-/// Credentials of an AWS type: used when the first two are set, absent from answers when empty.
+/// AWS credentials, used if both the access key ID and the secret access key are set. Responses omit empty fields.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct AwsCredentials {
-    /// The id of the access key.
+    /// The access key ID.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub aws_access_key_id: Option<String>,
-    /// The access key.
+    /// The secret access key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub aws_secret_access_key: Option<String>,
-    /// The token of a session, where the key is a temporary one.
+    /// The session token of a temporary access key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub aws_session_token: Option<String>,
 }
 
 impl AwsCredentials {
-    /// The id of the key, the key, and the token of its session, where the record has a key.
+    /// The access key ID, secret access key and session token, if the record has a key.
     pub fn key(&self) -> Option<(&str, &str, Option<&str>)> {
         let id = self.aws_access_key_id.as_deref()?;
         let secret = self.aws_secret_access_key.as_deref()?;
@@ -112,7 +112,7 @@ pub(super) fn check_name(
     }
 }
 
-/// Refuses an incomplete key: the node's own credentials would be used instead of the function's.
+/// Rejects an incomplete key, because the node's own credentials would be used instead of the function's.
 pub(super) fn check_credentials(
     credentials: &AwsCredentials,
     unknown: &[UnknownField],
@@ -137,7 +137,7 @@ pub(super) fn check_credentials(
     )))
 }
 
-/// Refuses a region that contradicts the one in the target.
+/// Rejects a region that contradicts the one in the target.
 pub(super) fn check_region(type_name: &str, target: &str, region: &str) -> Result<(), Invalid> {
     let (field, expected) = match type_name {
         // arn:PARTITION:lambda:REGION:ACCOUNT:function:NAME
@@ -169,7 +169,7 @@ fn region_of_queue(url: &str) -> Option<&str> {
     is_of_aws.then_some(region)
 }
 
-/// Checks the URL that replaces AWS's own: the paths of its APIs are appended to it.
+/// Validates a custom endpoint URL, to which the API paths are appended.
 pub(super) fn check_endpoint(endpoint: Option<&str>) -> Result<(), Invalid> {
     let Some(endpoint) = endpoint else {
         return Ok(());

@@ -1,4 +1,4 @@
-//! `delivery.backoff`: the pauses between the attempts of a function's queued work.
+//! `delivery.backoff`: the delays between retries of a function's queued work.
 
 use std::time::Duration;
 
@@ -13,21 +13,21 @@ use crate::origin::redact_quoted_urls;
 /// One day.
 const SECONDS_MAX: u32 = 86_400;
 
-/// The pauses between attempts. They double from the first to the longest, and each is up to half longer at random.
+/// The delays between retries, which use exponential backoff with up to 50% jitter.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct BackoffSpec {
-    /// Seconds before the second attempt, from 1 to 86400; the node's `queue.retry_backoff` when absent.
+    /// Seconds before the first retry, from 1 to 86400. Defaults to the node's `queue.retry_backoff`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub initial_seconds: Option<u32>,
-    /// Seconds at which the doubling ends, from `initialSeconds` to 86400; the higher of that and the node's
-    /// `queue.retry_backoff_max` when absent.
+    /// Maximum delay before jitter, in seconds, from `initialSeconds` to 86400. Defaults to the higher of
+    /// `initialSeconds` and the node's `queue.retry_backoff_max`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_seconds: Option<u32>,
 }
 
 impl BackoffSpec {
-    /// The first and the longest pause, on a node that has these two.
+    /// The effective initial and maximum delays, given the node's defaults.
     pub fn pauses(self, (initial, max): (Duration, Duration)) -> (Duration, Duration) {
         let duration = |seconds: u32| Duration::from_secs(seconds.into());
         let own_initial = self.initial_seconds.map(duration);
@@ -36,7 +36,8 @@ impl BackoffSpec {
         (own_initial.unwrap_or(initial).min(max), max)
     }
 
-    /// Refuses a value that is no object. serde would read an array as the fields, and name the Rust type for other values.
+    /// Rejects anything but an object. serde would read an array as the fields, and name the Rust type in errors for
+    /// other values.
     pub(super) fn check_type(sent: &Value) -> Result<(), Invalid> {
         if sent.is_object() || sent.is_null() {
             return Ok(());

@@ -1,11 +1,13 @@
-//! `delivery.retryInWorkflows`, which applies `delivery.attempts` to the calls of workflows, and its value where a client sends none.
+//! `delivery.retryInWorkflows`, which applies `delivery.attempts` to calls from workflows.
 //!
-//! The default is written into a record that begins to set attempts, so that an absent field means one attempt, as it did before.
+//! The default is written into a record when it first sets attempts. An absent field therefore still means one attempt,
+//! as older records expect.
 
 use super::Function;
 
 impl Function {
-    /// How often a workflow's call of it is tried; `None` if a failed call is not repeated. A durable function repeats its own steps.
+    /// The number of attempts when a workflow calls this function; `None` if failed calls are not retried. A durable
+    /// function retries its own steps instead.
     pub fn call_attempts(&self) -> Option<u32> {
         let delivery = self.delivery.as_ref().filter(|_| !self.is_durable())?;
         delivery
@@ -13,15 +15,15 @@ impl Function {
             .filter(|_| delivery.retry_in_workflows == Some(true))
     }
 
-    /// Whether it sets `delivery.attempts`.
+    /// Whether `delivery.attempts` is set.
     pub fn has_attempts(&self) -> bool {
         self.delivery
             .as_ref()
             .is_some_and(|it| it.attempts.is_some())
     }
 
-    /// Sets an absent `delivery.retryInWorkflows` beside `delivery.attempts`: to that of the record that this one replaces if that
-    /// has attempts too, else to true.
+    /// Fills in `delivery.retryInWorkflows` if only `delivery.attempts` is set. The value is inherited from `previous`
+    /// if that sets attempts too, and is true otherwise.
     pub fn fill_retry_in_workflows(&mut self, previous: Option<&Self>) {
         let Some(delivery) = self.delivery.as_mut().filter(|it| it.attempts.is_some()) else {
             return;

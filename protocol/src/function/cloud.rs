@@ -8,20 +8,20 @@ use utoipa::ToSchema;
 
 use super::Invalid;
 
-/// `provider` of type `gcloudfunction`: a function of Google Cloud that requires an ID token.
+/// `provider` of type `gcloudfunction`: a Google Cloud function that requires an ID token.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct GcloudFunctionProvider {
     /// The absolute URL that invocations are posted to.
     pub url: String,
-    /// The key of the service account that it is called as: the JSON object that Google gives out.
+    /// The JSON key of the service account that calls the function, as issued by Google.
     pub service_account_key: ServiceAccountKey,
-    /// The audience of the ID tokens; the URL without its query when absent.
+    /// The audience of the ID tokens. Defaults to the URL without its query.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub audience: Option<String>,
 }
 
-/// `provider` of type `azurefunction`: a function of Azure with an HTTP trigger.
+/// `provider` of type `azurefunction`: an Azure function with an HTTP trigger.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct AzureFunctionProvider {
@@ -32,16 +32,16 @@ pub struct AzureFunctionProvider {
     pub function_key: Option<String>,
 }
 
-/// `provider` of type `openwhisk`: an action of Apache OpenWhisk.
+/// `provider` of type `openwhisk`: an Apache OpenWhisk action.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct OpenWhiskProvider {
-    /// The API host: a URL, or a host that is called by `https`.
+    /// The API host, as a URL or as a host name that is reached over HTTPS.
     pub api_host: String,
-    /// The action's namespace, `_` (that of the key) when absent.
+    /// The action's namespace. Defaults to `_`, which means the key's namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespace: Option<String>,
-    /// The action, with its package where it has one: `hello`, `tools/hello`.
+    /// The action's name with an optional package, such as `hello` or `tools/hello`.
     pub action: String,
     /// The key, `user:password`.
     pub key: String,
@@ -54,7 +54,7 @@ pub struct OpenWhiskProvider {
 pub struct ServiceAccountKey(Map<String, Value>);
 
 impl ServiceAccountKey {
-    /// The address of the service account.
+    /// The service account's email address.
     pub fn client_email(&self) -> &str {
         self.text("client_email")
     }
@@ -145,7 +145,7 @@ impl OpenWhiskProvider {
             )));
         }
         let namespace = self.namespace();
-        // Names of OpenWhisk: https://github.com/apache/openwhisk/blob/master/docs/reference.md#entity-names
+        // OpenWhisk's naming rules: https://github.com/apache/openwhisk/blob/master/docs/reference.md#entity-names
         let is_name = |name: &str| {
             !name.is_empty()
                 && name.len() <= 256
@@ -175,7 +175,7 @@ impl OpenWhiskProvider {
     }
 }
 
-/// Checks an absolute URL of HTTP.
+/// Checks for an absolute HTTP or HTTPS URL.
 pub(super) fn check_url(field: &str, url: &str) -> Result<(), Invalid> {
     match url::Url::parse(url) {
         Ok(parsed) if parsed.has_host() && matches!(parsed.scheme(), "http" | "https") => Ok(()),

@@ -1,13 +1,14 @@
-//! A function's record as that of a command which runs once, with the function's code, variables and secrets.
+//! Derives the record for a one-off command that runs with a function's code, variables and secrets.
 
 use super::{Contract, Function, Provider};
 use crate::one_off::RunCommand;
 
-/// The words before a directory and a command, with which a process runs in that directory.
+/// An argument prefix that runs a command in a directory. The directory and then the command follow it.
 pub const IN_DIRECTORY: [&str; 3] = ["sh", "-c", r#"cd "$0" && exec "$@""#];
 
 impl Function {
-    /// Like [`Function::with_command`], for a user: in the directory of a process, and with a `TERM` if it has a terminal.
+    /// Like [`Function::with_command`], for `hearth run`. Keeps a process's working directory, and sets `TERM` if there
+    /// is a terminal.
     pub fn with_user_command(&self, run: &RunCommand) -> Option<Self> {
         let directory = match &self.provider {
             Provider::Process(process) => process.command.get(..=IN_DIRECTORY.len()),

@@ -8,41 +8,42 @@ use utoipa::ToSchema;
 use super::{BackoffSpec, Function};
 use crate::destination::Destination;
 
-/// `delivery` as it was set.
+/// Retry and notification settings for a function's queued work.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DeliverySpec {
-    /// The function may run twice for one invocation, so an interrupted one is retried.
+    /// Whether the function can safely run twice for one invocation. If so, interrupted invocations are retried.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub idempotent: Option<bool>,
-    /// How often a queued event or invocation is tried.
+    /// Maximum number of attempts for a queued event or invocation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub attempts: Option<u32>,
     /// Seconds after which a queued event or invocation is no longer started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_age_seconds: Option<u32>,
-    /// Statuses of the function's answer that are retried, besides those that always are: at most 32, each from 300 to 599.
+    /// Additional response statuses to retry: at most 32, each from 300 to 599.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry_on: Option<Vec<u16>>,
     /// Whether `attempts` also applies when a workflow calls the function. It becomes true when `attempts` is first set, except
     /// through the Lambda API. An update without the field keeps the stored value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry_in_workflows: Option<bool>,
-    /// The pauses between attempts.
+    /// The delays between retries.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backoff: Option<BackoffSpec>,
-    /// The destination that is notified when a queued event or invocation succeeded.
+    /// The destination to notify when a queued event or invocation succeeds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub on_success: Option<Destination>,
-    /// The destination that is notified when one failed and is not tried again.
+    /// The destination to notify when a queued event or invocation fails and will not be retried.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub on_failure: Option<Destination>,
-    /// How long a chain of events and asynchronous invocations without delays may be when it reaches the function; 0 or absent allows
-    /// loops. A new container or process function gets 1000, or 16 through the Lambda API. An update without the field keeps the
-    /// stored value.
+    /// Loop protection: the maximum length of an undelayed chain of events and asynchronous invocations that may reach
+    /// the function. 0 or absent allows loops. New container and process functions default to 1000, or 16 through the
+    /// Lambda API. An update without the field keeps the stored value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hops_max: Option<u32>,
-    /// How many jobs, events and workflows of one group run at once, from 1 to 1000. With 1, they run in the order of their acceptance.
+    /// Maximum concurrent jobs, events and workflows per group, from 1 to 1000. With 1, they run in the order in which
+    /// they were accepted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub concurrent_per_group: Option<u32>,
 }

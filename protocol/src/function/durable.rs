@@ -18,14 +18,15 @@ pub const RETENTION_DAYS_MAX: u32 = 90;
 
 const RETENTION_DAYS: u32 = 14;
 
-/// `durable` as it was set; each absent field has its default. Clients may also send `true` for `{}`, and `false` for none.
+/// Workflow settings of a durable function. Clients may also send `true` to use the defaults, or `false` to disable
+/// workflows.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DurableSpec {
-    /// Seconds that an execution may take with all its waits; 31622400, which is 366 days, when absent.
+    /// Maximum duration of an execution including all waits, in seconds. Defaults to 31622400 (366 days).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub execution_timeout_seconds: Option<u32>,
-    /// Days for which an ended execution is kept; 14 when absent.
+    /// Days for which a finished execution is kept. Defaults to 14.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retention_days: Option<u32>,
 }
@@ -44,7 +45,7 @@ impl DurableSpec {
 }
 
 impl Function {
-    /// Whether each call of it starts a workflow.
+    /// Whether each call starts a workflow.
     pub fn is_durable(&self) -> bool {
         self.durable.is_some()
     }
@@ -85,7 +86,7 @@ impl Function {
         Ok(())
     }
 
-    /// The features that it uses by being durable.
+    /// The cluster features that a durable function requires.
     pub(super) fn durable_features(&self) -> impl Iterator<Item = Feature> {
         let mut destinations = self.delivery.iter().flat_map(DeliverySpec::destinations);
         let notifies = self.is_durable() && destinations.next().is_some();

@@ -1,4 +1,4 @@
-//! The forms in which functions get events.
+//! The formats in which functions receive events.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -6,11 +6,11 @@ use utoipa::ToSchema;
 use super::{Contract, Function, Provider};
 use crate::event::lambda_proxy::Format;
 
-/// The form in which a function gets events.
+/// The format in which a function receives events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum EventFormat {
-    /// Event Gateway's JSON object; the answer to an `http` event is its response object.
+    /// Event Gateway's JSON envelope. For an `http` event, the function returns an Event Gateway response object.
     Envelope,
     /// CloudEvents 1.0: attributes as headers, the data as body.
     CloudeventsBinary,
@@ -26,16 +26,16 @@ pub enum EventFormat {
     Alb,
     /// Event and response of AWS Application Load Balancers with multi-value headers.
     AlbMultiValue,
-    /// Event of Amazon EventBridge, with the data as its detail.
+    /// An Amazon EventBridge event, with the data as its detail.
     Eventbridge,
-    /// Notification of Amazon S3 about the object that the data names.
+    /// An Amazon S3 notification about the object that the data names.
     S3,
-    /// Notification of Amazon SNS, with the data as its message.
+    /// An Amazon SNS notification, with the data as its message.
     Sns,
 }
 
 impl EventFormat {
-    /// Whether a function gets a request as it was sent, and not as the data of an event.
+    /// Whether a function receives the original request, rather than an event that wraps it.
     pub fn is_request_as_sent(self) -> bool {
         self == Self::Raw || self.lambda_proxy().is_some()
     }
@@ -59,7 +59,8 @@ impl EventFormat {
 }
 
 impl Function {
-    /// Whether it learns how data is compressed, and so gets it as it was sent; other functions get it decompressed.
+    /// Whether the function receives `content-encoding`, so that compressed data can be passed through. Other functions
+    /// receive decompressed data.
     pub fn takes_compressed_data(&self) -> bool {
         match self.event_format() {
             EventFormat::CloudeventsBinary | EventFormat::Raw => self.gets_headers(),
@@ -67,7 +68,7 @@ impl Function {
         }
     }
 
-    /// Whether it gets headers besides the payload.
+    /// Whether the function receives headers in addition to the payload.
     fn gets_headers(&self) -> bool {
         match &self.provider {
             Provider::Container(_) | Provider::Process(_) => {
@@ -82,7 +83,7 @@ impl Function {
         }
     }
 
-    /// Whether it is written for Lambda, so that its response objects are read as AWS reads them.
+    /// Whether the function is written for Lambda, so that its response objects are parsed by AWS's rules.
     pub fn answers_as_lambda(&self) -> bool {
         matches!(self.provider, Provider::AwsLambda(_)) || self.contract() == Some(Contract::Lambda)
     }

@@ -1,6 +1,6 @@
-//! `scaling.freeze`: which functions may have it, and its value where a client sends none.
+//! Validation and defaults of `scaling.freeze`.
 //!
-//! The default is written into new records, so that an absent field means what it did before there was one.
+//! The default is written into new records, so that older records without the field keep their behaviour.
 
 use super::{Contract, Function, Invalid, Provider};
 
@@ -12,7 +12,7 @@ impl Function {
         }
     }
 
-    /// Sets an absent `scaling.freeze` to that of the record that this one replaces, unless the contract changes.
+    /// Inherits an absent `scaling.freeze` from the previous record, unless the contract changes.
     pub fn inherit_freeze(&mut self, previous: &Self) {
         if let Some(freeze) = previous.scaling.as_ref().and_then(|scaling| scaling.freeze)
             && self.contract() == previous.contract()

@@ -10,26 +10,26 @@ use super::{HttpProvider, Invalid};
 use crate::id::SecretName;
 use crate::invocation::is_hop_by_hop;
 
-/// The most headers of a webhook.
+/// Maximum number of headers per webhook.
 const HEADERS_MAX: usize = 32;
 
-/// The longest name, in bytes.
+/// Maximum length of a header name.
 const NAME_BYTES_MAX: usize = 128;
 
-/// The longest text, in bytes. Common servers accept 8 KiB for a line.
+/// Maximum length of a literal value or prefix. Common servers accept 8 KiB per line.
 const TEXT_BYTES_MAX: usize = 4_096;
 
 /// Where the value of a header comes from.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(untagged)]
 pub enum HeaderSource {
-    /// This text, as it is written.
+    /// A literal value.
     Text(String),
     /// A secret of the function's space.
     Secret(SecretHeader),
 }
 
-/// The value of a header that is made of a secret.
+/// A header value that is read from a secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct SecretHeader {
     /// The secret's name in the function's space.
@@ -40,7 +40,7 @@ pub struct SecretHeader {
 }
 
 impl HttpProvider {
-    /// The secrets of its headers, each with the name of the header.
+    /// The secrets used in headers, as `(header name, secret)`.
     pub fn secrets(&self) -> impl Iterator<Item = (&str, &SecretName)> {
         let headers = self.headers.iter();
         headers.filter_map(|(name, source)| match source {
@@ -87,8 +87,7 @@ pub(super) fn read_headers(sent: Option<Value>) -> Result<BTreeMap<String, Heade
     Ok(headers)
 }
 
-/// # Errors
-/// What is expected instead.
+/// Parses one header value. The error describes what was expected.
 fn read_source(value: &Value) -> Result<HeaderSource, String> {
     let is_known = |name: &String| matches!(name.as_str(), "secret" | "prefix");
     let has_shape = value.is_string()

@@ -1,6 +1,6 @@
-//! `delivery.hopsMax`, which ends loops of events, and its value where a client sends none.
+//! `delivery.hopsMax`, which stops event loops.
 //!
-//! The default is written into new records, so that an absent field allows loops, as it did before there was one.
+//! The default is written into new records, so that older records without the field still allow loops.
 
 use super::Function;
 
@@ -11,12 +11,12 @@ pub const LAMBDA_HOPS_MAX: u32 = 16;
 const HOPS_MAX: u32 = 1_000;
 
 impl Function {
-    /// The most hops of a chain that reaches the function; `None` if it allows loops.
+    /// The maximum hops of a chain that reaches the function; `None` if loops are allowed.
     pub fn hops_max(&self) -> Option<u32> {
         self.delivery.as_ref()?.hops_max.filter(|max| *max > 0)
     }
 
-    /// Whether `delivery.hopsMax` is a limit other than the defaults, which functions get without asking for them.
+    /// Whether `delivery.hopsMax` is a custom limit, rather than one of the defaults that nodes fill in.
     pub(super) fn has_own_hops_max(&self) -> bool {
         let is_own = |max| ![HOPS_MAX, LAMBDA_HOPS_MAX].contains(&max);
         self.hops_max().is_some_and(is_own)
@@ -27,8 +27,8 @@ impl Function {
         self.delivery.get_or_insert_default().hops_max = Some(hops_max);
     }
 
-    /// Sets an absent `delivery.hopsMax` to that of the record that this one replaces, or to the default. Remote types get no
-    /// default: they emit as clients, so they continue no chain.
+    /// Fills in an absent `delivery.hopsMax` from the previous record or the default. Remote types have no default,
+    /// because they emit events as ordinary clients and so never continue a chain.
     pub fn fill_hops_max(&mut self, previous: Option<&Self>) {
         let of = |function: &Self| function.delivery.as_ref()?.hops_max;
         let has_instances = |function: &Self| function.contract().is_some();

@@ -8,50 +8,52 @@ use utoipa::ToSchema;
 use super::{Function, Provider};
 use crate::quota::RateSpec;
 
-/// The longest that AWS lets a Lambda function run, 900 s: <https://docs.aws.amazon.com/lambda/latest/dg/gettingstarted-limits.html>.
-/// With a shorter timeout, the function may run on while its answer is lost.
+/// AWS Lambda's maximum run time of 900 s: <https://docs.aws.amazon.com/lambda/latest/dg/gettingstarted-limits.html>.
+/// With a shorter timeout, the function could keep running while its response is lost.
 const AWS_LAMBDA_TIMEOUT_MS: u32 = 900_000;
 
 /// How long a server that listens may take to pass its first health check, unless its function has a start timeout.
 const HEALTH_WARM_UP: Duration = Duration::from_secs(60);
 
-/// `limits` as they were set; each absent field has its default.
+/// A function's resource and request limits. Absent fields use their defaults.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct LimitsSpec {
     /// Memory of an instance in MiB.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory_mb: Option<u32>,
-    /// Processors of an instance.
+    /// CPUs per instance.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cpus: Option<f64>,
-    /// MiB of files that a container may write. One that writes more is stopped. Without it, only the node's reserve of disk space
-    /// limits them.
+    /// Disk space that a container may write, in MiB. A container that exceeds it is stopped. If absent, only the
+    /// node's disk reserve applies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk_mb: Option<u32>,
-    /// Processes and threads of a container; the node's `docker.pids_max` when absent, or 1024 if it is durable. It gets at most the
-    /// higher of `docker.pids_max` and `lambda.threads_max`.
+    /// Maximum processes and threads per container. Defaults to the node's `docker.pids_max`, or 1024 for a durable
+    /// function. Capped at the higher of `docker.pids_max` and `lambda.threads_max`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub threads: Option<u32>,
-    /// Milliseconds that a run may take once it has the payload: 30000 when absent, 900000 for `awslambda`, 5000 for other remote types.
+    /// Time limit for an invocation in milliseconds, counted from when the function receives the payload. Defaults to
+    /// 30000, to 900000 for `awslambda`, and to 5000 for other remote types.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timeout_ms: Option<u32>,
-    /// Seconds that an instance may take until it is ready; the node's `node.start_timeout` when absent.
+    /// Time limit for an instance to become ready, in seconds. Defaults to the node's `node.start_timeout`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start_timeout_seconds: Option<u32>,
-    /// Seconds between the signal that stops an instance and its kill; the node's `executor.stop_grace` when absent.
+    /// Grace period between the stop signal and killing an instance, in seconds. Defaults to the node's
+    /// `executor.stop_grace`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stop_timeout_seconds: Option<u32>,
-    /// Slots per instance; for remote types, calls in flight per node.
+    /// Maximum concurrent invocations per instance, or per node for remote types.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub concurrency: Option<u32>,
-    /// The most bytes of a payload.
+    /// Maximum payload size in bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub body_bytes: Option<u32>,
-    /// Invocations per second, over all nodes.
+    /// Maximum invocations per second across all nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rate: Option<RateSpec>,
-    /// Invocations in flight, over all nodes.
+    /// Maximum concurrent invocations across all nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub concurrent: Option<u32>,
 }
@@ -61,15 +63,15 @@ pub struct LimitsSpec {
 pub struct Limits {
     /// Memory of an instance in MiB.
     pub memory_mb: u32,
-    /// Processors of an instance.
+    /// CPUs per instance.
     pub cpus: f64,
-    /// MiB of files that a container may write, if that is limited.
+    /// Disk space that a container may write, in MiB, if limited.
     pub disk_mb: Option<u32>,
-    /// How long a run may take once it has the payload.
+    /// Time limit for an invocation, counted from when the function receives the payload.
     pub timeout: Duration,
     /// Slots per instance; for remote types, calls in flight per node.
     pub concurrency: u32,
-    /// The most bytes of a payload; `None` is the node's own limit.
+    /// Maximum payload size in bytes. With `None`, the node's limit applies.
     pub body_bytes: Option<u32>,
 }
 
@@ -109,7 +111,7 @@ impl Function {
         Some(Duration::from_secs(seconds.into()))
     }
 
-    /// How long an instance may take until it gets calls, on a node with this `node.start_timeout`.
+    /// The effective time limit for an instance to become ready, given the node's `node.start_timeout`.
     pub fn start_timeout(&self, of_node: Duration) -> Duration {
         let warm_up = || {
             self.health

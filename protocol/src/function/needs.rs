@@ -5,7 +5,7 @@ use super::{Function, Invalid, Provider};
 const NEEDS_MAX: usize = 16;
 
 impl Function {
-    /// The port at which it is reachable as `NAME.internal`; only a worker in a container has one.
+    /// The port on which the function is reachable as `NAME.internal`. Only container workers have one.
     pub fn private_port(&self) -> Option<u16> {
         match &self.provider {
             Provider::Container(container) if self.worker => container.port,

@@ -26,7 +26,7 @@ use crate::secret;
 #[cfg(test)]
 mod tests;
 
-/// Why a record is refused: the text after `Validation error: `.
+/// Why a record is invalid: the text after `Validation error: `.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Invalid(pub String);
@@ -34,7 +34,7 @@ pub struct Invalid(pub String);
 /// A field that the record's type does not have.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UnknownField {
-    /// Its path, such as `provider.regoin`.
+    /// The field's path, such as `provider.regoin`.
     pub path: String,
     /// The field that was probably meant.
     pub nearest: Option<&'static str>,
@@ -50,10 +50,10 @@ impl fmt::Display for UnknownField {
     }
 }
 
-/// The types of Event Gateway. They ignore unknown fields, as it did.
+/// The function types inherited from Event Gateway, which ignore unknown fields for compatibility.
 const ORIGINAL_TYPES: [&str; 5] = ["http", "awslambda", "awskinesis", "awsfirehose", "awssqs"];
 
-/// The most statuses in `delivery.retryOn`.
+/// Maximum number of statuses in `delivery.retryOn`.
 const RETRY_ON_LEN_MAX: usize = 32;
 
 /// A record as a client sends it. The URL determines the space; `space` in the body is ignored.
@@ -115,10 +115,10 @@ impl Function {
         Self::parse_with_unknown(space, id, body).map(|(function, _)| function)
     }
 
-    /// As [`Function::parse`], and returns the unknown fields that were ignored: types of the Event Gateway allow them, as it did.
+    /// Like [`Function::parse`], but also returns the ignored unknown fields, which Event Gateway's types allow.
     ///
     /// # Errors
-    /// As [`Function::parse`].
+    /// See [`Function::parse`].
     pub fn parse_with_unknown(
         space: &str,
         id: Option<&str>,
@@ -177,7 +177,7 @@ impl Function {
         Ok((function, unknown))
     }
 
-    /// Refuses variables and event formats that the `lambda` contract does not support.
+    /// Rejects variables and event formats that the `lambda` contract does not support.
     fn check_lambda(&self) -> Result<(), Invalid> {
         let (Some(Contract::Lambda), Some(env)) = (self.contract(), self.env()) else {
             return Ok(());
@@ -205,7 +205,7 @@ impl Function {
         Ok(())
     }
 
-    /// The variables that it sets; `None` for remote types.
+    /// The function's environment variables; `None` for remote types.
     pub fn env(&self) -> Option<&BTreeMap<String, String>> {
         match &self.provider {
             Provider::Container(provider) => Some(&provider.env),
@@ -229,7 +229,7 @@ impl Function {
             check_range("limits.concurrency", limits.concurrency, 1, 10_000)?;
             check_range("limits.bodyBytes", limits.body_bytes, 1, 1_073_741_824)?;
             check_calls(limits.rate.as_ref(), None).map_err(Invalid)?;
-            // With 0, all calls are refused.
+            // 0 is valid, and rejects all calls.
             check_range("limits.concurrent", limits.concurrent, 0, 1_000_000)?;
             if let Some(cpus) = limits.cpus.filter(|cpus| !(0.01..=1024.0).contains(cpus)) {
                 return Err(Invalid(format!(
@@ -409,8 +409,8 @@ fn read_provider(
     }
 }
 
-/// `provider` of Event Gateway's types as a client sends it. All fields are optional, since each type has one message for all
-/// that is missing.
+/// The unvalidated `provider` of Event Gateway's types. All fields are optional, because each type reports any missing
+/// field with the same message.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct SentRemote {
@@ -449,15 +449,15 @@ impl SentRemote {
         check_name("region", &region, "-", 64)?;
         let endpoint = self.endpoint.filter(is_set);
         check_endpoint(endpoint.as_deref())?;
-        // What AWS accepts: https://docs.aws.amazon.com/lambda/latest/api/API_Invoke.html, and for streams
-        // https://docs.aws.amazon.com/kinesis/latest/APIReference/API_PutRecord.html and the same of Firehose.
+        // AWS's limits: https://docs.aws.amazon.com/lambda/latest/api/API_Invoke.html,
+        // https://docs.aws.amazon.com/kinesis/latest/APIReference/API_PutRecord.html and its Firehose equivalent.
         match type_name {
             "awslambda" => check_name("arn", &target, ":_-$", 256)?,
             "awskinesis" => check_name("streamName", &target, "_.-", 128)?,
             "awsfirehose" => check_name("deliveryStreamName", &target, "_.-", 64)?,
             _ => check_url("provider.queueUrl", &target)?,
         }
-        // At another endpoint, the region is only used to sign requests.
+        // With a custom endpoint, the region is only used to sign requests.
         if endpoint.is_none() {
             check_region(type_name, &target, &region)?;
         }
@@ -552,7 +552,7 @@ fn parse_object(body: &[u8]) -> Result<Value, Invalid> {
     Ok(record)
 }
 
-/// Refuses unknown fields of destinations, for every type. Stored destinations may have some.
+/// Rejects unknown fields in destinations, for every function type. Deserialization must allow them for stored records.
 fn check_destination_fields(body: &Value) -> Result<(), Invalid> {
     for field in ["onSuccess", "onFailure"] {
         let members = body["delivery"][field].as_object().into_iter().flatten();
@@ -583,7 +583,7 @@ fn read<T: DeserializeOwned>(
     let tracked = serde_path_to_error::Deserializer::new(SentValue(value), &mut track);
     let result = serde_ignored::deserialize(tracked, |path| {
         let path = path.to_string().replace("?.", "");
-        // These are the fields of `T` itself, not those of nested structs.
+        // Only the fields of `T` itself are known here, so nested fields get no suggestion.
         let names = if path.contains('.') {
             &[]
         } else {

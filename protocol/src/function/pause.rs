@@ -1,32 +1,33 @@
-//! The pause of a function's background work. It is state of the current record: no update changes it, and no version has it.
+//! Pausing a function's background work. The state lives in the current record, survives updates, and is not copied to
+//! versions.
 
 use super::Function;
 
 impl Function {
-    /// Whether its background work is held.
+    /// Whether background work is paused.
     pub fn is_paused(&self) -> bool {
         self.paused_at_ms.is_some()
     }
 
-    /// Begins or ends a pause at this time.
+    /// Pauses or resumes background work at the given time.
     pub fn set_paused(&mut self, is_paused: bool, now_ms: u64) {
         self.paused_at_ms = is_paused.then_some(now_ms);
         self.resumed_at_ms = (!is_paused).then_some(now_ms);
     }
 
-    /// The time from which the maximum age of its waiting work counts at the earliest: now during a pause, else the end of the
-    /// last one. `None` if it was never paused.
+    /// The earliest time from which the age of queued work is counted: now while paused, and otherwise the last resume.
+    /// `None` if the function was never paused.
     pub fn age_start_ms(&self, now_ms: u64) -> Option<u64> {
         self.paused_at_ms.map(|_| now_ms).or(self.resumed_at_ms)
     }
 
-    /// Takes over the pause of the record that this one replaces.
+    /// Copies the pause state from the previous record.
     pub fn inherit_pause(&mut self, previous: &Self) {
         self.paused_at_ms = previous.paused_at_ms;
         self.resumed_at_ms = previous.resumed_at_ms;
     }
 
-    /// The record as a version or a release has it.
+    /// Removes the pause state, for storing the record in a version or release.
     #[must_use]
     pub fn without_pause(self) -> Self {
         Self {

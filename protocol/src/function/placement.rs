@@ -6,7 +6,8 @@ use super::{Function, Invalid};
 use crate::label::{self, InvalidLabels};
 
 impl Function {
-    /// Whether a node with these labels may run it: the node has every label of `placement`, with the same value.
+    /// Whether a node with these labels may run the function, which requires a matching value for every label in
+    /// `placement`.
     pub fn may_run_on(&self, labels: &BTreeMap<String, String>) -> bool {
         let mut required = self.placement.iter();
         required.all(|(name, value)| labels.get(name) == Some(value))

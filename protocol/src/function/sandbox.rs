@@ -5,24 +5,24 @@ use utoipa::ToSchema;
 
 use super::Function;
 
-/// `sandbox` as it was set; each absent field has its default.
+/// Isolation settings for a function's instances. Absent fields use their defaults.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct SandboxSpec {
-    /// The root file system is read-only; false when absent.
+    /// Whether the root file system is read-only. Defaults to false.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub read_only_root: Option<bool>,
     /// Linux capabilities that an instance keeps, such as `NET_BIND_SERVICE`; all others are dropped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub capabilities: Option<Vec<String>>,
-    /// Whether the instance reaches the network; true when absent.
+    /// Whether instances have network access. Defaults to true.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub network: Option<bool>,
-    /// Who runs the program of a container: `USER` or `USER:GROUP`, as names or numbers. The image's user when absent.
+    /// The user that a container runs as: `USER` or `USER:GROUP`, by name or ID. Defaults to the image's user.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
-    /// Whether root in a container of the native runtime is an unprivileged user of the machine. True for new functions; only admins
-    /// set false.
+    /// Whether the native runtime maps root in the container to an unprivileged host user. Defaults to true for new
+    /// functions. Only admins can set it to false.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user_namespace: Option<bool>,
 }
@@ -34,7 +34,7 @@ pub struct Sandbox {
     pub read_only_root: bool,
     /// Linux capabilities that an instance keeps; all others are dropped.
     pub capabilities: Vec<String>,
-    /// Whether the instance reaches the network.
+    /// Whether instances have network access.
     pub network: bool,
 }
 

@@ -7,22 +7,23 @@ use utoipa::ToSchema;
 
 use super::Function;
 
-/// `scaling` as it was set; each absent field has its default.
+/// Autoscaling settings. Absent fields use their defaults.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ScalingSpec {
-    /// Instances that are kept running; when absent none, and one of a worker or of a function with a volume.
+    /// Minimum number of running instances. Defaults to 0 (scale to zero), or to 1 for a worker or a function with a
+    /// volume.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub min: Option<u32>,
-    /// Instances that may run at once.
+    /// Maximum number of running instances.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max: Option<u32>,
     /// Seconds without an invocation after which an instance above `min` is stopped. Without it, an instance is kept while another
     /// invocation is likely.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub idle_seconds: Option<u32>,
-    /// Whether idle instances are frozen until their next invocation; only for containers of the `http` and `lambda` contracts. A new
-    /// container function of the `lambda` contract gets `true`. An update without the field keeps the stored value.
+    /// Whether idle instances are frozen until their next invocation. Only for containers with the `http` or `lambda`
+    /// contract. Defaults to `true` for new `lambda` containers. An update without the field keeps the stored value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub freeze: Option<bool>,
 }

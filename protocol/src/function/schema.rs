@@ -15,7 +15,7 @@ use super::{
 use crate::id::{FunctionId, Space};
 use crate::version::Version;
 
-/// A function: what runs it, and under which limits. A field that was not set is absent from answers.
+/// A function, with its provider and limits. Responses omit fields that are not set.
 #[derive(ToSchema)]
 #[schema(rename_all = "camelCase")]
 #[expect(dead_code, reason = "only its schema is used")]
@@ -26,46 +26,48 @@ struct Record {
     /// The function's id within its space.
     #[schema(required = false)]
     function_id: FunctionId,
-    /// The published version; only answers have it.
+    /// The published version. Present only in responses.
     #[schema(read_only)]
     version: Option<Version>,
-    /// What runs it.
+    /// The kind of provider that runs the function.
     r#type: Type,
-    /// How it is run; the fields depend on `type`.
+    /// The provider's configuration. The fields depend on `type`.
     provider: Fields,
-    /// Limits.
+    /// Resource and request limits.
     limits: Option<LimitsSpec>,
-    /// How many instances run.
+    /// Autoscaling settings.
     scaling: Option<ScalingSpec>,
     /// How queued events and invocations are delivered.
     delivery: Option<DeliverySpec>,
-    /// What its instances may do.
+    /// Isolation settings for instances.
     sandbox: Option<SandboxSpec>,
-    /// The labels that a node must have to run its instances.
+    /// The labels that a node must have to run the function.
     placement: Option<BTreeMap<String, String>>,
-    /// The form in which it gets events.
+    /// The format in which the function receives events.
     event_format: Option<EventFormat>,
     /// Set if each call starts a workflow.
     durable: Option<DurableSpec>,
-    /// Whether it is a program that always runs, needs no port and takes no calls.
+    /// Whether the function is a worker: a long-running program that needs no port and cannot be invoked.
     worker: Option<bool>,
-    /// The path at which an instance must answer `GET` with 2xx, before its first call and all its life.
+    /// The health check path. An instance must respond to `GET` with 2xx before its first call, and for as long as it
+    /// runs.
     health: Option<String>,
-    /// The `Host` of these requests; that of one of its domains when absent. A release sets it.
+    /// The `Host` header of health checks. Defaults to one of the function's domains. A release sets this
+    /// automatically.
     health_host: Option<String>,
-    /// How the visitors of its domains stay with an instance.
+    /// Enables sticky sessions for the function's domains.
     affinity: Option<super::Affinity>,
-    /// The volumes of its one instance, by their names in the space.
+    /// The volumes to mount, by their names in the space. A function with volumes has a single instance.
     volumes: Option<BTreeMap<String, super::VolumeSpec>>,
-    /// The workers that accept connections before a release runs its command and its check.
+    /// The workers that must accept connections before a release runs this function's release command and check.
     needs: Option<Vec<FunctionId>>,
-    /// Since when its background work is held, in milliseconds since 1970; absent unless it is paused.
+    /// When background work was paused, in milliseconds since 1970. Absent unless the function is paused.
     #[schema(read_only)]
     paused_at_ms: Option<u64>,
-    /// When its last pause ended, unless it is paused again.
+    /// When background work was last resumed, in milliseconds since 1970. Absent while the function is paused.
     #[schema(read_only)]
     resumed_at_ms: Option<u64>,
-    /// Names and values that the owner attaches.
+    /// User-defined key-value pairs.
     metadata: Option<BTreeMap<String, String>>,
 }
 
@@ -87,7 +89,7 @@ enum Type {
     OpenWhisk,
 }
 
-/// The fields of a function's type.
+/// The provider configuration for each function type.
 #[derive(Serialize, ToSchema)]
 #[serde(untagged)]
 #[schema(as = FunctionProvider)]

@@ -7,21 +7,21 @@ use super::{Contract, Function, Invalid};
 use crate::id::InstanceKey;
 use crate::invocation::Call;
 
-/// How the visitors of a domain stay with an instance.
+/// The sticky session mechanism that keeps a domain's client on the same instance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Affinity {
-    /// By a cookie that the node sets.
+    /// The node sets a cookie that identifies the instance.
     Cookie,
 }
 
 impl Function {
-    /// Whether it is a worker of which two copies must not run at once, such as a scheduler.
+    /// Whether this is a worker that must never have two replicas at once, such as a scheduler.
     pub fn is_single_worker(&self) -> bool {
         self.worker && self.scaling().max == 1
     }
 
-    /// The key under which nodes gossip their copies of a worker, of all its records.
+    /// The key under which nodes gossip a worker's replicas, across all its versions.
     pub fn copies_key(&self) -> InstanceKey {
         InstanceKey::hash([
             self.space.as_str().as_bytes(),

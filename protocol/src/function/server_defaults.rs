@@ -1,6 +1,7 @@
-//! The defaults of an application's web servers and workers, with which ordinary images run.
+//! Defaults that let ordinary images run as an application's web servers and workers.
 //!
-//! They are written into new records. A field that the earlier record lacks stays absent, so that function keeps its value.
+//! They are written into new records. A field that the previous record lacks stays absent, so existing functions keep
+//! their behaviour.
 
 use super::{Function, Provider};
 
@@ -9,7 +10,8 @@ const MEMORY_MB: u32 = 512;
 /// As with `docker stop`.
 const STOP_TIMEOUT_SECONDS: u32 = 10;
 
-/// What a program needs that starts as root, prepares its files, becomes another user and signals its children.
+/// The capabilities needed by a program that starts as root, prepares its files, switches user and signals its
+/// children.
 const CAPABILITIES: [&str; 6] = [
     "CHOWN",
     "DAC_OVERRIDE",
@@ -20,7 +22,8 @@ const CAPABILITIES: [&str; 6] = [
 ];
 
 impl Function {
-    /// Sets an absent `limits.memoryMb` and `sandbox.capabilities`, the latter only to those that `is_allowed`.
+    /// Fills in an absent `limits.memoryMb` and `sandbox.capabilities`. Only capabilities that pass `is_allowed` are
+    /// granted.
     pub fn fill_server_defaults(
         &mut self,
         previous: Option<&Self>,

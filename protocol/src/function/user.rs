@@ -1,4 +1,4 @@
-//! `sandbox.user`: who runs the program of a container.
+//! `sandbox.user`: the user that a container runs as.
 
 use super::{Function, Invalid, Provider};
 

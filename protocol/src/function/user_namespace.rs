@@ -1,11 +1,11 @@
-//! `sandbox.userNamespace`, and its value where a client sends none. See docs/adr/0083.
+//! `sandbox.userNamespace` and its default. See docs/adr/0083.
 //!
-//! The default is written into new records, so that an absent field means no user namespace, as it did before.
+//! The default is written into new records, so that older records without the field still run without a user namespace.
 
 use super::Function;
 
-/// The capabilities that act on a container's own files and processes, and one that it does not need. The kernel checks the others
-/// against the machine's user namespace, which also owns the container's network and mounts.
+/// The capabilities that act on a container's own files and processes, plus `NET_BIND_SERVICE`, which it does not need.
+/// The kernel checks the others against the host's user namespace, which also owns the container's network and mounts.
 const NAMESPACED_CAPABILITIES: [&str; 13] = [
     "CHOWN",
     "DAC_OVERRIDE",
@@ -29,17 +29,17 @@ impl Function {
         sandbox.user_namespace
     }
 
-    /// Whether its containers get a user namespace on a node that can create one.
+    /// Whether containers run in a user namespace, on nodes that can create one.
     pub fn has_user_namespace(&self) -> bool {
         self.user_namespace() == Some(true)
     }
 
-    /// Whether its user namespace was switched off.
+    /// Whether the user namespace is explicitly disabled.
     pub fn disables_user_namespace(&self) -> bool {
         self.user_namespace() == Some(false)
     }
 
-    /// The first of its capabilities that has no effect because of its user namespace.
+    /// The first configured capability that has no effect inside a user namespace.
     pub fn ineffective_capability(&self) -> Option<&str> {
         let sandbox = self
             .sandbox
@@ -49,8 +49,8 @@ impl Function {
         names.find(|name| !NAMESPACED_CAPABILITIES.contains(&name.trim_start_matches("CAP_")))
     }
 
-    /// Sets an absent `sandbox.userNamespace` to true: if the container function that this one replaces has the field, or if there is
-    /// no such function and the field `is_supported` by all nodes.
+    /// Defaults `sandbox.userNamespace` to true. An existing container function is affected only if its previous record
+    /// has the field, and a new one only if the field `is_supported` by all nodes.
     pub fn fill_user_namespace(&mut self, previous: Option<&Self>, is_supported: bool) {
         let previous = previous.filter(|it| it.is_container());
         if self.is_container() && previous.map_or(is_supported, |it| it.user_namespace().is_some())

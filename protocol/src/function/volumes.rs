@@ -1,4 +1,4 @@
-//! `volumes`: the directories that a function keeps.
+//! `volumes`: a function's persistent directories.
 
 use std::path::Path;
 
@@ -10,12 +10,12 @@ use super::{Contract, Function, Invalid};
 
 const VOLUMES_MAX: usize = 4;
 const PATH_BYTES_MAX: usize = 255;
-/// A smaller file system has hardly any room beside its journal.
+/// In a smaller file system, the journal leaves hardly any usable space.
 const SIZE_MB_MIN: u32 = 16;
 /// 8 TiB.
 const SIZE_MB_MAX: u32 = 8_388_608;
 
-/// What the runtime puts into a container. A volume may neither hide it, nor be below it.
+/// Paths that the runtime mounts in a container. A volume must neither hide them nor lie below them.
 const RESERVED_PATHS: [&str; 7] = [
     "/proc",
     "/sys",
@@ -30,14 +30,14 @@ const RESERVED_PATHS: [&str; 7] = [
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase", expecting = "an object with path and sizeMb")]
 pub struct VolumeSpec {
-    /// Its absolute path in the container.
+    /// The absolute mount path in the container.
     pub path: String,
-    /// Its size in MiB, at least 16.
+    /// The capacity in MiB, at least 16.
     pub size_mb: u32,
 }
 
 impl Function {
-    /// Whether it has volumes, and so one instance on their node.
+    /// Whether the function has volumes, which limits it to one instance on their node.
     pub fn has_volumes(&self) -> bool {
         !self.volumes.is_empty()
     }

@@ -1,4 +1,4 @@
-//! The body of a function's answer: whole or streamed.
+//! The body of a function's response: buffered or streamed.
 
 use std::fmt;
 use std::pin::Pin;
@@ -11,17 +11,17 @@ use futures_util::stream::BoxStream;
 use super::Deadline;
 use crate::code::Failure;
 
-/// The body of an answer.
+/// A response body.
 #[derive(Debug)]
 pub enum Body {
-    /// The whole body, within the size limit of answers.
+    /// The complete body, within the response size limit.
     Whole(Bytes),
-    /// Its chunks as the function writes them; only for a call that [may stream](super::Call::may_stream).
+    /// Chunks as the function writes them. Only for a call that [may stream](super::Call::may_stream).
     Stream(BodyStream),
 }
 
-/// A streamed body. The run keeps its resources, such as its slot, until the stream has ended or is dropped. Dropping it before
-/// its end means that the caller has left.
+/// A streamed body. The run holds its resources, such as its slot, until the stream finishes or is dropped. Dropping it
+/// early signals that the caller has disconnected.
 pub struct BodyStream {
     length: Option<u64>,
     deadline: Deadline,
@@ -29,10 +29,10 @@ pub struct BodyStream {
 }
 
 impl Body {
-    /// The body of a call that may not stream.
+    /// Returns the body of a call that does not allow streaming.
     ///
     /// # Panics
-    /// When it streams.
+    /// Panics if the body is streamed.
     pub fn expect_whole(&self) -> &Bytes {
         match self {
             Self::Whole(body) => body,
@@ -65,8 +65,8 @@ impl From<Bytes> for Body {
 }
 
 impl BodyStream {
-    /// Creates a body from its chunks. A failure is the last item. `length` is its length where the function declared one;
-    /// `deadline` is when the run ends at the latest, for consumers that hold chunks back.
+    /// Creates a body from its chunks. A failure must be the last item. `length` is the length that the function
+    /// declared, if any. `deadline` is the run's deadline, for consumers that hold chunks back.
     pub fn new(
         length: Option<u64>,
         deadline: Deadline,
@@ -79,17 +79,18 @@ impl BodyStream {
         }
     }
 
-    /// Its length, where the function declared one.
+    /// The length that the function declared, if any.
     pub fn length(&self) -> Option<u64> {
         self.length
     }
 
-    /// When the run ends at the latest.
+    /// The run's deadline.
     pub fn deadline(&self) -> Deadline {
         self.deadline
     }
 
-    /// Calls `notify` with the result when the stream ends. It is dropped uncalled when the stream is dropped before.
+    /// Calls `notify` with the result when the stream finishes. If the stream is dropped first, `notify` is never
+    /// called.
     #[must_use]
     pub fn on_end(self, notify: impl FnOnce(Result<(), &mut Failure>) + Send + 'static) -> Self {
         let chunks = OnEnd {

@@ -1,40 +1,40 @@
-//! How an event calls a function: with which method, path and headers, and which answers are accepted.
+//! The method, path and headers with which a function is called, and which responses are accepted.
 
 use serde::{Deserialize, Serialize};
 
 use super::{Headers, RequestStream};
 use crate::one_off::OneOff;
 
-/// How a function is called. An invocation without one, such as that of `POST /invoke`, is a `POST /` with the headers of a
-/// CloudEvent.
+/// How a function is called. An invocation without a `Call`, as from `POST /invoke`, is a `POST /` with CloudEvents
+/// headers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Call {
     /// The method.
     #[serde(default = "post")]
     pub method: String,
-    /// Path and query, as a request has them. A webhook has a path of its own and only gets the query.
+    /// The request's path and query. A webhook has its own path, and receives only the query.
     #[serde(default = "root")]
     pub target: String,
     /// Headers, by name in lower case, besides the content type and those that nodes add.
     #[serde(default, skip_serializing_if = "Headers::is_empty")]
     pub headers: Headers,
-    /// Which answers are accepted.
+    /// Which responses are accepted.
     #[serde(default)]
     pub answer: AnswerRule,
-    /// Whether the answer may be streamed, with [`AnswerRule::Whole`]; otherwise it is read to its end first.
+    /// Whether the response may be streamed, with [`AnswerRule::Whole`]. Otherwise it is buffered.
     #[serde(default)]
     pub may_stream: bool,
     /// Which redirects of a webhook are followed; when absent, [`Call::redirect_rule`] derives it from `answer`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub redirects: Option<RedirectRule>,
-    /// What the client sends instead of a payload. Only instances with the `http` contract take it.
+    /// The stream that the client sends instead of a payload. Only instances with the `http` contract accept one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stream: Option<RequestStream>,
-    /// Whether it is a visitor's request to a domain. Its timeout does not replace the instance, and only a `timeoutMs` that is set
-    /// limits its streamed answer.
+    /// Whether this is a client request to a domain. A timeout then does not replace the instance, and only an explicit
+    /// `timeoutMs` limits a streamed response.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_visit: bool,
-    /// Asks for an instance of its own instead of a call.
+    /// Requests a dedicated one-off instance instead of an ordinary call.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub one_off: Option<Box<OneOff>>,
 }
@@ -43,15 +43,15 @@ pub struct Call {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RedirectRule {
-    /// None: the caller gets the redirect.
+    /// Return every redirect to the caller.
     Return,
-    /// Those that repeat the request, 307 and 308. Others are failures, since they drop the payload.
+    /// Follow only 307 and 308, which repeat the request. Other redirects fail, because they would drop the payload.
     Repeat,
-    /// All of them, as browsers and Event Gateway do: 301, 302 and 303 become a GET without the payload.
+    /// Follow all redirects, as browsers and Event Gateway do: 301, 302 and 303 become a GET without the payload.
     Follow,
 }
 
-/// Which answers of a function are accepted, and what of them is returned.
+/// Which responses of a function are accepted, and which parts are returned.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum AnswerRule {
@@ -62,12 +62,13 @@ pub enum AnswerRule {
     Envelope,
     /// Any status; it is returned with all headers and the body.
     Whole,
-    /// All that a `stdio` run printed, to stdout and stderr, however it ended; elsewhere as [`AnswerRule::Success`].
+    /// The stdout and stderr of a `stdio` run, regardless of how it exited. For other contracts, the same as
+    /// [`AnswerRule::Success`].
     Output,
 }
 
 impl AnswerRule {
-    /// Whether an answer with this status is accepted.
+    /// Whether a response with this status is accepted.
     pub fn accepts(self, status: u16) -> bool {
         match self {
             Self::Success | Self::Output => (200..300).contains(&status),
@@ -94,7 +95,8 @@ impl Default for Call {
 }
 
 impl Call {
-    /// The request of a health check, as that of a visitor with HTTPS arrives. Without a host it has the instance's address.
+    /// Builds a health check request that looks like a proxied HTTPS request from a client. The host defaults to the
+    /// instance's address.
     pub fn check(target: &str, host: Option<&str>) -> Self {
         let of_host = host
             .into_iter()
@@ -126,7 +128,8 @@ impl Call {
         })
     }
 
-    /// Whether it can be written into the head of a request without injecting another one. Calls from peers must be checked.
+    /// Whether the call can be written as an HTTP request head without allowing request splitting. Calls from peers
+    /// must be checked.
     pub fn is_well_formed(&self) -> bool {
         let is_token = |text: &str| !text.is_empty() && text.bytes().all(is_token);
         let is_name = |name: &str| is_token(name) && !name.bytes().any(|b| b.is_ascii_uppercase());
@@ -147,7 +150,7 @@ impl Call {
                 .all(|(name, value)| is_name(name) && is_value(value))
     }
 
-    /// Whether its method allows to send it twice (RFC 9110, section 9.2.2).
+    /// Whether the method is idempotent (RFC 9110, section 9.2.2).
     pub fn is_idempotent(&self) -> bool {
         matches!(
             self.method.as_str(),

@@ -10,38 +10,38 @@ use super::Deadline;
 use crate::application::ReleaseId;
 use crate::id::FunctionId;
 
-/// How many of its last functions a chain names.
+/// Number of recent functions that a chain remembers.
 const FUNCTIONS_MAX: usize = 8;
 
-/// Precedes the hops in an X-Ray trace header. AWS has a hash of the function where this has a constant.
+/// Precedes the hop count in an X-Ray trace header. AWS uses a hash of the function in place of this constant.
 const LINEAGE: &str = "Lineage=68656172:";
 
 /// The deliveries and calls that led to an invocation or an event. A client's request has none.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Chain {
-    /// How many deliveries of a queue followed each other without a delay.
+    /// The number of consecutive queue deliveries without a delay.
     #[serde(default)]
     pub hops: u32,
     /// The last functions that ran, oldest first.
     #[serde(default)]
     functions: Vec<FunctionId>,
-    /// The release in which synchronous calls without a qualifier stay. The delivery of a job or an event drops it.
+    /// The release to which unqualified synchronous calls are pinned. Cleared when a job or event is delivered.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub release: Option<ReleaseId>,
-    /// Whether a release itself makes the call, which no limit of ordinary work may hold up.
+    /// Whether a release itself makes the call, which then bypasses the limits on ordinary work.
     #[serde(skip)]
     pub is_of_release: bool,
-    /// The deadline of the call that waits for this one. A queue drops it.
+    /// The deadline of the waiting parent call. Not preserved in queues.
     #[serde(skip)]
     pub caller_deadline: Option<Deadline>,
-    /// The call that waits for this one, if it runs on this node. A queue drops it.
+    /// The waiting parent call, if it runs on this node. Not preserved in queues.
     #[serde(skip)]
     pub caller: Option<Arc<dyn WaitingCall>>,
 }
 
 /// A call whose function made another call.
 pub trait WaitingCall: fmt::Debug + Send + Sync {
-    /// Completes when its deadline has passed and it has ended without an answer; never if it was answered.
+    /// Completes if the call passes its deadline without a response. Never completes otherwise.
     fn timed_out(&self) -> Pin<Box<dyn Future<Output = ()> + Send + '_>>;
 }
 
@@ -55,7 +55,7 @@ impl Chain {
         }
     }
 
-    /// The chain of a delivery to a function, after that of its event.
+    /// Extends an event's chain with a delivery to a function.
     pub fn next_hop(previous: Option<&Self>, function: &FunctionId) -> Self {
         let mut chain = Self::without_caller(previous);
         chain.hops = chain.hops.saturating_add(1);
@@ -72,7 +72,7 @@ impl Chain {
         chain
     }
 
-    /// Its last functions, as `a -> b -> a`.
+    /// Formats the most recent functions as `a -> b -> a`.
     pub fn path(&self) -> String {
         let names: Vec<_> = self.functions.iter().map(FunctionId::as_str).collect();
         names.join(" -> ")
@@ -110,7 +110,7 @@ impl Chain {
     }
 }
 
-/// Compares what is serialised.
+/// Compares only the serialized fields.
 impl PartialEq for Chain {
     fn eq(&self, other: &Self) -> bool {
         self.hops == other.hops

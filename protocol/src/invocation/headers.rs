@@ -6,22 +6,24 @@ use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 const LENGTH_BYTES: usize = size_of::<usize>();
-/// Room for a header of a browser's request, with its two lengths.
+/// The typical size of a browser's request header, including its two length prefixes.
 const USUAL_HEADER_BYTES: usize = 64;
 
-/// Headers in their order, by name in lower case; names may repeat. Nothing is validated, and values need not be text.
+/// An ordered list of headers with lower-case names, which may repeat. Nothing is validated, and values need not be
+/// text.
 ///
-/// Each name and value follows its length, so all headers of a request cost one allocation. Serialized as a list of pairs.
+/// Names and values are length-prefixed in one buffer, so all headers of a request cost one allocation. Serialized as a
+/// list of pairs.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Headers(Vec<u8>);
 
 impl Headers {
-    /// Makes room for this many headers of usual length.
+    /// Allocates capacity for this many headers of typical size.
     pub fn with_capacity(count: usize) -> Self {
         Self(Vec::with_capacity(count * USUAL_HEADER_BYTES))
     }
 
-    /// Adds a header, with its name as it is.
+    /// Appends a header without normalizing its name.
     #[inline]
     pub fn push(&mut self, name: &str, value: impl AsRef<[u8]>) {
         for part in [name.as_bytes(), value.as_ref()] {
@@ -49,7 +51,7 @@ impl Headers {
         })
     }
 
-    /// Like [`Self::iter`], without its check that names are text.
+    /// Like [`Self::iter`], without UTF-8 validation of names.
     #[inline]
     pub fn iter_bytes(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
         let mut rest = &self.0[..];

@@ -11,10 +11,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::code::Failure;
 
-/// The pieces of a [`RequestStream`]. A failure is the last item.
+/// The chunks of a [`RequestStream`]. A failure is the last item.
 pub type RequestChunks = BoxStream<'static, Result<Bytes, Failure>>;
 
-/// A stream that one attempt can take; clones share it. Until then the call may be tried again, and afterwards never.
+/// A stream that only one attempt can take; clones share it. The call can be retried only until the stream is taken.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct RequestStream {
     /// What the bytes are.
@@ -31,15 +31,15 @@ pub enum StreamKind {
     Length(u64),
     /// A body of unknown length.
     Chunked,
-    /// All that the client sends after the function has answered with status 101.
+    /// Everything that the client sends after the function responds with status 101.
     WebSocket {
-        /// How long it stays open once its instance or node is retired.
+        /// How long the connection stays open once its instance or node is retired.
         grace_ms: u64,
     },
 }
 
 impl RequestStream {
-    /// Stands in for the deadline of a call whose client still sends. Idle timeouts bound such a call.
+    /// A placeholder deadline for a call whose client is still sending. Idle timeouts bound such a call instead.
     pub const DURATION_MAX: Duration = Duration::from_secs(365 * 86_400);
 
     /// Creates a stream that was not taken yet.
@@ -50,17 +50,17 @@ impl RequestStream {
         }
     }
 
-    /// Sets the pieces of a stream that was read from a peer's message.
+    /// Attaches the chunks to a stream that was deserialized from a peer's message.
     pub fn attach(&self, pieces: RequestChunks) {
         *self.pieces.lock() = Some(pieces);
     }
 
-    /// Takes the pieces; `None` if they were taken before.
+    /// Takes the chunks; `None` if they were already taken.
     pub fn take(&self) -> Option<RequestChunks> {
         self.pieces.lock().take()
     }
 
-    /// Whether some of its bytes may have been consumed.
+    /// Whether any bytes may have been consumed.
     pub fn is_taken(&self) -> bool {
         self.pieces.lock().is_none()
     }

@@ -1,19 +1,19 @@
-//! How a run ended, for runs whose whole output is the answer.
+//! The exit status of a run whose entire output is the response.
 
 use serde::{Deserialize, Serialize};
 
-/// How a run ended, for runs whose whole output is the answer.
+/// The exit status of a run whose entire output is the response.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunExit {
-    /// Whether it succeeded.
+    /// Whether the run succeeded.
     pub outcome: Outcome,
-    /// The exit code, of a run that ended by itself.
+    /// The exit code, if the process exited by itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub exit_code: Option<i64>,
-    /// Why it did not succeed.
+    /// Why the run did not succeed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub why: Option<String>,
-    /// Bytes that were cut off at the end of its output, which exceeded the size limit of answers.
+    /// The number of bytes truncated from the end of the output to fit the response size limit.
     #[serde(default)]
     pub cut_bytes: u64,
 }
@@ -22,11 +22,11 @@ pub struct RunExit {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Outcome {
-    /// It ended with exit code 0.
+    /// The process exited with code 0.
     Ok,
-    /// It ended with another exit code.
+    /// The process exited with another code.
     Failed,
-    /// It exceeded its time limit and was stopped.
+    /// The process exceeded its time limit and was stopped.
     Timeout,
 }
 

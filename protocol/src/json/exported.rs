@@ -35,8 +35,8 @@ fn make_integers(value: &mut Value) {
     }
 }
 
-/// Puts back what was sent at `pointer`, wherever the record stays readable. [`super::LenientJson`] cannot tell where that is, since
-/// serde reads flattened fields from a copy.
+/// Restores the original numbers below `pointer` wherever the record still deserializes. [`super::LenientJson`] cannot
+/// find those places, because serde reads flattened fields from a buffered copy.
 fn restore_fractions<T: DeserializeOwned>(record: &mut Value, pointer: &str, sent: &Value) {
     let Some(place) = record.pointer_mut(pointer).filter(|place| **place != *sent) else {
         return;
@@ -55,7 +55,8 @@ fn restore_fractions<T: DeserializeOwned>(record: &mut Value, pointer: &str, sen
     }
 }
 
-/// The path of an error ends before a flattened field, so those are read again by themselves.
+/// Formats an error with its full path. serde's path stops at flattened fields, so those are deserialized again
+/// separately.
 fn describe(record: &Value, error: &serde_path_to_error::Error<Error>) -> String {
     let why = error.inner().to_string();
     let outer = error.path().iter();
@@ -64,7 +65,7 @@ fn describe(record: &Value, error: &serde_path_to_error::Error<Error>) -> String
         Segment::Seq { index } => &value[*index],
         Segment::Enum { .. } | Segment::Unknown => value,
     });
-    // In this order serde needs no copy of the provider.
+    // With the tag first, serde does not buffer the provider, which would lose the path.
     let provider = ["type", "provider"].map(|name| (name, &at[name]));
     let credentials = path_of::<AwsCredentials>(&at["provider"], &why);
     let inner = credentials

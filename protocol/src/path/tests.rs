@@ -14,7 +14,7 @@ fn tree(paths: &[&str]) -> PathTree<String> {
     tree
 }
 
-/// Section 5 of the reference, "Adding": a path that conflicts with the others in a tree.
+/// Asserts that adding `path` conflicts with the existing paths.
 fn refuses(paths: &[&str], path: &str, expected: &str) {
     let mut tree = tree(paths);
     let error = tree.add(path, String::new()).expect_err(path);
@@ -22,7 +22,7 @@ fn refuses(paths: &[&str], path: &str, expected: &str) {
     assert_eq!(tree.len(), paths.len());
 }
 
-/// Section 5 of the reference, "Matching".
+/// Asserts which path and parameters a request matches.
 fn matches(paths: &[&str], request: &str, expected: Option<(&str, &[(&str, &str)])>) {
     let tree = tree(paths);
     let actual = tree
@@ -141,7 +141,7 @@ fn path_with_very_many_segments_is_supported() {
     assert!(tree.resolve(&path).is_some());
 }
 
-/// The processor time of this thread, which other work of the machine does not lengthen.
+/// This thread's CPU time, which is unaffected by other load on the machine.
 fn processor_time() -> Duration {
     ClockId::CLOCK_THREAD_CPUTIME_ID.now().unwrap().into()
 }

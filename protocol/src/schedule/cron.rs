@@ -7,9 +7,9 @@ use jiff::civil::DateTime;
 use jiff::tz::{AmbiguousOffset, TimeZone};
 use jiff::{Timestamp, ToSpan, Zoned};
 
-/// The fields of an expression, from the second or the minute on.
+/// The time and day fields of an expression.
 struct Fields<'a> {
-    /// Second, where there is one, minute and hour.
+    /// The optional second, the minute and the hour.
     time: &'a [&'a str],
     day_of_month: &'a str,
     day_of_week: &'a str,
@@ -20,12 +20,12 @@ struct Fields<'a> {
 pub(super) struct CronTimes {
     cron: Box<Cron>,
     zone: TimeZone,
-    /// Whether it has fixed times of day, lists and ranges included, rather than a `*` that makes it recur within the day.
+    /// Whether the times of day are fixed (including lists and ranges), rather than recurring through a `*`.
     has_fixed_times: bool,
 }
 
 impl CronTimes {
-    /// Reads an expression of five fields, or of up to seven, which begin with the second and end with the year.
+    /// Parses an expression of five fields, with an optional leading second and trailing year.
     pub(super) fn parse(expression: &str, zone: TimeZone) -> Result<Self, CronError> {
         let expression = match expression.trim() {
             alias if alias.eq_ignore_ascii_case("@midnight") => "@daily",
@@ -33,7 +33,7 @@ impl CronTimes {
         };
         let words: Vec<&str> = expression.split_whitespace().collect();
         let fields = Fields::of(&words);
-        // A day field that begins with a star narrows the other one down; two lists of days add up.
+        // If either day field begins with `*`, both must match. Otherwise either may match.
         let is_either_star = fields.as_ref().is_some_and(|fields| {
             fields.day_of_month.starts_with('*') || fields.day_of_week.starts_with('*')
         });
@@ -49,7 +49,7 @@ impl CronTimes {
         })
     }
 
-    /// The first time after that second.
+    /// The first occurrence after `second`.
     pub(super) fn next_after(&self, second: Timestamp) -> Option<Timestamp> {
         let local = second.to_zoned(self.zone.clone());
         if !self.has_fixed_times {
@@ -64,7 +64,7 @@ impl CronTimes {
         self.instant(next.ok()?.datetime())
     }
 
-    /// The last time up to that second, which may be it.
+    /// The last occurrence at or before `second`.
     pub(super) fn last_until(&self, second: Timestamp) -> Option<Timestamp> {
         let local = second.to_zoned(self.zone.clone());
         if !self.has_fixed_times {
@@ -81,8 +81,8 @@ impl CronTimes {
         self.instant(last.ok()?.datetime())
     }
 
-    /// If `local` is in the period that repeats because the clocks were set back: the end of the repetition. All its times of day
-    /// were due the first time.
+    /// If `local` is in the second pass of a period that repeats because clocks were set back, returns the end of that
+    /// period. Its fixed times already fired in the first pass.
     fn end_of_repetition(&self, local: &Zoned) -> Option<DateTime> {
         let ambiguous = self.zone.to_ambiguous_timestamp(local.datetime());
         match ambiguous.offset() {
@@ -95,7 +95,7 @@ impl CronTimes {
         }
     }
 
-    /// When a time of day is due: the first time that it occurs, or, if the clocks skip it, when they have been set forward.
+    /// Resolves a local time to its first occurrence, or to the end of the gap if a clock change skips it.
     fn instant(&self, time: DateTime) -> Option<Timestamp> {
         match self.zone.to_ambiguous_timestamp(time).offset() {
             AmbiguousOffset::Unambiguous { offset } => offset.to_timestamp(time).ok(),

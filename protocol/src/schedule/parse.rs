@@ -11,16 +11,16 @@ use super::{Missed, Overlap, ScheduleRecord, cron};
 use crate::id::{AliasName, FunctionId};
 use crate::subscription::EventType;
 
-/// Fields that answers have besides the record; they are ignored when a client sends them back.
+/// Response-only fields, which are ignored when a client sends them back.
 const ANSWER_FIELDS: [&str; 3] = ["space", "next", "last"];
 
-/// Why a record is refused: the text after `Validation error: `.
+/// Why a record is invalid: the text after `Validation error: `.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Invalid(String);
 
 impl Invalid {
-    /// A field with another value than expected.
+    /// Reports a field with an unexpected value.
     pub fn new(field: &str, value: &impl Serialize, expected: impl fmt::Display) -> Self {
         let value = serde_json::to_string(value).unwrap_or_default();
         Self(format!("{field} is {value}, expected {expected}"))
@@ -159,7 +159,7 @@ fn overlap(text: &str) -> Result<Overlap, Invalid> {
     }
 }
 
-/// Parses the JSON as an object first, since serde would accept arrays for structs. Removes fields that only answers have.
+/// Parses the JSON as an object first, because serde would accept arrays for structs. Removes response-only fields.
 fn read(body: &[u8]) -> Result<(Sent, Option<Box<RawValue>>), Invalid> {
     let invalid = |error: serde_json::Error| Invalid(error.to_string());
     let mut record: serde_json::Map<String, Value> =

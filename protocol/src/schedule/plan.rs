@@ -81,7 +81,7 @@ impl Plan {
         }
     }
 
-    /// The last slot up to a time, that time included.
+    /// The last slot at or before a time.
     pub fn last_until(&self, moment_ms: u64) -> Option<u64> {
         match &self.0 {
             Kind::Every(step) => Some(moment_ms / step * step),

@@ -20,7 +20,7 @@ pub struct SubscriptionId(Arc<str>);
 crate::schema::text_schema!(SubscriptionId);
 
 impl SubscriptionId {
-    /// An id as it came in a URL. Such a subscription may not exist.
+    /// Wraps an ID from a URL, without checking that the subscription exists.
     pub fn from_url(segment: &str) -> Self {
         Self(segment.into())
     }
@@ -58,7 +58,8 @@ impl SubscriptionId {
         Self(URL_SAFE_NO_PAD.encode(text).into())
     }
 
-    /// The id under which a schedule calls its function. It has exactly one comma, which no id of a subscription has.
+    /// The pseudo-ID under which a schedule calls its function. Unlike any real subscription ID, it contains exactly
+    /// one comma.
     pub fn of_schedule(schedule: &ScheduleId) -> Self {
         Self(format!("schedule,{schedule}").into())
     }
@@ -74,15 +75,16 @@ impl SubscriptionId {
         &self.0
     }
 
-    /// Whether it is an id of a typed subscription; the others have commas, which base64 has not.
+    /// Whether this is a typed subscription's ID. Other IDs contain commas, which base64 never does.
     pub fn is_typed(&self) -> bool {
         !self.0.contains(',')
     }
 
-    /// The key of the subscription within its space. Keys begin with the event, by which subscriptions are looked up. An id that
-    /// is not typed is its own key. The key of a typed one is `event,function,path,METHOD`, or `event,,METHOD,path` when it is
-    /// sync, which differs because no function id is empty. For plain HTTP requests, it is the key of the `http` subscription
-    /// that would get them, so that only one of the two can exist.
+    /// The subscription's store key within its space. Keys begin with the event, because lookups are by event.
+    ///
+    /// An untyped ID is its own key. A typed one maps to `event,function,path,METHOD`, or to `event,,METHOD,path` if it
+    /// is sync, which cannot collide because function IDs are never empty. A sync subscription to plain HTTP requests
+    /// shares the key of the equivalent `http` subscription, so that only one of the two can exist.
     pub fn key(&self) -> Cow<'_, str> {
         self.typed_key().map_or(Cow::Borrowed(&*self.0), Cow::Owned)
     }

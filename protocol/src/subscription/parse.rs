@@ -16,13 +16,13 @@ use crate::jwt::JwtRequirement;
 
 mod typed;
 
-/// The most bytes of a path: a request with a longer one would not be read.
+/// Maximum length of a path. A request with a longer one would be rejected anyway.
 pub const PATH_BYTES_MAX: usize = 8192;
 
-/// Why a record is refused.
+/// Why a subscription is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Invalid {
-    /// It does not validate; the text after `Validation error: `.
+    /// Validation failed. Holds the text after `Validation error: `.
     #[error("{0}")]
     Validation(String),
     /// The function's id is not valid, so no function has it.
@@ -62,7 +62,7 @@ struct SentCors {
     allow_credentials: Option<bool>,
 }
 
-/// Clients of Event Gateway do not send it, so unknown fields are mistakes and not ignored.
+/// Event Gateway's clients never send `delivery`, so its unknown fields can be rejected as mistakes.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct SentDelivery {
@@ -228,7 +228,7 @@ impl ValidationErrors {
         parsed.map_err(|error| self.add(field, error.tag)).ok()
     }
 
-    /// A path that begins with a slash.
+    /// Adds a missing leading slash, and checks the path's length.
     fn path(&mut self, path: Option<String>) -> String {
         let mut path = path.unwrap_or_default();
         if !path.starts_with('/') {
@@ -248,7 +248,7 @@ impl ValidationErrors {
         method
     }
 
-    /// Refuses filters that no event can pass.
+    /// Rejects filters that no event can match.
     fn filter(&mut self, filter: &BTreeMap<String, OneOrMany>) {
         let is_attribute =
             |name: &str| !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric());

@@ -11,7 +11,7 @@ use super::{Cors, DeliverySpec, EventType, Method, Mode, OneOrMany, Subscription
 use crate::id::{AliasName, FunctionId, Space};
 use crate::jwt::JwtRequirement;
 
-/// A field that was not set is absent. The order is Event Gateway's, where a typed record has its path before its method.
+/// Omits unset fields, and follows Event Gateway's field order, in which a typed record's path precedes its method.
 impl Serialize for Subscription {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut record = serializer.serialize_struct("Subscription", 14)?;
@@ -51,7 +51,7 @@ fn set<R: SerializeStruct>(
     }
 }
 
-/// A subscription, in one of two dialects: with `event`, or, *typed*, with `type` and `eventType`.
+/// A subscription. An untyped subscription sets `event`, and a typed one sets `type` and `eventType`.
 #[derive(Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 struct Record {
@@ -61,20 +61,21 @@ struct Record {
     subscription_id: SubscriptionId,
     #[serde(rename = "type")]
     mode: Option<Mode>,
-    /// The event, in a record that is not typed.
+    /// The event name or pattern of an untyped subscription.
     event: Option<EventType>,
-    /// The event type, in a typed record.
+    /// The event type of a typed subscription.
     event_type: Option<EventType>,
     function_id: FunctionId,
-    /// The alias of `functionId` that selects the version to call; without one, the function's current record is called.
+    /// The alias of `functionId` to call. Defaults to the function's current record (`$LATEST`).
     alias: Option<AliasName>,
     method: Option<Method>,
     #[schema(required = false)]
     path: String,
     cors: Option<Cors>,
-    /// The function of the space that authorizes each request before `functionId` is called; for `http`, and for `sync` with `http.request`.
+    /// A function in the same space that authorizes each request before `functionId` is called. Only for `http`
+    /// subscriptions, and `sync` subscriptions to `http.request`.
     authorizer_id: Option<FunctionId>,
-    /// The token that each request needs; for the same subscriptions as `authorizerId`.
+    /// The JWT that each request must carry. Available for the same subscriptions as `authorizerId`.
     jwt: Option<Box<JwtRequirement>>,
     metadata: Option<BTreeMap<String, String>>,
     filter: Option<BTreeMap<String, OneOrMany>>,

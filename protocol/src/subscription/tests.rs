@@ -6,7 +6,7 @@ fn parse(body: &str) -> Result<Subscription, Invalid> {
     Subscription::parse("default", body.as_bytes())
 }
 
-/// Section 4 of the reference: the record that a body becomes.
+/// Asserts the record that a body parses to.
 fn parses_to(body: &str, expected: &str) {
     let subscription = parse(body).unwrap_or_else(|error| panic!("{body}: {error}"));
     let record = serde_json::to_string(&subscription).unwrap();
@@ -17,7 +17,7 @@ fn parses_to(body: &str, expected: &str) {
     );
 }
 
-/// Section 4 of the reference, "Validation".
+/// Asserts the validation error for a body.
 fn refuses(body: &str, expected: &str) {
     let error = parse(body).expect_err(body);
     assert_eq!(error.to_string(), expected, "{body}");
@@ -213,7 +213,7 @@ fn typed(body: &str, id: &str, key: &str, rest: &str) {
     assert!(subscription.is_typed() && subscription.subscription_id.is_typed());
 }
 
-/// Section 12 of the reference: the record, its defaults, and ids as base64 of the comma form.
+/// A typed subscription's ID is the base64 of its comma-separated fields.
 #[test]
 fn record_with_event_type_is_typed() {
     typed(
@@ -442,7 +442,6 @@ fn invalid_or_unused_delivery_is_refused() {
     }
 }
 
-/// Section 12 of the reference: what a record of the last versions must have.
 #[test]
 fn invalid_typed_record_gets_event_gateway_messages() {
     refuses(
@@ -491,8 +490,7 @@ mod ids {
     }
 
     proptest! {
-        /// Section 12 of the reference: an id stays the same when its record is read again, its key is unique, and the keys that
-        /// an event looks up together are adjacent.
+        /// An ID survives a round trip, its key is unique, and the keys for one event are adjacent.
         #[test]
         fn of_typed_records_survive_and_name_one_key(
             is_sync: bool,

@@ -16,7 +16,7 @@ const DESCRIPTION_BYTES_MAX: usize = 1024;
 /// The longest name and the longest value of a canary's header, in bytes.
 const HEADER_BYTES_MAX: usize = 256;
 
-/// Why a version or an alias is refused: which field has which value, and what was expected.
+/// Why a version or alias is invalid: the field, its value and what was expected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Invalid(String);
@@ -34,7 +34,7 @@ struct SentVersion {
     description: Option<String>,
 }
 
-/// An alias as a client sends it; fields that only answers have are ignored.
+/// An alias as a client sends it. Response-only fields are ignored.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct SentAlias {
@@ -75,10 +75,10 @@ pub fn description(body: &[u8]) -> Result<Option<String>, Invalid> {
 }
 
 impl Alias {
-    /// Reads and checks an alias, without `previous`; its function and its name are those of the path.
+    /// Parses and validates an alias, ignoring `previous`. The function and name come from the URL.
     ///
     /// # Errors
-    /// [`Invalid`], with the first field that is wrong.
+    /// [`Invalid`], with the first invalid field.
     pub fn parse(
         space: Space,
         function_id: FunctionId,
@@ -157,7 +157,7 @@ impl Target {
             }
             sum += share;
         }
-        // Shares such as 0.7, 0.2 and 0.1 add up to a little more than 1.
+        // Allow for rounding errors in the floating-point sum.
         if sum > 1.0 + 1e-9 {
             return Err(Invalid::new(
                 "the sum of weights",

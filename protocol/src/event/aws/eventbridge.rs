@@ -1,4 +1,4 @@
-//! The event that a rule of EventBridge sends.
+//! The event format of EventBridge rules.
 
 use bytes::Bytes;
 
@@ -6,7 +6,8 @@ use super::{AwsAccount, utc_time};
 use crate::event::payload::write_text;
 use crate::event::{Event, Payload};
 
-/// The extension attribute that replaces the event's type, which cannot have the spaces of `Order Placed`.
+/// The extension attribute that overrides `detail-type`, because an event type cannot contain spaces as in `Order
+/// Placed`.
 const DETAIL_TYPE: &str = "detailtype";
 
 /// Writes an event as the payload of a function.

@@ -1,4 +1,4 @@
-//! The notification that a bucket of S3 sends.
+//! The format of S3 bucket notifications.
 
 use bytes::Bytes;
 use serde_json::{Map, Value, json};
@@ -7,10 +7,10 @@ use url::form_urlencoded::byte_serialize;
 use super::{AwsAccount, utc_time};
 use crate::event::{Event, Unencodable};
 
-/// The most characters of a value that an error quotes.
+/// Maximum number of characters that an error quotes from a value.
 const SHOWN_CHARS_MAX: usize = 64;
 
-/// Writes an event whose data names an object as the payload of a function. Data that is a notification already is passed on.
+/// Encodes an event whose data names an S3 object. Data that is already an S3 notification is passed through.
 pub(in crate::event) fn encode(event: &Event, account: &AwsAccount) -> Result<Bytes, Unencodable> {
     let sent = event.data.bare_bytes(&event.data_type);
     let data: Map<String, Value> = serde_json::from_slice(&sent).map_err(|_| {
@@ -47,7 +47,7 @@ pub(in crate::event) fn encode(event: &Event, account: &AwsAccount) -> Result<By
 }
 
 fn object(data: &Map<String, Value>, event_name: &str, at_ms: u64) -> Result<Value, Unencodable> {
-    // S3 encodes keys as the values of a form, except for slashes.
+    // S3 form-encodes keys, except for slashes.
     let key: String = byte_serialize(required_text(data, "key")?.as_bytes()).collect();
     let mut object = json!({"key": key.replace("%2F", "/"), "sequencer": format!("{at_ms:018X}")});
     if let Some(version) = text(data, "versionId")? {

@@ -1,4 +1,4 @@
-//! The notification that a topic of SNS sends.
+//! The format of SNS notifications.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -8,7 +8,7 @@ use serde_json::{Map, json};
 use super::{AwsAccount, utc_time};
 use crate::event::Event;
 
-/// Parsers require the URLs of a certificate and for unsubscribing. Neither exists, and this name never resolves (RFC 6761).
+/// A placeholder for the certificate and unsubscribe URLs, which parsers require. This name never resolves (RFC 6761).
 const NO_URL: &str = "https://sns.invalid/";
 
 /// Writes an event as the payload of a function.

@@ -31,18 +31,18 @@ pub enum Invalid {
     /// The body is not JSON, or JSON of another kind.
     #[error("CloudEvent is not valid: the body is not {expected}")]
     Body {
-        /// What it should be.
+        /// A description of the expected body.
         expected: &'static str,
     },
     /// An attribute is missing or wrong.
     #[error("CloudEvent is not valid: {attribute} {why}")]
     Attribute {
-        /// The attribute as the sender knows it.
+        /// The attribute's name in the request.
         attribute: String,
-        /// What is wrong with it.
+        /// What is wrong with the attribute.
         why: &'static str,
     },
-    /// Attributes of an event of version 0.1 are missing or wrong, a line each.
+    /// A version 0.1 event has missing or invalid attributes, listed one per line.
     #[error("CloudEvent doesn't validate: {0}")]
     Fields(String),
     /// The format of the events is not JSON.
@@ -51,18 +51,19 @@ pub enum Invalid {
     /// One event of a batch is wrong.
     #[error("event {index} of the batch: {why}")]
     InBatch {
-        /// Its place, from 0.
+        /// The event's zero-based position.
         index: usize,
-        /// What is wrong with it.
+        /// What is wrong with the event.
         why: Box<Invalid>,
     },
 }
 
 impl Mode {
-    /// The way a request carries CloudEvents; `None` when it carries none. `names` are its header names, in lower case.
+    /// Detects the mode of a request from its content type and lower-case header `names`. Returns `None` if it carries
+    /// no CloudEvent.
     ///
     /// # Errors
-    /// When it carries events in a format other than JSON.
+    /// Fails if the events are in a format other than JSON.
     pub fn of<'a>(
         content_type: Option<&str>,
         names: impl Iterator<Item = &'a str>,
@@ -79,7 +80,7 @@ impl Mode {
         if start.eq_ignore_ascii_case("application/cloudevents") {
             return Err(Invalid::Format(essence.to_owned()));
         }
-        // One required attribute identifies a CloudEvent, so that errors can name the missing ones.
+        // Any required attribute is enough to identify a CloudEvent, so that errors can name the missing ones.
         let mut mode = None;
         for name in names {
             match name {
@@ -131,7 +132,8 @@ pub(super) fn binary_data(content_type: Option<&str>, body: Bytes) -> Result<Pay
     Payload::parse(content_type, body).map_err(|_| Invalid::Body { expected })
 }
 
-/// Reads a string as JavaScript's SDK sends it: with a JSON media type, but without quotes. `None` for a damaged object.
+/// Reads a string as the JavaScript SDK sends it: with a JSON media type, but without quotes. `None` for a malformed
+/// object.
 fn unquoted_string(body: &[u8]) -> Option<Payload> {
     let text = std::str::from_utf8(body).ok()?;
     let json = serde_json::to_vec(text).ok()?;
@@ -183,7 +185,7 @@ pub fn read_structured(body: &Bytes, received_at_ms: u64) -> Result<Event, Inval
 /// Reads a batch of events, which may be empty.
 ///
 /// # Errors
-/// When the body is no JSON list, or any of its events is invalid; then none is accepted.
+/// Rejects the whole batch if the body is not a JSON array or any event is invalid.
 pub fn read_batch(body: &Bytes, received_at_ms: u64) -> Result<Vec<Event>, Invalid> {
     let expected = "a JSON array";
     let events: Vec<&RawValue> =
@@ -209,7 +211,7 @@ struct ParsedAttributes {
 }
 
 impl ParsedAttributes {
-    /// Sets one attribute; `label` is its name as the sender knows it.
+    /// Sets one attribute. Errors refer to it as `label`, its name in the request.
     fn set(&mut self, name: &str, value: String, label: &str) -> Result<(), Invalid> {
         // Extensions may be empty; attributes of the specification may not.
         let is_standard = matches!(
@@ -230,11 +232,10 @@ impl ParsedAttributes {
                 return Err(invalid(label, "is not an RFC 3339 time"));
             }
             "time" => &mut self.attributes.time,
-            // In binary mode, it is the Content-Type header.
             "datacontenttype" => {
                 return Err(invalid(label, "is the Content-Type header in binary mode"));
             }
-            // Structured mode would take it for data.
+            // In structured mode, an extension with one of these names would be mistaken for the data.
             "data" | "data_base64" => return Err(invalid(label, "is not an attribute name")),
             _ => {
                 let is_name = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
@@ -295,7 +296,7 @@ fn attribute_text(name: &str, value: &RawValue) -> Result<Option<String>, Invali
     let is_integer = || text.parse::<i32>().is_ok();
     match text.as_bytes().first() {
         Some(b'n') => Ok(None),
-        // Whatever its type, it is no reason to refuse an event.
+        // Never reject an event because of the type of its partition key.
         _ if name == PARTITION_KEY => Ok(Some(
             serde_json::from_str(text).unwrap_or_else(|_| text.to_owned()),
         )),

@@ -18,7 +18,7 @@ use super::read::{Invalid, binary_data, invalid};
 /// The value of `cloudEventsVersion`.
 const VERSION: &str = "0.1";
 
-/// The extension with what the gateway adds to an event.
+/// The extension that holds the gateway's additions to an event.
 pub(in crate::event) const OWN_EXTENSION: &str = "eventgateway";
 
 /// The value of that extension for an event that the gateway made from a plain request.
@@ -27,7 +27,7 @@ const TRANSFORMED: &str = r#"{"transformed":"true","transformation-version":"0.1
 /// The prefix of headers with extensions.
 const EXTENSION_PREFIX: &str = "ce-x-";
 
-/// Whether only the binary mode of this version has the header.
+/// Whether a header is specific to the binary mode of version 0.1.
 pub(super) fn is_own_header(name: &str) -> bool {
     matches!(
         name,
@@ -315,7 +315,7 @@ impl Event {
             .insert(OWN_EXTENSION.to_owned(), extension);
     }
 
-    /// Adds the answer of an authorizer, a JSON object, to the extensions of the event, as `eventgateway.authorization`.
+    /// Adds an authorizer's response, a JSON object, as the extension `eventgateway.authorization`.
     pub fn set_authorization(&mut self, authorization: &serde_json::Value) {
         let attributes = &mut self.attributes;
         attributes.extensions.remove(OWN_EXTENSION);

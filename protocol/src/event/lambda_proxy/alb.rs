@@ -34,7 +34,7 @@ pub(super) fn encode(request: &Request<'_>, is_multi_value: bool) -> Bytes {
     payload.to_string().into()
 }
 
-/// Reads the answer of a function. Its headers are in the same member as those of the request.
+/// Decodes a function's response. Headers are read from the same field that the request used.
 pub(super) fn decode(answer: &[u8], is_multi_value: bool) -> Result<Answer, MalformedResponse> {
     let mut members = read_members(answer)?;
     if !members.contains_key("statusCode") {

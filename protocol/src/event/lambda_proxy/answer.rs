@@ -7,7 +7,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde_json::value::RawValue;
 
-/// What a function answers to a request.
+/// A function's HTTP response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Answer {
     /// The status.
@@ -18,7 +18,7 @@ pub struct Answer {
     pub body: Bytes,
 }
 
-/// An answer that is not a response object: which member is wrong, and what was expected.
+/// An invalid response object. The message names the field and what was expected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("HTTP response object malformed: {0}")]
 pub struct MalformedResponse(pub(super) String);
@@ -26,7 +26,7 @@ pub struct MalformedResponse(pub(super) String);
 /// The members of a JSON object, each as JSON.
 pub(super) type Members<'a> = BTreeMap<String, &'a RawValue>;
 
-/// The most characters of a member that an error quotes.
+/// Maximum number of characters that an error quotes from a value.
 const SHOWN_CHARS_MAX: usize = 64;
 
 impl Answer {
@@ -72,7 +72,7 @@ impl Answer {
         })
     }
 
-    /// Adds the media type for a body whose function named none.
+    /// Sets the content type of a non-empty body, unless the function set one.
     pub(super) fn with_default_type(mut self, content_type: &str) -> Self {
         if !self.body.is_empty() && !self.has_header("content-type") {
             let header = ("content-type".to_owned(), content_type.to_owned());
@@ -81,14 +81,14 @@ impl Answer {
         self
     }
 
-    /// Whether it has a header, by its name in lower case.
+    /// Whether the response has a header, ignoring case.
     pub fn has_header(&self, name: &str) -> bool {
         let mut names = self.headers.iter().map(|(known, _)| known);
         names.any(|known| known.eq_ignore_ascii_case(name))
     }
 }
 
-/// Reads an answer that must be a JSON object.
+/// Parses a response that must be a JSON object.
 pub(super) fn read_members(json: &[u8]) -> Result<Members<'_>, MalformedResponse> {
     serde_json::from_slice(json)
         .map_err(|_| MalformedResponse("the answer is not a JSON object".to_owned()))

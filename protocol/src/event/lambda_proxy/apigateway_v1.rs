@@ -66,7 +66,7 @@ pub(super) fn encode(request: &Request<'_>) -> Bytes {
     json.into()
 }
 
-/// Reads the answer of a function. No response is inferred from other JSON.
+/// Decodes a function's response. Unlike format 2.0, this does not treat other JSON as the body.
 pub(super) fn decode(answer: &[u8]) -> Result<Answer, MalformedResponse> {
     let mut members = read_members(answer)?;
     let is_known = |name: &String| MEMBERS.contains(&name.as_str());

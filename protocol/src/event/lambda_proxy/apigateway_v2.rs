@@ -1,8 +1,8 @@
-//! Payload format 2.0, which HTTP APIs of API Gateway and function URLs of Lambda use:
+//! Payload format 2.0, used by API Gateway HTTP APIs and Lambda function URLs:
 //! <https://docs.aws.amazon.com/apigateway/latest/developerguide/http-api-develop-integrations-lambda.html>.
 //!
-//! Where the two differ, requests are those of function URLs (`rawPath` is percent-encoded, `headers` has the cookies too), and
-//! answers are read as HTTP APIs read them.
+//! Where the two differ, requests follow function URLs (`rawPath` is percent-encoded, and `headers` includes cookies),
+//! and responses follow HTTP APIs.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -122,10 +122,11 @@ pub(super) fn encode(request: &Request<'_>) -> Bytes {
     json.into()
 }
 
-/// Reads the answer of a function, whose media type is `content_type`. An answer without a `statusCode` is the body itself.
+/// Decodes a function's response, whose media type is `content_type`. A response without `statusCode` is used as the
+/// body.
 ///
 /// # Errors
-/// When it has a `statusCode` but is not a valid response object.
+/// Fails if the response has a `statusCode` but is not a valid response object.
 pub(super) fn decode(
     answer: &Bytes,
     content_type: Option<&str>,
@@ -133,10 +134,10 @@ pub(super) fn decode(
     decode_with_default(answer, content_type, DEFAULT_TYPE)
 }
 
-/// Reads the answer to a request of a function URL. It differs from that of an HTTP API in its default media type.
+/// Decodes the response for a function URL, which differs from an HTTP API only in its default media type.
 ///
 /// # Errors
-/// When it has a `statusCode` but is not a valid response object.
+/// Fails if the response has a `statusCode` but is not a valid response object.
 pub fn decode_url_answer(
     answer: &Bytes,
     content_type: Option<&str>,
@@ -207,7 +208,7 @@ fn headers<'a>(request: &'a Request<'_>) -> BTreeMap<&'a str, String> {
     headers
 }
 
-/// The caller of a function URL, or the verified token and the answer of an authorizer.
+/// Describes the caller of a function URL, or the verified token and the authorizer's response.
 fn authorizer(request: &Request<'_>) -> Option<Value> {
     let Some(caller) = request.caller else {
         let authorization = request.authorization?;

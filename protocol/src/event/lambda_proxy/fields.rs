@@ -1,4 +1,4 @@
-//! The parts of a request that several formats write alike.
+//! Request fields that several formats share.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -79,7 +79,7 @@ pub(super) fn route_path(path: &str) -> String {
     segments.collect::<Vec<_>>().join("/")
 }
 
-/// A host without its port and the brackets of an address, and its first label.
+/// Returns the host without its port or IPv6 brackets, and its first label.
 pub(super) fn domain(host: &str) -> (&str, &str) {
     let name = match host.strip_prefix('[') {
         Some(address) => address.split(']').next().unwrap_or_default(),
@@ -95,7 +95,7 @@ pub(super) fn common_log_time(since_1970_ms: u64) -> String {
     moment.strftime("%d/%b/%Y:%H:%M:%S +0000").to_string()
 }
 
-/// The claims and scopes of a verified token. API Gateway has each claim as a text, and a list as `[a b]`.
+/// The claims and scopes of a verified token. API Gateway formats each claim as a string, and a list as `[a b]`.
 pub(super) fn jwt(authorization: &Value) -> Option<Map<String, Value>> {
     let claims = authorization.get("claims")?.as_object()?.iter();
     let claims = claims

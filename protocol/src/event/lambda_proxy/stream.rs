@@ -1,4 +1,4 @@
-//! Streamed answers with a head: a response object without a body, eight NULs, and the body.
+//! Streamed responses that start with a head: a response object without a body, then eight NUL bytes, then the body.
 
 use bytes::Bytes;
 
@@ -10,14 +10,14 @@ const SEPARATOR: [u8; 8] = [0; 8];
 /// Bounds the memory for a stream that never ends its head.
 const HEAD_BYTES_MAX: usize = 64 * 1024;
 
-/// Collects the chunks of a streamed answer until its head is complete.
+/// Buffers the chunks of a streamed response until its head is complete.
 #[derive(Debug, Default)]
 pub struct HeadReader {
     head: Vec<u8>,
 }
 
 impl HeadReader {
-    /// A reader, if answers of this media type have a head.
+    /// Returns a reader if responses of this media type have a head.
     pub fn for_type(content_type: Option<&str>) -> Option<Self> {
         content_type?
             .eq_ignore_ascii_case(MEDIA_TYPE)
@@ -27,7 +27,7 @@ impl HeadReader {
     /// Adds a chunk. Once the head is complete, returns it with the rest of the chunk as its body.
     ///
     /// # Errors
-    /// When the head is too long, or no response object.
+    /// Fails if the head is too long or is not a response object.
     pub fn push(&mut self, chunk: &Bytes) -> Result<Option<Answer>, MalformedResponse> {
         for (position, byte) in chunk.iter().enumerate() {
             self.head.push(*byte);
@@ -45,7 +45,7 @@ impl HeadReader {
         Ok(None)
     }
 
-    /// The error for an answer that ends here.
+    /// The error for a response that ends before its head is complete.
     pub fn incomplete(&self) -> MalformedResponse {
         MalformedResponse(format!(
             "the streamed answer has no eight NULs after its head, within {} bytes",

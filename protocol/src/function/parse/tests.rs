@@ -78,7 +78,7 @@ fn variables_of_the_node_can_not_be_set() {
     }
 }
 
-/// Sections 3 and 12 of the reference: provider types, and the tail of the message when something is missing.
+/// AWS providers round-trip unchanged, and missing fields produce Event Gateway's message.
 #[test]
 fn aws_types_are_kept_as_they_were_sent() {
     let check = |type_name: &str, target: &str, value: &str, kind: &str| {

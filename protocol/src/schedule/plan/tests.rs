@@ -238,7 +238,7 @@ fn repeated_hour_skips_fixed_times() {
     }
 }
 
-/// A day field that begins with a star, also with a step, narrows the other one down; two without a star add up.
+/// If either day field begins with `*`, even with a step, both must match. Otherwise either may match.
 #[test]
 fn day_fields_combine_as_in_vixie_cron() {
     for (expression, expected) in [
@@ -354,7 +354,7 @@ proptest! {
             let next = plan.next_after(at).unwrap();
             prop_assert!(next > at);
             prop_assert_eq!(plan.last_until(next), Some(next));
-            // Nothing lies between them.
+            // No slot was skipped in between.
             let before = plan.last_until(next - 1).unwrap();
             prop_assert!(before <= at, "{} between {} and {}", text(before), text(at), text(next));
             at = next;

@@ -22,7 +22,6 @@ fn parses_to(body: &str, expected: &str) {
     );
 }
 
-/// Section 12: the members of an event, which are written as they were read.
 #[test]
 fn structured_mode_reads_and_writes_all_attributes() {
     parses_to(
@@ -93,7 +92,7 @@ fn refused(body: &str, expected: &str) {
     );
 }
 
-/// Section 12: validation errors, with the messages of the validator.
+/// Errors use the messages of Event Gateway's validator.
 #[test]
 fn missing_attributes_are_listed_line_by_line() {
     let tag = |field: &str, tag: &str| {
@@ -135,7 +134,6 @@ fn missing_attributes_are_listed_line_by_line() {
     refused("{}", "CloudEvent is not valid: specversion is missing");
 }
 
-/// Section 12: binary mode, by the headers `CE-*`.
 #[test]
 fn binary_mode_is_known_by_its_headers() {
     let headers = [
@@ -204,7 +202,6 @@ fn an_extension_may_be_empty() {
     }
 }
 
-/// Section 12: what the gateway adds.
 #[test]
 fn gateway_adds_transformation_and_authorization() {
     let data = Payload::Json(Bytes::from_static(b"1"));

@@ -1,4 +1,4 @@
-//! Examples from the documentation of AWS: a request with all its members, and the answers that API Gateway infers.
+//! Examples from AWS's documentation: a request with all fields, and the responses that API Gateway infers.
 
 use std::net::Ipv4Addr;
 

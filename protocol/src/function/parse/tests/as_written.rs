@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// Types of the Event Gateway ignore unknown fields, as it did, but the sender learns of them.
+/// Event Gateway's types ignore unknown fields, but report them to the sender.
 #[test]
 fn unknown_field_suggests_the_nearest_name() {
     let record = |provider: &str, rest: &str| {

@@ -382,7 +382,7 @@ pub fn unless_conflict<T>(written: Result<T, Error>) -> Result<Option<T>, Error>
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// A precondition did not hold; nothing was written.
-    #[error("the record {key} changed, exists or is gone")]
+    #[error("the record {key} was changed, created or deleted by another write")]
     Precondition {
         /// The key whose precondition did not hold.
         key: String,

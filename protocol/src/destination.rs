@@ -98,7 +98,7 @@ impl TryFrom<Members> for Destination {
 
     fn try_from(members: Members) -> Result<Self, Self::Error> {
         if members.alias.is_some() && members.function.is_none() {
-            return Err("`alias` is set, expected it only beside `function`");
+            return Err("`alias` is allowed only together with `function`");
         }
         match (members.function, members.event, members.url, members.arn) {
             (Some(id), None, None, None) => Ok(Self::Function(id, members.alias)),
@@ -296,7 +296,7 @@ pub fn check_url(field: &str, url: &str) -> Result<(), String> {
         Ok(())
     } else {
         Err(format!(
-            "{field} is \"{}\", expected an absolute URL of http or https of at most {URL_LEN_MAX} bytes",
+            "{field} is \"{}\", expected an absolute http or https URL of at most {URL_LEN_MAX} bytes",
             crate::redact_url(url)
         ))
     }
@@ -362,7 +362,12 @@ mod tests {
             assert_eq!(serde_json::to_string(&destination).unwrap(), text);
         }
         let refused = serde_json::from_str::<Destination>(r#"{"event":"a","alias":"live"}"#);
-        assert!(refused.unwrap_err().to_string().contains("only beside"));
+        assert!(
+            refused
+                .unwrap_err()
+                .to_string()
+                .contains("only together with")
+        );
     }
 
     #[test]

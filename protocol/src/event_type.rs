@@ -99,13 +99,14 @@ impl EventTypeRecord {
         };
         if name.is_http() || name.is_invoke() {
             let why = format!(
-                "name is {name}, expected another: {name} is for subscriptions with event, and a request is an event of the type http.request"
+                "name is {name}, which is reserved for subscriptions with the event field; for HTTP requests, \
+                 use the event type http.request"
             );
             return Err(Invalid::Validation(why));
         }
         if name.as_str().starts_with(SYSTEM_PREFIX) {
             let why = format!(
-                "name is {name}, expected another: the event types of the gateway itself are {TYPED_SYSTEM_PREFIX}…"
+                "name is {name}, which is reserved; the types of system events begin with \"{TYPED_SYSTEM_PREFIX}\""
             );
             return Err(Invalid::Validation(why));
         }
@@ -115,7 +116,7 @@ impl EventTypeRecord {
         };
         if authorizer_id.is_some() && name.as_str().starts_with(TYPED_SYSTEM_PREFIX) {
             let why = format!(
-                "authorizerId is set, expected none: {name} is an event of the gateway itself and needs no authorization"
+                "authorizerId is set, but {name} is a system event and needs no authorization"
             );
             return Err(Invalid::Validation(why));
         }
@@ -169,11 +170,11 @@ mod tests {
         refuses(r#"{"name":""}"#, &tag("required"));
         refuses(r#"{"name":"a b"}"#, &tag("eventType"));
         refuses(r#"{"name":"user.*"}"#, &tag("eventType"));
-        refuses(r#"{"name":"http"}"#, "name is http, expected another");
-        refuses(r#"{"name":"invoke"}"#, "name is invoke, expected another");
+        refuses(r#"{"name":"http"}"#, "name is http, which is reserved");
+        refuses(r#"{"name":"invoke"}"#, "name is invoke, which is reserved");
         refuses(
             r#"{"name":"gateway.event.received"}"#,
-            "name is gateway.event.received, expected another",
+            "name is gateway.event.received, which is reserved",
         );
         refuses(r#"{"name":1}"#, "name: invalid type");
         refuses(r#"{"name":"a","metadata":[]}"#, "metadata is []");
@@ -184,7 +185,7 @@ mod tests {
         );
         refuses(
             r#"{"name":"eventgateway.event.received","authorizerId":"f"}"#,
-            "authorizerId is set, expected none",
+            "authorizerId is set, but",
         );
         let spaces = EventTypeRecord::parse("ab", None, br#"{"name":"a"}"#).unwrap_err();
         assert!(spaces.to_string().contains("'Type.Space'"), "{spaces}");

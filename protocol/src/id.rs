@@ -103,8 +103,8 @@ text_id!(
     Space,
     |value| match value {
         "" => Err(("required", "a space is required")),
-        _ if !is_name(value) => Err(("space", "a space has only letters, digits, '.', '-' and '_'")),
-        _ if value.len() < 3 => Err(("min", "a space has at least 3 characters")),
+        _ if !is_name(value) => Err(("space", "a space name may contain only letters, digits, '.', '-' and '_'")),
+        _ if value.len() < 3 => Err(("min", "a space name must have at least 3 characters")),
         _ => Ok(()),
     }
 );
@@ -114,7 +114,7 @@ text_id!(
     FunctionId,
     |value| match value {
         "" => Err(("required", "a function id is required")),
-        _ if !is_name(value) => Err(("functionid", "a function id has only letters, digits, '.', '-' and '_'")),
+        _ if !is_name(value) => Err(("functionid", "a function id may contain only letters, digits, '.', '-' and '_'")),
         _ => Ok(()),
     }
 );
@@ -125,7 +125,7 @@ text_id!(
     |value| match value {
         "" => Err(("required", "a schedule id is required")),
         _ if !is_name(value) || value.len() > 128 => {
-            Err(("scheduleid", "a schedule id has at most 128 letters, digits, '.', '-' and '_'"))
+            Err(("scheduleid", "a schedule id must consist of at most 128 letters, digits, '.', '-' and '_'"))
         }
         _ => Ok(()),
     }
@@ -138,10 +138,10 @@ text_id!(
     |value| match value {
         "" => Err(("required", "an alias's name is required")),
         _ if !is_name(value) || value.contains('.') || value.len() > 128 => {
-            Err(("aliasname", "an alias's name has at most 128 letters, digits, '-' and '_'"))
+            Err(("aliasname", "an alias's name must consist of at most 128 letters, digits, '-' and '_'"))
         }
         _ if value.bytes().all(|byte| byte.is_ascii_digit()) => {
-            Err(("aliasname", "an alias's name has more than digits, which are a version"))
+            Err(("aliasname", "an alias's name cannot be only digits, because a number refers to a version"))
         }
         _ => Ok(()),
     }
@@ -154,7 +154,7 @@ text_id!(
     |value| match value {
         "" => Err(("required", "a secret's name is required")),
         _ if !is_name(value) || value.len() > 128 || matches!(value, "." | "..") => {
-            Err(("secretname", "a secret's name has at most 128 letters, digits, '.', '-' and '_'"))
+            Err(("secretname", "a secret's name must consist of at most 128 letters, digits, '.', '-' and '_'"))
         }
         _ => Ok(()),
     }
@@ -166,7 +166,7 @@ text_id!(
     |value| match value {
         "" => Err(("required", "an application's name is required")),
         _ if !is_name(value) || value.contains('.') || value.len() > 64 => {
-            Err(("applicationname", "an application's name has at most 64 letters, digits, '-' and '_'"))
+            Err(("applicationname", "an application's name must consist of at most 64 letters, digits, '-' and '_'"))
         }
         _ => Ok(()),
     }
@@ -178,7 +178,7 @@ text_id!(
     |value| match value {
         "" => Err(("required", "a volume's name is required")),
         _ if !is_name(value) || value.contains('.') || value.starts_with('-') || value.len() > 64 => {
-            Err(("volumename", "a volume's name has at most 64 letters, digits, '-' and '_', and does not begin with '-'"))
+            Err(("volumename", "a volume's name must consist of at most 64 letters, digits, '-' and '_', and cannot begin with '-'"))
         }
         _ => Ok(()),
     }
@@ -199,7 +199,7 @@ text_id!(
     |value| match value {
         "" => Err(("required", "a node id is required")),
         _ if !is_name(value) || value.len() > 64 => {
-            Err(("nodeid", "a node id has at most 64 letters, digits, '.', '-' and '_'"))
+            Err(("nodeid", "a node id must consist of at most 64 letters, digits, '.', '-' and '_'"))
         }
         _ => Ok(()),
     }
@@ -211,7 +211,7 @@ text_id!(
     |value| match value {
         "" => Err(("required", "an invocation id is required")),
         _ if !is_name(value) || value.len() > 64 => {
-            Err(("invocationid", "an invocation id has at most 64 letters, digits, '.', '-' and '_'"))
+            Err(("invocationid", "an invocation id must consist of at most 64 letters, digits, '.', '-' and '_'"))
         }
         _ => Ok(()),
     }
@@ -223,7 +223,7 @@ text_id!(
     |value| match value {
         "" => Err(("required", "an instance id is required")),
         _ if !is_name(value) || value.len() > 128 => {
-            Err(("instanceid", "an instance id has at most 128 letters, digits, '.', '-' and '_'"))
+            Err(("instanceid", "an instance id must consist of at most 128 letters, digits, '.', '-' and '_'"))
         }
         _ => Ok(()),
     }

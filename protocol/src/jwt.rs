@@ -9,7 +9,7 @@ const TEXT_BYTES_MAX: usize = 512;
 const SCOPES_MAX: usize = 20;
 
 /// What [`is_issuer`] accepts.
-pub const EXPECTED_ISSUER: &str = "a URL such as https://id.example.com, as in the claim iss of its tokens; http only on loopback";
+pub const EXPECTED_ISSUER: &str = "a URL such as https://id.example.com that matches the tokens' iss claim; http only on loopback";
 
 /// The bearer token that each request must carry.
 // Unknown fields are rejected, because a misspelled `scopes` would admit more callers.

@@ -141,8 +141,8 @@ pub enum ReplyOutcome {
 /// Why a message could not be read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
-    /// The message ends before its head does.
-    #[error("peer message ends after {bytes} bytes, before its head does")]
+    /// The message is truncated within its head.
+    #[error("peer message is truncated: its head is incomplete after {bytes} bytes")]
     Short {
         /// Bytes received.
         bytes: usize,

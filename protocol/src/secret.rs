@@ -139,7 +139,11 @@ pub(crate) fn check(secrets: &[SecretUse], env: &BTreeMap<String, String>) -> Re
         }
         let (field, value) = match secret.target() {
             Target::Env(name) if !is_variable(name) => {
-                return refused("env", name, "letters, digits and '_', and no digit first");
+                return refused(
+                    "env",
+                    name,
+                    "letters, digits and '_', not starting with a digit",
+                );
             }
             Target::Env(name) if RESERVED.contains(&name) => {
                 return refused("env", name, "another name: the node itself sets this one");

@@ -350,11 +350,11 @@ impl EventType {
         }
         if self.is_http() || self.is_invoke() {
             return Err(
-                "another: events of http and invoke need a caller that waits for the answer, and there is none",
+                "another event type: http and invoke events need a caller that waits for the response",
             );
         }
         if [SYSTEM_PREFIX, TYPED_SYSTEM_PREFIX].iter().any(is_reserved) {
-            return Err("another: events of that name belong to the gateway itself");
+            return Err("another event type: this name is reserved for system events");
         }
         Ok(())
     }
@@ -400,7 +400,7 @@ impl FromStr for EventType {
             "" => Err(refused("required", "an event is required")),
             _ if !is_name(name) => Err(refused(
                 "eventtype",
-                "an event has only letters, digits, '.', '-', '_', ':' and '/', and may end with '.*'",
+                "an event name may contain only letters, digits, '.', '-', '_', ':' and '/', and may end with '.*'",
             )),
             _ => Ok(Self(value.into())),
         }

@@ -78,7 +78,7 @@ impl TrustRule {
                 .unwrap_or(value);
             let expected = match field {
                 "repositoryId" if value.parse::<u64>().is_err() => {
-                    "the number of the repository, not its name"
+                    "the repository's numeric ID, not its name"
                 }
                 "branch" | "tag" if value.starts_with("refs/") => {
                     "a short name, such as main or v1.0"
@@ -93,7 +93,7 @@ impl TrustRule {
         }
         let is_narrowed = self.branch.is_some() || self.tag.is_some() || self.environment.is_some();
         if self.subject.is_none() && !(self.repository_id.is_some() && is_narrowed) {
-            return Err("subject is absent, expected it, or repositoryId with a branch, a tag or an environment".to_owned());
+            return Err("subject is absent: set subject, or set repositoryId with a branch, a tag or an environment".to_owned());
         }
         Ok(())
     }

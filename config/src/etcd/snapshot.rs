@@ -52,7 +52,7 @@ async fn save(member: &Member, path: &Path) -> Result<(), String> {
     }
     let checksum: [u8; CHECKSUM_BYTES] = hasher.finalize().into();
     if tail != checksum {
-        return Err("it does not end with its checksum".to_owned());
+        return Err("the data does not match its checksum".to_owned());
     }
     file.flush().await.map_err(unwritable)?;
     blocking(move || new.replace()).await.map_err(unwritable)

@@ -59,7 +59,7 @@ impl ClusterSettings {
     pub(super) fn check(&self) -> Result<(), Error> {
         above_zero!("cluster", self: secret_reload_interval, gossip_interval, dead_node_grace, hints_max, images_max, probe_interval, probe_misses_max,
             connect_timeout, idle_connections_max, peer_connections_max);
-        let name = "a name of letters, digits, '.', '-' and '_', 64 at most, that begins with a letter or digit";
+        let name = "a name of at most 64 letters, digits, '.', '-' and '_' that begins with a letter or digit";
         require(
             is_name(&self.id, 64),
             "cluster.id",

@@ -111,7 +111,7 @@ impl DockerSettings {
                 "unix:///PATH or tcp://HOST:PORT",
             )?;
         }
-        let name = "a name of letters, digits, '.', '-' and '_', 64 at most, that begins with a letter or digit";
+        let name = "a name of at most 64 letters, digits, '.', '-' and '_' that begins with a letter or digit";
         require(
             is_name(&self.network, 64),
             "docker.network",

@@ -65,7 +65,7 @@ impl JetStreamSettings {
             self.replicas,
             "a whole number from 1 to 5",
         )?;
-        let name = "a name of letters, digits, '-' and '_', 32 at most";
+        let name = "a name of at most 32 letters, digits, '-' and '_'";
         let is_bare = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
         require(
             (1..=32).contains(&self.stream.len()) && self.stream.bytes().all(is_bare),
@@ -129,7 +129,7 @@ impl JetStreamSettings {
                 format!("queue.jetstream.{second}"),
                 "set",
                 format!(
-                    "one of user, token, nkey and creds_file, and queue.jetstream.{first} is set"
+                    "only one of user, token, nkey and creds_file, but queue.jetstream.{first} is set too"
                 ),
             )),
             _ => Ok(()),

@@ -53,7 +53,7 @@ impl NodeSettings {
     pub(super) fn check(&self) -> Result<(), Error> {
         above_zero!("node", self: start_timeout);
         self.drain_timeout().check("node.drain_timeout")?;
-        let name = "a name of letters, digits, '.', '-' and '_', 64 at most, that begins with a letter or digit";
+        let name = "a name of at most 64 letters, digits, '.', '-' and '_' that begins with a letter or digit";
         require(
             is_name(&self.name, 64),
             "node.name",

@@ -61,7 +61,7 @@ impl OidcSettings {
                 auth.passwords,
                 "auth.passwords",
                 false,
-                "true without oidc.issuer, since nobody could sign in",
+                "true unless oidc.issuer is set, because nobody could sign in otherwise",
             );
         }
         let check = |key, value: &Option<String>, is_valid: fn(&str) -> bool, expected| {

@@ -149,7 +149,7 @@ impl PluginsSettings {
                 is_name(&plugin.name, NAME_LEN_MAX),
                 &key("name"),
                 format!("{:?}", plugin.name),
-                "a name of letters, digits, '.', '-' and '_', 64 at most, that begins with a letter or digit",
+                "a name of at most 64 letters, digits, '.', '-' and '_' that begins with a letter or digit",
             )?;
             require(
                 names.insert(&plugin.name),

@@ -155,7 +155,7 @@ impl QueueSettings {
             self.backend != Some(QueueBackend::Etcd) || store.etcd.is_used(),
             "queue.backend",
             "\"etcd\"",
-            "embedded, jetstream or memory, or store.etcd.endpoints to be set",
+            "embedded, jetstream or memory, because store.etcd.endpoints is not set",
         )?;
         require(
             self.session_timeout >= SESSION_TIMEOUT_MIN && self.session_timeout.subsec_nanos() == 0,

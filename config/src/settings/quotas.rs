@@ -65,7 +65,12 @@ impl QuotasSettings {
             (self.user_burst, self.user_rate, "quotas.user_burst"),
             (self.space_burst, self.space_rate, "quotas.space_burst"),
         ] {
-            require(burst == 0 || rate > 0, key, burst, "0 without a rate")?;
+            require(
+                burst == 0 || rate > 0,
+                key,
+                burst,
+                "0, because the corresponding rate is not set",
+            )?;
         }
         Ok(())
     }

@@ -39,7 +39,7 @@ pub fn table() -> String {
     let mut page = String::from(
         "# Settings\n\n\
          This page is generated from the code. Set a setting in the TOML file of `hearth node`, in an environment variable, or with a flag.\n\
-         Flags override environment variables, which override the file. Unknown keys are refused. Variables that Kubernetes and Docker set\n\
+         Flags override environment variables, which override the file. Unknown keys are rejected. Variables that Kubernetes and Docker set\n\
          for services whose names begin with `hearth` are ignored. `hearth settings` prints the effective settings.\n\
          Write a list in a variable as `a,b` or `[\"a\", \"b\"]`.\n",
     );

@@ -74,7 +74,7 @@ impl Machines {
             ),
             (all, healthy) if all == healthy => Some(etcd_resilience(all)),
             _ => Some(
-                "a voter of etcd is down, and the others survive no further loss: start it, or run `hearth cluster remove NODE`",
+                "an etcd voter is down, and etcd cannot tolerate another failure: start it, or run `hearth cluster remove NODE`",
             ),
         }
     }
@@ -83,8 +83,8 @@ impl Machines {
 /// Describes how many failures an etcd with this many machines can tolerate.
 pub fn etcd_resilience(machines: usize) -> &'static str {
     match machines {
-        0 | 1 => "One machine survives no loss. Three survive the loss of one.",
-        2 => "Two machines survive no loss: etcd stops when either fails. Join a third.",
+        0 | 1 => "One machine cannot tolerate a failure. Use three for high availability.",
+        2 => "Two machines cannot tolerate a failure: etcd stops when either fails. Join a third.",
         _ => "Three machines vote in etcd, so the cluster survives the loss of one.",
     }
 }

@@ -90,7 +90,10 @@ impl FunctionSpec {
             .into_iter()
             .find(|(_, count)| record.worker && *count > 0)
         {
-            return Err((field, "expected none: a worker takes no calls".to_owned()));
+            return Err((
+                field,
+                "must be empty, because a worker takes no calls".to_owned(),
+            ));
         }
         if let Some(VersionCheck::Health(path) | VersionCheck::Responds(path)) = &self.check {
             let call = Call {
@@ -113,7 +116,7 @@ impl FunctionSpec {
             schedules: Vec::new(),
         };
         if !self.release.is_empty() && function.command_record().is_none() {
-            let why = "a command is set, expected none: only containers without a zip archive and processes run one";
+            let why = "release commands are supported only for processes and for containers without a zip archive";
             return Err(("release", why.to_owned()));
         }
         if let Some(jwt) = &self.jwt {

@@ -65,13 +65,15 @@ fn check_host(host: &str) -> Result<(), &'static str> {
     };
     let is_number = |label: &str| label.bytes().all(|byte| byte.is_ascii_digit());
     if host.contains(':') {
-        Err("a domain has neither a scheme nor a port, as in shop.example.com")
+        Err("a domain must contain neither a scheme nor a port, as in shop.example.com")
     } else if host.contains('*') {
-        Err("a domain has no wildcard: list each host name")
+        Err("a domain must contain no wildcard: list each host name")
     } else if !host.is_ascii() {
-        Err("a domain is in ASCII: use the form that begins with xn--")
+        Err("a domain must be ASCII: use its Punycode form, which begins with xn--")
     } else if host.len() > HOST_LEN_MAX || !host.split('.').all(is_label) {
-        Err("a domain has at most 253 letters, digits, '-' and '.', and 1 to 63 between two dots")
+        Err(
+            "a domain must consist of at most 253 letters, digits, '-' and '.', with 1 to 63 characters between two dots",
+        )
     } else if host
         .rsplit_once('.')
         .is_none_or(|(_, last)| is_number(last))
@@ -93,7 +95,8 @@ fn check_prefix(prefix: &str) -> Result<(), &'static str> {
         return Ok(());
     }
     Err(
-        "the path of a domain has at most 256 letters, digits, '-', '.', '_' and '~' between single slashes, and covers all paths below it",
+        "a domain's path is a prefix that covers all paths below it, and must consist of at most 256 letters, \
+         digits, '-', '.', '_' and '~', separated by single slashes",
     )
 }
 

@@ -15,7 +15,7 @@ pub fn check(pattern: &str) -> Result<(), String> {
     match host.parse::<DomainName>() {
         Ok(name) if name.host().eq_ignore_ascii_case(&host) => Ok(()),
         _ => Err(format!(
-            "{pattern:?}, expected a host name such as shop.org, *.example.com for all names below that one, or *"
+            "{pattern:?}, expected a host name such as shop.org, *.example.com for all subdomains, or *"
         )),
     }
 }

@@ -20,7 +20,7 @@ pub struct ContentCoding(String);
 pub enum DecompressError {
     /// A coding is not supported.
     #[error(
-        "content-encoding is \"{0}\", expected gzip, deflate or none: the body is needed uncompressed"
+        "content-encoding is \"{0}\", expected gzip, deflate or none, because the node must decompress this body"
     )]
     Unsupported(String),
     /// The body does not match its declared coding.
@@ -28,7 +28,7 @@ pub enum DecompressError {
     Malformed(String),
     /// The decompressed body is over the limit.
     #[error(
-        "the body has more than {bytes_max} bytes when its content-encoding \"{coding}\" is removed"
+        "the body has more than {bytes_max} bytes after decompression (content-encoding \"{coding}\")"
     )]
     TooLarge {
         /// The value of `Content-Encoding`.

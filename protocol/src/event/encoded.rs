@@ -27,7 +27,8 @@ pub struct EncodedEvent {
 pub enum Unencodable {
     /// The function needs the data as JSON or text, but it cannot be decompressed from this coding.
     #[error(
-        "the event's data has the content-encoding \"{0}\" and cannot be decompressed, which the function's eventFormat needs"
+        "the function's eventFormat requires uncompressed data, but the event's data has the content-encoding \
+         \"{0}\" and cannot be decompressed"
     )]
     Compressed(String),
     /// The data does not describe an S3 object.

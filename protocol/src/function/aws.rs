@@ -133,7 +133,7 @@ pub(super) fn check_credentials(
         format!("; there is an unknown field \"{}\"", field.path)
     });
     Err(Invalid(format!(
-        "provider.{missing} is missing, expected beside provider.{given}: a key has both{hint}"
+        "provider.{missing} is missing, but is required together with provider.{given}{hint}"
     )))
 }
 

@@ -91,7 +91,7 @@ impl ServiceAccountKey {
             let field = field("client_email");
             let value = self.client_email();
             return Err(Invalid(format!(
-                "{field} is \"{value}\", expected the account's address"
+                "{field} is \"{value}\", expected the service account's email address"
             )));
         }
         if !self.private_key().contains("-----BEGIN PRIVATE KEY-----") {
@@ -141,7 +141,7 @@ impl OpenWhiskProvider {
         if check_url("provider.apiHost", &self.api_url()).is_err() {
             let host = crate::redact_url(&self.api_host);
             return Err(Invalid(format!(
-                "provider.apiHost is \"{host}\", expected a host, or a URL of http or https"
+                "provider.apiHost is \"{host}\", expected a host, or an http or https URL"
             )));
         }
         let namespace = self.namespace();
@@ -156,7 +156,7 @@ impl OpenWhiskProvider {
         };
         if !is_name(namespace) {
             return Err(Invalid(format!(
-                "provider.namespace is \"{namespace}\", expected the name of a namespace, or _ for that of the key"
+                "provider.namespace is \"{namespace}\", expected the name of a namespace, or _ for the key's namespace"
             )));
         }
         let action = &self.action;
@@ -180,7 +180,7 @@ pub(super) fn check_url(field: &str, url: &str) -> Result<(), Invalid> {
     match url::Url::parse(url) {
         Ok(parsed) if parsed.has_host() && matches!(parsed.scheme(), "http" | "https") => Ok(()),
         _ => Err(Invalid(format!(
-            "{field} is \"{}\", expected an absolute URL of http or https",
+            "{field} is \"{}\", expected an absolute http or https URL",
             crate::redact_url(url)
         ))),
     }
@@ -188,7 +188,9 @@ pub(super) fn check_url(field: &str, url: &str) -> Result<(), Invalid> {
 
 fn check_not_empty(field: &str, value: Option<&str>) -> Result<(), Invalid> {
     match value {
-        Some("") => Err(Invalid(format!("{field} is empty, expected a text"))),
+        Some("") => Err(Invalid(format!(
+            "{field} is empty, expected a non-empty string"
+        ))),
         _ => Ok(()),
     }
 }
@@ -199,7 +201,7 @@ fn check_secret(field: &str, secret: &str) -> Result<(), Invalid> {
         Ok(())
     } else {
         Err(Invalid(format!(
-            "{field} cannot be sent, expected letters, digits and signs of ASCII, without white space"
+            "{field} cannot be sent in a header, expected printable ASCII characters without whitespace"
         )))
     }
 }

@@ -70,7 +70,7 @@ impl Function {
         let refuse = |why: &str| Err(Invalid(why.to_owned()));
         if self.contract() != Some(Contract::Lambda) {
             return refuse(
-                "durable is set, expected a container or process with the contract \"lambda\"",
+                "durable is set, but requires a container or process with the contract \"lambda\"",
             );
         }
         if !self.sandbox().network {

@@ -56,7 +56,9 @@ pub(super) fn read_headers(sent: Option<Value>) -> Result<BTreeMap<String, Heade
     let sent = match sent {
         None => return Ok(BTreeMap::new()),
         Some(Value::Object(sent)) => sent,
-        Some(_) => return refused("is no object, expected values by name".to_owned()),
+        Some(_) => {
+            return refused("is not an object, expected header names mapped to values".to_owned());
+        }
     };
     if sent.len() > HEADERS_MAX {
         let count = sent.len();
@@ -97,7 +99,7 @@ fn read_source(value: &Value) -> Result<HeaderSource, String> {
     let source = HeaderSource::deserialize(value).ok().filter(|_| has_shape);
     let Some(source) = source else {
         return Err(
-            "a text, or an object with secret, the name of a secret, and optionally prefix"
+            "a string, or an object with secret (a secret's name) and an optional prefix"
                 .to_owned(),
         );
     };
@@ -152,7 +154,7 @@ mod tests {
     #[test]
     fn invalid_header_is_refused_without_its_value() {
         for (headers, expected) in [
-            (json!(["hidden"]), "is no object"),
+            (json!(["hidden"]), "is not an object"),
             (json!({"a b": "hidden"}), "expected the name of a header"),
             (json!({"Host": "hidden"}), "which the node itself sets"),
             (json!({"Content-Length": "1"}), "which the node itself sets"),
@@ -164,9 +166,9 @@ mod tests {
             ),
             (
                 json!({"A": {"secret": "a", "suffix": "hidden"}}),
-                "expected a text, or an object",
+                "expected a string, or an object",
             ),
-            (json!({"A": ["hidden"]}), "expected a text, or an object"),
+            (json!({"A": ["hidden"]}), "expected a string, or an object"),
         ] {
             let Invalid(why) = parse(&headers).unwrap_err();
             assert!(why.contains(expected) && !why.contains("hidden"), "{why}");

@@ -23,7 +23,7 @@ impl Function {
         }
         if self.needs.contains(id) {
             return Err(Invalid(format!(
-                "needs has \"{id}\", expected the names of other functions"
+                "needs has \"{id}\", but a function cannot depend on itself"
             )));
         }
         Ok(())

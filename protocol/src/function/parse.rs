@@ -197,8 +197,9 @@ impl Function {
         }
         if self.event_format == Some(EventFormat::CloudeventsBinary) {
             return Err(Invalid(
-                "eventFormat is \"cloudevents-binary\", expected \"envelope\", \"cloudevents-structured\", \"raw\" or a format of AWS such as \"apigateway-v2\": \
-                 a function of the lambda contract gets no headers"
+                "eventFormat is \"cloudevents-binary\", expected \"envelope\", \"cloudevents-structured\", \
+                 \"raw\" or an AWS format such as \"apigateway-v2\", because the lambda contract passes no \
+                 headers"
                     .into(),
             ));
         }

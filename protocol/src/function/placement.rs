@@ -16,7 +16,7 @@ impl Function {
     pub(super) fn check_placement(&self) -> Result<(), Invalid> {
         if self.contract().is_none() && !self.placement.is_empty() {
             return Err(Invalid(format!(
-                "placement is {:?}, expected none: functions of type {} have no instances",
+                "placement is {:?}, but functions of type {} have no instances to place",
                 self.placement,
                 self.type_name()
             )));

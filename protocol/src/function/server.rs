@@ -40,7 +40,7 @@ impl Function {
             all.find(|(_, is_set)| *is_set && self.contract() != Some(Contract::Http))
         {
             return refuse(format!(
-                "{field} is set, expected none: only containers and processes of the contract http have it"
+                "{field} is set, but is supported only for containers and processes with the http contract"
             ));
         }
         if let Some(path) = self
@@ -70,7 +70,7 @@ impl Function {
             .find(|(_, is_set)| *is_set && self.worker)
         {
             Some((field, _)) => refuse(format!(
-                "{field} is set, expected none: a worker always runs, and takes no calls"
+                "{field} is set, but does not apply to a worker, which always runs and takes no calls"
             )),
             None => Ok(()),
         }

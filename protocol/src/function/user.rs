@@ -22,7 +22,7 @@ impl Function {
         let is_name =
             |name: &str| (1..=NAME_LEN_MAX).contains(&name.len()) && name.bytes().all(is_plain);
         let expected = if !matches!(self.provider, Provider::Container(_)) {
-            "none: only containers can have a user of their own"
+            "no value, because only containers can run as another user"
         } else if !user.splitn(2, ':').all(is_name) {
             "USER or USER:GROUP, as names or numbers"
         } else {

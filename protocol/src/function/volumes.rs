@@ -48,7 +48,7 @@ impl Function {
             return Ok(());
         }
         if !self.is_container() || self.contract() != Some(Contract::Http) {
-            return refuse("volumes is set, expected none: only containers that are web servers or workers have volumes".into());
+            return refuse("volumes is set, but only containers that are web servers or workers can have volumes".into());
         }
         if self.volumes.len() > VOLUMES_MAX {
             return refuse(format!(
@@ -66,7 +66,7 @@ impl Function {
         }
         if scaling.freeze == Some(true) {
             return refuse(
-                "scaling.freeze is true, expected false: a function with a volume is not frozen"
+                "scaling.freeze is true, expected false: a function with a volume cannot be frozen"
                     .into(),
             );
         }

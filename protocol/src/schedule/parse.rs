@@ -107,15 +107,15 @@ impl ScheduleRecord {
         }
         if record.function_id.is_none() && record.event_type.is_none() {
             let expected =
-                "the type of the event that is emitted, or functionId, the function that gets it";
+                "the type of the event to emit, unless functionId names a function to call";
             return Err(Invalid::missing("eventType", expected));
         }
         if record.function_id.is_none() && record.alias.is_some() {
-            let expected = "none: only a schedule with functionId has an alias";
+            let expected = "none: an alias requires functionId";
             return Err(Invalid::new("alias", &record.alias, expected));
         }
         if record.function_id.is_none() && record.skips_overlap() {
-            let expected = "allow: only a schedule with functionId has runs";
+            let expected = "allow: only a schedule with functionId can skip overlapping runs";
             return Err(Invalid::new("overlap", &record.overlap, expected));
         }
         Ok(record)

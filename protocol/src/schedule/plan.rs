@@ -50,7 +50,7 @@ impl Plan {
             }
             (None, Some(every)) => {
                 if time_zone.is_some() {
-                    let why = "none: only a cron expression is read in a time zone";
+                    let why = "none: a time zone applies only to cron, not to every";
                     return Err(Invalid::new("timeZone", &time_zone, why));
                 }
                 let is_whole = every.subsec_nanos() == 0 && !every.is_zero();
@@ -68,7 +68,7 @@ impl Plan {
             )),
             (None, None) => Err(Invalid::missing(
                 "cron",
-                "a cron expression, or every, such as 30s",
+                "a cron expression, unless every is set to an interval such as 30s",
             )),
         }
     }

@@ -64,8 +64,14 @@ fn invalid_secret_use_is_refused_by_path() {
             json!([{"name": "a", "env": "PORT"}]),
             "the node itself sets",
         ),
-        (json!([{"name": "a", "env": "1A"}]), "no digit first"),
-        (json!([{"name": "a", "env": ""}]), "no digit first"),
+        (
+            json!([{"name": "a", "env": "1A"}]),
+            "not starting with a digit",
+        ),
+        (
+            json!([{"name": "a", "env": ""}]),
+            "not starting with a digit",
+        ),
         (json!([{"name": "a", "file": "x/y"}]), "the name of a file"),
         (json!([{"name": "a", "file": ".."}]), "the name of a file"),
         (

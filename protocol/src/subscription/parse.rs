@@ -99,10 +99,11 @@ impl Subscription {
         let event = &self.event;
         let why = match self.mode {
             None => format!(
-                "authorizerId is set, expected none: authorizers apply only to the event http, and this is {event}"
+                "authorizerId is set, but authorizers apply only to the event http, not to {event}"
             ),
             Some(_) => format!(
-                "authorizerId is set, expected none: only subscriptions of the type sync to {HTTP_REQUEST} may have one; the event type {event} may name an authorizer for all of its subscriptions"
+                "authorizerId is set, but is supported only for sync subscriptions to {HTTP_REQUEST}; set it \
+                 on the event type {event} to cover all its subscriptions"
             ),
         };
         Err(Invalid::Validation(why))
@@ -113,7 +114,7 @@ impl Subscription {
             None => Ok(()),
             Some(jwt) if self.is_http() => jwt.check().map_err(|why| format!("jwt.{why}")),
             Some(_) => Err(format!(
-                "jwt is set, expected none: only subscriptions to http, and those of the type sync to {HTTP_REQUEST}, may have one"
+                "jwt is set, but is supported only for subscriptions to http and sync subscriptions to {HTTP_REQUEST}"
             )),
         };
         checked.map_err(Invalid::Validation)
@@ -125,12 +126,12 @@ impl Subscription {
         };
         let event = &self.event;
         if self.answers() || event.is_invoke() {
-            let why = "delivery is set, expected none: a client waits for the function's answer, so nothing is queued";
+            let why = "delivery is set, but this subscription is synchronous, so nothing is queued";
             return Err(Invalid::Validation(why.to_owned()));
         }
         if self.is_system() {
             let why = format!(
-                "delivery is set, expected none: events of {event} are the gateway's own, which are not retried"
+                "delivery is set, but {event} refers to system events, which are not retried"
             );
             return Err(Invalid::Validation(why));
         }

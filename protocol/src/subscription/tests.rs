@@ -279,7 +279,7 @@ fn http_subscription_accepts_authorizer() {
         refuses(
             &json!({"event": event, "functionId": "f", "authorizerId": "who"}).to_string(),
             &format!(
-                "authorizerId is set, expected none: authorizers apply only to the event http, and this is {event}"
+                "authorizerId is set, but authorizers apply only to the event http, not to {event}"
             ),
         );
     }
@@ -288,7 +288,7 @@ fn http_subscription_accepts_authorizer() {
             &json!({"type": mode, "eventType": event, "functionId": "f", "authorizerId": "who"})
                 .to_string(),
             &format!(
-                "authorizerId is set, expected none: only subscriptions of the type sync to http.request may have one; the event type {event} may name an authorizer for all of its subscriptions"
+                "authorizerId is set, but is supported only for sync subscriptions to http.request; set it on the event type {event} to cover all its subscriptions"
             ),
         );
     }
@@ -418,27 +418,24 @@ fn invalid_or_unused_delivery_is_refused() {
             expected,
         );
     }
-    let waits = "a client waits for the function's answer, so nothing is queued";
+    let waits = "this subscription is synchronous, so nothing is queued";
     for (record, why) in [
         (json!({"event": "http", "method": "GET"}), waits),
         (json!({"type": "sync", "eventType": "a"}), waits),
         (json!({"event": "invoke"}), waits),
         (
             json!({"event": "gateway.*"}),
-            "events of gateway.* are the gateway's own, which are not retried",
+            "gateway.* refers to system events, which are not retried",
         ),
         (
             json!({"type": "async", "eventType": "eventgateway.event.received"}),
-            "events of eventgateway.event.received are the gateway's own, which are not retried",
+            "eventgateway.event.received refers to system events, which are not retried",
         ),
     ] {
         let mut record = record;
         record["functionId"] = json!("f");
         record["delivery"] = json!({"attempts": 3});
-        refuses(
-            &record.to_string(),
-            &format!("delivery is set, expected none: {why}"),
-        );
+        refuses(&record.to_string(), &format!("delivery is set, but {why}"));
     }
 }
 
@@ -468,11 +465,11 @@ fn invalid_typed_record_gets_event_gateway_messages() {
     );
     refuses(
         r#"{"type":"sync","eventType":"a","functionId":"f","filter":{"source":"x"}}"#,
-        "filter is set, expected none: a sync subscription answers all events of its type, path and method",
+        "filter is set, but a sync subscription must handle all events of its type, path and method",
     );
     refuses(
         r#"{"type":"sync","eventType":"a","functionId":"f","cors":{}}"#,
-        "cors is set, expected none: typed subscriptions use a separate CORS configuration",
+        "cors is set, but typed subscriptions use a separate CORS configuration",
     );
     refuses(
         r#"{"type":"sync","eventType":"a","functionId":"a b"}"#,

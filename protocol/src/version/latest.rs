@@ -34,7 +34,7 @@ pub(super) fn schema() -> Schema {
     let latest = ObjectBuilder::new()
         .schema_type(Type::String)
         .enum_values(Some([LATEST]));
-    let description = "The version that gets all remaining calls, or `$LATEST` for the record that can still be changed.";
+    let description = "The version that receives all remaining calls, or `$LATEST` for the current, unpublished record.";
     let both = OneOfBuilder::new().item(Version::schema()).item(latest);
     Schema::OneOf(both.description(Some(description)).build())
 }

@@ -139,7 +139,7 @@ impl Target {
             let expected = format!("at most {WEIGHTS_MAX}");
             return Err(Invalid::new(
                 "weights",
-                format!("of {count} versions"),
+                format!("set for {count} versions"),
                 &expected,
             ));
         }
@@ -183,7 +183,7 @@ impl Canary {
             return Err(Invalid::new(
                 "canary.header",
                 format!("{name:?}"),
-                "the name of a header of requests",
+                "the name of a request header",
             ));
         }
         if let Some(value) = &self.value
@@ -194,7 +194,7 @@ impl Canary {
             return Err(Invalid::new(
                 "canary.value",
                 format!("{value:?}"),
-                "at most 256 ASCII characters, none of them white space at an end",
+                "at most 256 ASCII characters, without leading or trailing whitespace",
             ));
         }
         Ok(())

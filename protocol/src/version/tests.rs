@@ -164,7 +164,7 @@ fn invalid_alias_names_field_and_value() {
         .collect();
     refuses(
         json!({"version": 1, "weights": many}),
-        "weights is of 9 versions, expected at most 8",
+        "weights is set for 9 versions, expected at most 8",
     );
     assert!(alias(&json!({"version": 1, "weights": {"2": 0.7, "3": 0.2, "4": 0.1}})).is_ok());
 }

@@ -52,7 +52,7 @@ impl Cluster {
                 Ok(Answer::Refused { key, marked_at }) => {
                     attempts.answered();
                     if may_have_happened && marked_at > newest_at_start {
-                        let why = "an earlier attempt of the write got no answer, and others wrote meanwhile".to_owned();
+                        let why = "the outcome of the write is unknown: an earlier attempt got no response, and other writes have happened since".to_owned();
                         return Err(Error::Unavailable {
                             why,
                             effect: Effect::Interrupted,

@@ -233,7 +233,10 @@ impl ParsedAttributes {
             }
             "time" => &mut self.attributes.time,
             "datacontenttype" => {
-                return Err(invalid(label, "is the Content-Type header in binary mode"));
+                return Err(invalid(
+                    label,
+                    "is not allowed in binary mode: use the Content-Type header",
+                ));
             }
             // In structured mode, an extension with one of these names would be mistaken for the data.
             "data" | "data_base64" => return Err(invalid(label, "is not an attribute name")),

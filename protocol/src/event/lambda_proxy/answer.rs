@@ -37,7 +37,7 @@ impl Answer {
     /// When it is not a JSON object, or a member is invalid.
     pub fn read(json: &[u8]) -> Result<Self, MalformedResponse> {
         let members: Option<Members<'_>> = serde_json::from_slice(json)
-            .map_err(|_| MalformedResponse("the answer is not a JSON object".to_owned()))?;
+            .map_err(|_| MalformedResponse("the response is not a JSON object".to_owned()))?;
         Self::of_members(members.unwrap_or_default())
     }
 
@@ -91,7 +91,7 @@ impl Answer {
 /// Parses a response that must be a JSON object.
 pub(super) fn read_members(json: &[u8]) -> Result<Members<'_>, MalformedResponse> {
     serde_json::from_slice(json)
-        .map_err(|_| MalformedResponse("the answer is not a JSON object".to_owned()))
+        .map_err(|_| MalformedResponse("the response is not a JSON object".to_owned()))
 }
 
 fn status(value: Option<&RawValue>) -> Result<u16, MalformedResponse> {
@@ -135,7 +135,11 @@ fn body(
     if is_base64 {
         match STANDARD.decode(&content) {
             Ok(body) => Ok(body.into()),
-            Err(_) => Err(malformed("body", value, "base64, as isBase64Encoded says")),
+            Err(_) => Err(malformed(
+                "body",
+                value,
+                "base64, because isBase64Encoded is true",
+            )),
         }
     } else {
         Ok(content.into())
@@ -261,9 +265,9 @@ mod tests {
     #[test]
     fn a_malformed_object_is_told_by_field_and_value() {
         for (object, expected) in [
-            ("", "the answer is not a JSON object"),
-            ("[]", "the answer is not a JSON object"),
-            ("\"x\"", "the answer is not a JSON object"),
+            ("", "the response is not a JSON object"),
+            ("[]", "the response is not a JSON object"),
+            ("\"x\"", "the response is not a JSON object"),
             (
                 r#"{"statusCode":200.5}"#,
                 "statusCode is 200.5, expected a number from 200 to 999",

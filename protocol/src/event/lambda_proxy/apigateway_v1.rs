@@ -74,7 +74,7 @@ pub(super) fn decode(answer: &[u8]) -> Result<Answer, MalformedResponse> {
         && let Some(name) = members.keys().find(|name| !is_known(name))
     {
         return Err(MalformedResponse(format!(
-            "the answer has \"{name:.64}\" and no statusCode, expected a response object"
+            "the response has \"{name:.64}\" and no statusCode, expected a response object"
         )));
     }
     members.retain(|name, _| is_known(name));

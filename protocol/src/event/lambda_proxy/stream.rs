@@ -48,7 +48,7 @@ impl HeadReader {
     /// The error for a response that ends before its head is complete.
     pub fn incomplete(&self) -> MalformedResponse {
         MalformedResponse(format!(
-            "the streamed answer has no eight NULs after its head, within {} bytes",
+            "the streamed response's head is not terminated by eight NUL bytes within {} bytes",
             self.head.len()
         ))
     }

@@ -152,7 +152,7 @@ fn invalid_aws_name_is_refused_with_its_field() {
     check(
         "awssqs",
         &format!(r#""queueUrl":"q",{region}"#),
-        r#"provider.queueUrl is "q", expected an absolute URL"#,
+        r#"provider.queueUrl is "q", expected an absolute http or https URL"#,
     );
     for (endpoint, shown) in [
         ("h:1", "h:1"),
@@ -227,7 +227,7 @@ fn invalid_cloud_function_names_field_and_value() {
         &gcloud,
         "/url",
         json!("f"),
-        "provider.url is \"f\", expected an absolute URL",
+        "provider.url is \"f\", expected an absolute http or https URL",
     );
     check(
         &gcloud,
@@ -256,7 +256,7 @@ fn invalid_cloud_function_names_field_and_value() {
         (
             "client_email",
             json!(1),
-            "is \"\", expected the account's address",
+            "is \"\", expected the service account's email address",
         ),
         (
             "private_key",
@@ -266,7 +266,7 @@ fn invalid_cloud_function_names_field_and_value() {
         (
             "token_uri",
             json!("x"),
-            "is \"x\", expected an absolute URL",
+            "is \"x\", expected an absolute http or https URL",
         ),
     ] {
         let expected = format!("provider.serviceAccountKey.{field} {expected}");
@@ -287,7 +287,7 @@ fn invalid_cloud_function_names_field_and_value() {
         &azure,
         "/functionKey",
         json!("a b"),
-        "provider.functionKey cannot be sent, expected",
+        "provider.functionKey cannot be sent in a header, expected",
     );
     check(
         &openwhisk,
@@ -500,7 +500,7 @@ fn a_destination_is_one_of_three() {
         ),
         (
             r#""onSuccess":{"url":"/x"}"#,
-            r#"delivery.onSuccess.url is "…", expected an absolute URL"#,
+            r#"delivery.onSuccess.url is "…", expected an absolute http or https URL"#,
         ),
         (
             r#""onSuccess":{"url":"ftp://h/x"}"#,

@@ -32,12 +32,11 @@ impl Subscription {
         };
         let filter = sent.filter.filter(|filter| !filter.is_empty());
         if mode == Mode::Sync && filter.is_some() {
-            let why = "filter is set, expected none: a sync subscription answers all events of its type, path and method";
+            let why = "filter is set, but a sync subscription must handle all events of its type, path and method";
             return Err(Invalid::Validation(why.to_owned()));
         }
         if sent.cors.is_some() {
-            let why =
-                "cors is set, expected none: typed subscriptions use a separate CORS configuration";
+            let why = "cors is set, but typed subscriptions use a separate CORS configuration";
             return Err(Invalid::Validation(why.to_owned()));
         }
         let function_id: FunctionId = function_id

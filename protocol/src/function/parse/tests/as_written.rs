@@ -39,11 +39,11 @@ fn incomplete_aws_key_is_refused_and_hidden() {
     for (fields, expected) in [
         (
             r#""awsAccessKeyId":"hidden","awsSecretKey":"hidden""#,
-            r#"provider.awsSecretAccessKey is missing, expected beside provider.awsAccessKeyId: a key has both; there is an unknown field "provider.awsSecretKey""#,
+            r#"provider.awsSecretAccessKey is missing, but is required together with provider.awsAccessKeyId; there is an unknown field "provider.awsSecretKey""#,
         ),
         (
             r#""awsSecretAccessKey":"hidden","awsAccessKeyId":"""#,
-            "provider.awsAccessKeyId is missing, expected beside provider.awsSecretAccessKey: a key has both",
+            "provider.awsAccessKeyId is missing, but is required together with provider.awsSecretAccessKey",
         ),
     ] {
         let why = parse(&record(fields)).unwrap_err();

@@ -24,7 +24,7 @@ use crate::{Keyring, Settings, Store};
 mod agreement;
 mod heartbeats;
 
-use agreement::{Agreement, Reading, Saved};
+use agreement::{Agreement, Reading, SavedTime};
 pub use heartbeats::{Heartbeat, Heartbeats};
 
 /// A record's key ends with the ID of its node. Earlier versions use the same records for their schedules.
@@ -62,7 +62,7 @@ struct Record {
     node: Option<Heartbeat>,
 }
 
-struct Keeper {
+struct ClockSync {
     store: Arc<dyn Store>,
     key: String,
     node_name: String,
@@ -98,7 +98,7 @@ pub async fn start(
     let file = settings.node.data_dir.join(FILE);
     let skew_max = settings.schedules.clock_skew_max;
     let saved = read(&file).await;
-    let keeper = Keeper {
+    let keeper = ClockSync {
         store: Arc::clone(store),
         key: format!("{PREFIX}{node_id}"),
         node_name: settings.node.name.clone(),
@@ -128,7 +128,7 @@ pub async fn start(
     heartbeats
 }
 
-impl Keeper {
+impl ClockSync {
     async fn run(mut self, listed: oneshot::Sender<()>) {
         let mut follower = None;
         if self.store.etcd().is_some() {
@@ -343,7 +343,9 @@ async fn follow_own_clock() -> Infallible {
 async fn delete_old_records(store: &dyn Store) -> Result<(), crate::store::Error> {
     let oldest_ms = clock::retention_ms().saturating_sub(duration_ms(RECORD_AGE_MAX));
     for entry in store.list(PREFIX).await?.entries {
-        if parse(&entry).is_none_or(|it| it.agreed_ms.unwrap_or(it.clock_ms) < oldest_ms) {
+        if parse(&entry)
+            .is_none_or(|record| record.agreed_ms.unwrap_or(record.clock_ms) < oldest_ms)
+        {
             store.delete(&entry.key, None).await?;
         }
     }
@@ -354,6 +356,6 @@ fn parse(entry: &Entry) -> Option<Record> {
     serde_json::from_slice(&entry.value).ok()
 }
 
-async fn read(file: &Path) -> Option<Saved> {
+async fn read(file: &Path) -> Option<SavedTime> {
     serde_json::from_slice(&tokio::fs::read(file).await.ok()?).ok()
 }

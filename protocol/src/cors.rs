@@ -103,7 +103,7 @@ pub struct Invalid(pub String);
 /// A record as a client sends it; its space, its id and unknown fields are ignored.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Sent {
+struct RawCorsRecord {
     method: Option<String>,
     path: Option<String>,
     allowed_origins: Option<Vec<String>>,
@@ -120,7 +120,7 @@ impl CorsRecord {
     /// [`Invalid`], with one line for each invalid field.
     pub fn parse(space: &str, body: &[u8]) -> Result<Self, Invalid> {
         let record = read_object(body, &["metadata"]).map_err(Invalid)?;
-        let sent: Sent = read_fields(record).map_err(Invalid)?;
+        let sent: RawCorsRecord = read_fields(record).map_err(Invalid)?;
         let mut lines = Vec::new();
         let mut add = |field: &str, tag: &str| {
             lines.push(format!(

@@ -28,7 +28,7 @@ const URL_LEN_MAX: usize = 2_048;
 
 /// Where to send a notification when an execution or delivery finishes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(into = "Written", try_from = "Members")]
+#[serde(into = "SerializedDestination", try_from = "RawDestination")]
 pub enum Destination {
     /// A function of the same space is called: the version that the alias selects, or else its current record.
     Function(FunctionId, Option<AliasName>),
@@ -43,7 +43,7 @@ pub enum Destination {
 /// Where to send a notification when an execution or delivery finishes.
 #[derive(Serialize, ToSchema)]
 #[serde(untagged)]
-enum Written {
+enum SerializedDestination {
     /// A function of the same space is called.
     Function {
         function: FunctionId,
@@ -59,7 +59,7 @@ enum Written {
     Arn { arn: MessageArn },
 }
 
-impl From<Destination> for Written {
+impl From<Destination> for SerializedDestination {
     fn from(destination: Destination) -> Self {
         match destination {
             Destination::Function(function, alias) => Self::Function { function, alias },
@@ -72,20 +72,20 @@ impl From<Destination> for Written {
 
 impl PartialSchema for Destination {
     fn schema() -> RefOr<Schema> {
-        Written::schema()
+        SerializedDestination::schema()
     }
 }
 
 impl ToSchema for Destination {
     fn schemas(schemas: &mut Vec<(String, RefOr<Schema>)>) {
-        Written::schemas(schemas);
+        SerializedDestination::schemas(schemas);
     }
 }
 
 /// An unvalidated destination. Exactly one field other than `alias` must be set.
 #[derive(Deserialize)]
 #[serde(expecting = "an object with `function`, `event`, `url` or `arn`")]
-struct Members {
+struct RawDestination {
     function: Option<FunctionId>,
     alias: Option<AliasName>,
     event: Option<EventType>,
@@ -93,10 +93,10 @@ struct Members {
     arn: Option<MessageArn>,
 }
 
-impl TryFrom<Members> for Destination {
+impl TryFrom<RawDestination> for Destination {
     type Error = &'static str;
 
-    fn try_from(members: Members) -> Result<Self, Self::Error> {
+    fn try_from(members: RawDestination) -> Result<Self, Self::Error> {
         if members.alias.is_some() && members.function.is_none() {
             return Err("`alias` is allowed only together with `function`");
         }

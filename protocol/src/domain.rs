@@ -169,7 +169,8 @@ mod tests {
     #[test]
     fn prefix_covers_whole_segments() {
         let api = parse(r#"{"name":"a.example/api","functionId":"f"}"#).unwrap();
-        let covered = ["/api", "/api/", "/api/x", "/apis", "/API", "/"].map(|it| api.covers(it));
+        let covered =
+            ["/api", "/api/", "/api/x", "/apis", "/API", "/"].map(|path| api.covers(path));
         assert_eq!(covered, [true, true, true, false, false, false]);
     }
 }

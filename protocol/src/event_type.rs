@@ -62,7 +62,7 @@ pub enum Invalid {
 /// A record as a client sends it; its space and unknown fields are ignored.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Sent {
+struct RawEventType {
     name: Option<String>,
     authorizer_id: Option<String>,
     metadata: Option<BTreeMap<String, String>>,
@@ -75,7 +75,7 @@ impl EventTypeRecord {
     /// [`Invalid`], with one line for each invalid field.
     pub fn parse(space: &str, name: Option<&str>, body: &[u8]) -> Result<Self, Invalid> {
         let record = read_object(body, &["metadata"]).map_err(Invalid::Validation)?;
-        let sent: Sent = read_fields(record).map_err(Invalid::Validation)?;
+        let sent: RawEventType = read_fields(record).map_err(Invalid::Validation)?;
         let name = name.map_or_else(|| sent.name.unwrap_or_default(), str::to_owned);
         let mut lines = Vec::new();
         let mut add = |field: &str, tag: &str| {

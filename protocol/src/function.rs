@@ -290,7 +290,11 @@ impl Record for Function {
             .chain(self.health.as_ref().map(|_| Feature::Health))
             .chain(self.affinity.map(|_| Feature::Affinity))
             .chain(self.worker.then_some(Feature::Workers))
-            .chain(delivery.and_then(|it| it.backoff).map(|_| Feature::Backoff))
+            .chain(
+                delivery
+                    .and_then(|spec| spec.backoff)
+                    .map(|_| Feature::Backoff),
+            )
             .chain(self.concurrent_per_group().map(|_| Feature::Groups))
             .chain(self.is_paused().then_some(Feature::Pause))
             .chain(self.user_namespace().map(|_| Feature::UserNamespace))

@@ -25,9 +25,9 @@ fn is_name(value: &str) -> bool {
 }
 
 /// A visitor that parses an ID without copying the string first.
-struct Parsing<T>(PhantomData<T>);
+struct IdVisitor<T>(PhantomData<T>);
 
-impl<T: FromStr<Err = InvalidId>> serde::de::Visitor<'_> for Parsing<T> {
+impl<T: FromStr<Err = InvalidId>> serde::de::Visitor<'_> for IdVisitor<T> {
     type Value = T;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -90,7 +90,7 @@ macro_rules! text_id {
 
         impl<'de> Deserialize<'de> for $name {
             fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-                deserializer.deserialize_str(Parsing(PhantomData))
+                deserializer.deserialize_str(IdVisitor(PhantomData))
             }
         }
 
@@ -341,7 +341,7 @@ impl Serialize for InstanceKey {
 
 impl<'de> Deserialize<'de> for InstanceKey {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_str(Parsing(PhantomData))
+        deserializer.deserialize_str(IdVisitor(PhantomData))
     }
 }
 

@@ -153,7 +153,7 @@ mod tests {
         #[test]
         fn lines_survive_any_split(inputs in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..40), 0..6), size in 1..50usize) {
             let sent: Vec<_> = inputs.into_iter().map(|bytes| RunInput::Stdin(bytes.into())).collect();
-            let wire: Vec<u8> = sent.iter().flat_map(|it| [&json_line(it)[..], b"\r\n"].concat()).collect();
+            let wire: Vec<u8> = sent.iter().flat_map(|input| [&json_line(input)[..], b"\r\n"].concat()).collect();
             let mut lines = JsonLines::default();
             let mut read = Vec::new();
             for piece in wire.chunks(size) {

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Values by owner, which is a space, and by key. A smaller key is older. Each change takes logarithmic time.
 #[derive(Debug)]
 pub struct RetentionIndex<O, K, V> {
-    parts: BTreeMap<O, Part<K, V>>,
+    parts: BTreeMap<O, OwnerValues<K, V>>,
     by_len: BTreeSet<Rank<O, K>>,
     by_bytes: BTreeSet<Rank<O, K>>,
     /// The owner that changed last. It is kept out of both rankings, because it is likely to change again.
@@ -18,7 +18,7 @@ pub struct RetentionIndex<O, K, V> {
 
 /// The values of one owner, each with its size.
 #[derive(Debug)]
-struct Part<K, V> {
+struct OwnerValues<K, V> {
     values: BTreeMap<K, (V, u64)>,
     bytes: u64,
 }
@@ -70,12 +70,15 @@ impl<O: Ord + Clone, K: Ord + Copy, V> RetentionIndex<O, K, V> {
         part.flat_map(|part| part.values.values().map(|(value, _)| value))
     }
 
-    fn change<T>(&mut self, owner: &O, change: impl FnOnce(&mut Part<K, V>) -> T) -> T {
+    fn change<T>(&mut self, owner: &O, change: impl FnOnce(&mut OwnerValues<K, V>) -> T) -> T {
         self.unrank(owner);
-        let part = self.parts.entry(owner.clone()).or_insert_with(|| Part {
-            values: BTreeMap::new(),
-            bytes: 0,
-        });
+        let part = self
+            .parts
+            .entry(owner.clone())
+            .or_insert_with(|| OwnerValues {
+                values: BTreeMap::new(),
+                bytes: 0,
+            });
         self.len -= part.values.len();
         self.bytes -= part.bytes;
         let result = change(part);

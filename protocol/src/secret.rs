@@ -16,7 +16,7 @@ use crate::record::Record;
 mod tests;
 
 /// Maximum number of secrets per function.
-const OF_FUNCTION_MAX: usize = 64;
+const PER_FUNCTION_MAX: usize = 64;
 
 /// The longest file name that every file system of Linux accepts.
 const FILE_NAME_BYTES_MAX: usize = 255;
@@ -121,10 +121,10 @@ impl SecretUse {
 /// # Errors
 /// Names the field, its value and what was expected.
 pub(crate) fn check(secrets: &[SecretUse], env: &BTreeMap<String, String>) -> Result<(), Invalid> {
-    if secrets.len() > OF_FUNCTION_MAX {
+    if secrets.len() > PER_FUNCTION_MAX {
         let count = secrets.len();
         return Err(Invalid(format!(
-            "provider.secrets has {count} entries, expected at most {OF_FUNCTION_MAX}"
+            "provider.secrets has {count} entries, expected at most {PER_FUNCTION_MAX}"
         )));
     }
     let mut targets = BTreeSet::new();

@@ -113,7 +113,7 @@ impl TrustRule {
         let names_pull_requests = self
             .subject
             .as_ref()
-            .is_some_and(|it| it.ends_with(":pull_request"));
+            .is_some_and(|subject| subject.ends_with(":pull_request"));
         if job.is_pull_request() && !names_pull_requests {
             return Some("the job runs for a pull request".to_owned());
         }
@@ -176,10 +176,11 @@ impl<'a> JobClaims<'a> {
         let trigger = self
             .text("event_name")
             .or_else(|| self.text("pipeline_source"));
-        trigger.is_some_and(|it| it.contains("pull_request") || it.contains("merge_request"))
+        trigger
+            .is_some_and(|event| event.contains("pull_request") || event.contains("merge_request"))
             || self
                 .text("ref")
-                .is_some_and(|it| it.starts_with("refs/pull/"))
+                .is_some_and(|name| name.starts_with("refs/pull/"))
     }
 }
 

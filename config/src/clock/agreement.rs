@@ -29,7 +29,7 @@ const JUMP_MIN_US: i64 = 60 * SECOND_US;
 /// Like `JUMP_MIN_US`, for the gap between two runs of the node, whose machine may have been off.
 const OFF_MAX_US: i64 = 7 * DAY_US;
 /// How long retention keeps using the old time after a suspect jump.
-const DOUBT_US: i64 = DAY_US;
+const JUMP_QUARANTINE_US: i64 = DAY_US;
 /// The end of the year 9999. Sums of such times do not overflow.
 const TIME_MS_MAX: u64 = 253_402_300_799_000;
 
@@ -44,7 +44,7 @@ pub(super) struct Agreement {
     is_confirmed: bool,
     /// Since when the voted time has been behind this node's clock.
     outvoted_since_us: Option<i64>,
-    doubt: Option<Doubt>,
+    suspect_jump: Option<SuspectJump>,
 }
 
 /// A clock reading that a peer published.
@@ -60,7 +60,7 @@ pub(super) struct Reading {
 /// State that survives a restart. Times are milliseconds since 1970.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Saved {
+pub(super) struct SavedTime {
     retention_ms: u64,
     /// When a suspect jump is accepted, according to the clock after the jump.
     doubt_until_ms: Option<u64>,
@@ -75,7 +75,7 @@ struct Peer {
 
 /// A forward jump of the time that retention does not trust yet.
 #[derive(Debug, Clone, Copy)]
-struct Doubt {
+struct SuspectJump {
     before_us: i64,
     /// When the jump is accepted, as time since boot.
     until_us: i64,
@@ -85,16 +85,16 @@ impl Agreement {
     pub(super) fn new(
         tolerance: Duration,
         (own_us, boot_us): (i64, i64),
-        saved: Option<Saved>,
+        saved: Option<SavedTime>,
     ) -> Self {
-        let doubt = saved.and_then(|saved| {
+        let suspect_jump = saved.and_then(|saved| {
             let before_us = offset_of(saved.retention_ms, boot_us);
             let left_us = match saved.doubt_until_ms {
-                Some(until_ms) => (offset_of(until_ms, boot_us) - own_us).min(DOUBT_US),
-                None if own_us - before_us > OFF_MAX_US => DOUBT_US,
+                Some(until_ms) => (offset_of(until_ms, boot_us) - own_us).min(JUMP_QUARANTINE_US),
+                None if own_us - before_us > OFF_MAX_US => JUMP_QUARANTINE_US,
                 None => return None,
             };
-            Some(Doubt {
+            Some(SuspectJump {
                 before_us,
                 until_us: boot_us + left_us,
             })
@@ -105,7 +105,7 @@ impl Agreement {
             time_us: None,
             is_confirmed: false,
             outvoted_since_us: None,
-            doubt,
+            suspect_jump,
         }
     }
 
@@ -155,27 +155,38 @@ impl Agreement {
         if let Some(before_us) = self.time_us.replace(time_us)
             && time_us - before_us > JUMP_MIN_US
         {
-            self.doubt = Some(Doubt {
-                before_us: self.doubt.map_or(before_us, |doubt| doubt.before_us),
-                until_us: boot_us + DOUBT_US,
+            self.suspect_jump = Some(SuspectJump {
+                before_us: self
+                    .suspect_jump
+                    .map_or(before_us, |suspect_jump| suspect_jump.before_us),
+                until_us: boot_us + JUMP_QUARANTINE_US,
             });
         }
         let is_certain = has_majority && self.peers.len() >= 2;
-        self.doubt.take_if(|doubt| {
-            is_certain || boot_us >= doubt.until_us || time_us - doubt.before_us <= JUMP_MIN_US
+        self.suspect_jump.take_if(|suspect_jump| {
+            is_certain
+                || boot_us >= suspect_jump.until_us
+                || time_us - suspect_jump.before_us <= JUMP_MIN_US
         });
         Offsets {
             time_us,
-            retention_us: self.doubt.map_or(time_us, |doubt| doubt.before_us),
+            retention_us: self
+                .suspect_jump
+                .map_or(time_us, |suspect_jump| suspect_jump.before_us),
         }
     }
 
-    pub(super) fn saved(&self, boot_us: i64) -> Saved {
+    pub(super) fn saved(&self, boot_us: i64) -> SavedTime {
         let time_us = self.time_us.unwrap_or_default();
         let ms = |us: i64| u64::try_from(us / 1000).unwrap_or_default();
-        Saved {
-            retention_ms: ms(boot_us + self.doubt.map_or(time_us, |doubt| doubt.before_us)),
-            doubt_until_ms: self.doubt.map(|doubt| ms(time_us + doubt.until_us)),
+        SavedTime {
+            retention_ms: ms(boot_us
+                + self
+                    .suspect_jump
+                    .map_or(time_us, |suspect_jump| suspect_jump.before_us)),
+            doubt_until_ms: self
+                .suspect_jump
+                .map(|suspect_jump| ms(time_us + suspect_jump.until_us)),
         }
     }
 
@@ -190,7 +201,9 @@ impl Agreement {
         }
         clocks.sort_unstable();
         let median_us = clocks[(clocks.len() - 1) / 2];
-        let agreeing = clocks.iter().filter(|it| self.is_near(**it, median_us));
+        let agreeing = clocks
+            .iter()
+            .filter(|clock_us| self.is_near(**clock_us, median_us));
         if agreeing.count() * 2 > clocks.len() {
             self.is_confirmed = true;
             return (median_us, true);

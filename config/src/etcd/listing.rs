@@ -32,7 +32,7 @@ pub struct Listed {
 }
 
 /// The result of a request for a page.
-enum Answer {
+enum PageResponse {
     Page(GetResponse),
     TooLarge,
     RevisionGone,
@@ -83,10 +83,10 @@ impl Members {
                 .with_revision(revision)
                 .with_limit(i64::try_from(limit).unwrap_or(i64::MAX));
             match self.page(from, options, time).await {
-                Ok(Answer::Page(page)) => len = listed.add(page),
-                Ok(Answer::RevisionGone) => return Ok(None),
-                Ok(Answer::TooLarge) if limit > 1 => len = (limit / GROWTH).max(1),
-                Ok(Answer::TooLarge) => {
+                Ok(PageResponse::Page(page)) => len = listed.add(page),
+                Ok(PageResponse::RevisionGone) => return Ok(None),
+                Ok(PageResponse::TooLarge) if limit > 1 => len = (limit / GROWTH).max(1),
+                Ok(PageResponse::TooLarge) => {
                     let from = String::from_utf8_lossy(from);
                     return Err(refused(format!(
                         "the record at {from} or after it has more than {ANSWER_BYTES_MAX} bytes"
@@ -107,13 +107,13 @@ impl Members {
         from: &[u8],
         options: GetOptions,
         time: Duration,
-    ) -> Result<Answer, Error> {
+    ) -> Result<PageResponse, Error> {
         let get = async |member: Arc<Member>| {
             let mut client = member.kv().await?;
             match client.get(from, Some(options.clone())).await {
-                Ok(page) => Ok(Answer::Page(page)),
-                Err(error) if is_answer_too_large(&error) => Ok(Answer::TooLarge),
-                Err(error) if is_revision_gone(&error) => Ok(Answer::RevisionGone),
+                Ok(page) => Ok(PageResponse::Page(page)),
+                Err(error) if is_answer_too_large(&error) => Ok(PageResponse::TooLarge),
+                Err(error) if is_revision_gone(&error) => Ok(PageResponse::RevisionGone),
                 Err(error) => Err(error),
             }
         };

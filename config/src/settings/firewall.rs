@@ -25,7 +25,7 @@ impl FirewallException {
         };
         let bare = network
             .strip_prefix('[')
-            .and_then(|it| it.strip_suffix(']'));
+            .and_then(|rest| rest.strip_suffix(']'));
         let network = bare.unwrap_or(network);
         let (address, bits) = match network.split_once('/') {
             Some((address, bits)) => (address, Some(bits.parse().ok()?)),
@@ -66,7 +66,7 @@ mod tests {
             ("", None),
         ] {
             let found = FirewallException::parse(text);
-            let found = found.map(|it| (it.prefix_len, it.port.map(NonZeroU16::get)));
+            let found = found.map(|rule| (rule.prefix_len, rule.port.map(NonZeroU16::get)));
             assert_eq!(found, expected, "{text}");
         }
     }

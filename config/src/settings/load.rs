@@ -393,7 +393,7 @@ impl Layers {
         })?;
         if settings.store.etcd.is_used() {
             let given = under(&tree, "executions");
-            let is_given = |name: &str| given.and_then(|it| under(it, name)).is_some();
+            let is_given = |name: &str| given.and_then(|section| under(section, name)).is_some();
             let quota = settings.queue.storage_max;
             settings.executions.fit_defaults(quota, is_given);
         }

@@ -67,7 +67,7 @@ impl OidcSettings {
         let check = |key, value: &Option<String>, is_valid: fn(&str) -> bool, expected| {
             let shown = value
                 .as_ref()
-                .map_or_else(|| "not set".to_owned(), |it| format!("{it:?}"));
+                .map_or_else(|| "not set".to_owned(), |text| format!("{text:?}"));
             require(value.as_deref().is_some_and(is_valid), key, shown, expected)
         };
         check("oidc.issuer", &self.issuer, is_issuer, EXPECTED_ISSUER)?;

@@ -156,7 +156,8 @@ mod tests {
             events: pair("events"),
             ..TlsSettings::default()
         };
-        let path = |files: Option<CertificateFiles<'_>>| files.map(|it| it.certificate.to_owned());
+        let path =
+            |files: Option<CertificateFiles<'_>>| files.map(|files| files.certificate.to_owned());
         assert_eq!(path(all.functions()), Some("all.pem".into()));
         assert_eq!(path(all.events()), Some("events.pem".into()));
         assert_eq!(path(all.config()), Some("all.pem".into()));

@@ -5,7 +5,7 @@ use super::error::{above_zero, require};
 use super::field::section;
 
 /// Every node keeps state for each version and its instances.
-const OF_FUNCTION_MAX: usize = 10_000;
+const PER_FUNCTION_MAX: usize = 10_000;
 
 section! {
     /// Limits on versions and aliases of functions.
@@ -27,7 +27,7 @@ impl VersionsSettings {
                 self.aliases_per_function_max,
             ),
         ] {
-            require(max <= OF_FUNCTION_MAX, key, max, "at most 10000")?;
+            require(max <= PER_FUNCTION_MAX, key, max, "at most 10000")?;
         }
         Ok(())
     }

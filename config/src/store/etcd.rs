@@ -16,8 +16,8 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
 use self::outage::OutageLog;
-use self::silence::Silence;
-use self::watcher::{LastAnswer, WatchTimeouts, Watcher};
+use self::silence::HangDetector;
+use self::watcher::{LastResponse, WatchTimeouts, Watcher};
 use super::{
     Checkpoint, Comparison, Entry, Error, History, Listing, Revision, Store, Transaction,
     WATCH_BUFFER, Watch,
@@ -54,9 +54,9 @@ struct Cluster {
     /// The highest revision seen in any response.
     newest: AtomicI64,
     /// When each running watch last received a response.
-    watches: Mutex<Vec<Weak<LastAnswer>>>,
+    watches: Mutex<Vec<Weak<LastResponse>>>,
     outage: Mutex<OutageLog>,
-    silence: Silence,
+    silence: HangDetector,
     history: History,
 }
 
@@ -87,7 +87,7 @@ impl EtcdStore {
                 newest: AtomicI64::new(0),
                 watches: Mutex::default(),
                 outage: Mutex::default(),
-                silence: Silence::default(),
+                silence: HangDetector::default(),
                 history,
             }),
             timeouts: WatchTimeouts {
@@ -181,14 +181,14 @@ impl Store for EtcdStore {
 
     fn watch(&self, prefix: &str, after: Revision) -> Watch {
         let (sender, receiver) = mpsc::channel(WATCH_BUFFER);
-        let last_answer = self.cluster.new_watch();
+        let last_response = self.cluster.new_watch();
         let watcher = Watcher::new(
             Arc::clone(&self.cluster),
             self.timeouts,
             prefix.to_owned(),
             after,
             sender.clone(),
-            last_answer,
+            last_response,
         );
         let stop = self.stop.clone();
         self.tasks.spawn(async move {
@@ -249,12 +249,12 @@ impl Cluster {
         Revision(u64::try_from(revision).unwrap_or_default())
     }
 
-    fn new_watch(&self) -> Arc<LastAnswer> {
-        let last_answer = Arc::new(LastAnswer::default());
+    fn new_watch(&self) -> Arc<LastResponse> {
+        let last_response = Arc::new(LastResponse::default());
         let mut watches = self.watches.lock();
-        watches.retain(|last_answer| last_answer.strong_count() > 0);
-        watches.push(Arc::downgrade(&last_answer));
-        last_answer
+        watches.retain(|last_response| last_response.strong_count() > 0);
+        watches.push(Arc::downgrade(&last_response));
+        last_response
     }
 
     /// The longest time that any watch has gone without a response; zero if there is no watch.
@@ -263,7 +263,7 @@ impl Cluster {
         watches
             .iter()
             .filter_map(Weak::upgrade)
-            .map(|last_answer| last_answer.elapsed())
+            .map(|last_response| last_response.elapsed())
             .max()
             .unwrap_or_default()
     }

@@ -75,7 +75,10 @@ impl GroupRead {
         let (pages, replies): (Vec<_>, Vec<_>) = {
             let mut waiting = self.waiting.lock();
             let len = waiting.len().min(OPERATIONS_MAX);
-            waiting.drain(..len).map(|it| (it.page, it.reply)).unzip()
+            waiting
+                .drain(..len)
+                .map(|read| (read.page, read.reply))
+                .unzip()
         };
         // Sending fails if the caller has stopped waiting.
         match self.store.list_first_pages(&pages).await {
@@ -87,7 +90,7 @@ impl GroupRead {
             // Fail the queued reads too, so that none waits for more than one store timeout.
             Err(Error::Unavailable { why, effect }) => {
                 let later = std::mem::take(&mut *self.waiting.lock()).into_iter();
-                for reply in replies.into_iter().chain(later.map(|it| it.reply)) {
+                for reply in replies.into_iter().chain(later.map(|read| read.reply)) {
                     let why = why.clone();
                     let _ = reply.send(Err(Error::Unavailable { why, effect }));
                 }
@@ -124,7 +127,7 @@ mod tests {
         let mut all = std::pin::pin!(join_all(keys.iter().map(|key| reads.get(key))));
         assert!((&mut all).now_or_never().is_none());
         drop(turn);
-        let found = all.await.into_iter().map(|it| it.unwrap().unwrap().key);
+        let found = all.await.into_iter().map(|read| read.unwrap().unwrap().key);
         assert_eq!(found.collect::<Vec<_>>(), keys);
         assert_eq!(reads.get("k/").await.unwrap(), None);
         assert_eq!(reads.first_page("k/", 2).await.unwrap().len(), 2);

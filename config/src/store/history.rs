@@ -34,14 +34,14 @@ struct Inner {
     /// Whether an earlier run of the node saved a checkpoint.
     has_saved_checkpoint: bool,
     /// Locked during a comparison.
-    known: Mutex<Known>,
+    known: Mutex<KnownHistory>,
     /// How many comparisons have begun.
     comparisons: AtomicU64,
     epoch: watch::Sender<Epoch>,
 }
 
 #[derive(Debug, Default)]
-struct Known {
+struct KnownHistory {
     checkpoint: Option<Checkpoint>,
     /// The sequence number of the comparison that returned the checkpoint.
     comparison: u64,
@@ -87,7 +87,7 @@ pub struct Comparison {
 /// The content of the file.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Saved {
+struct SavedHistory {
     checkpoint: Option<Checkpoint>,
     changed_at_ms: Option<u64>,
 }
@@ -98,10 +98,10 @@ impl History {
         let file = data_dir.join(FILE);
         let saved = match read(&file).await {
             Ok(saved) => saved,
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Saved::default(),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => SavedHistory::default(),
             Err(error) => {
                 tracing::warn!(%error, file = FILE, "the known history of the config store cannot be read; assuming that it changed");
-                Saved {
+                SavedHistory {
                     checkpoint: None,
                     changed_at_ms: Some(now_ms()),
                 }
@@ -110,7 +110,7 @@ impl History {
         Self(Arc::new(Inner {
             file: Some(file),
             has_saved_checkpoint: saved.checkpoint.is_some(),
-            known: Mutex::new(Known {
+            known: Mutex::new(KnownHistory {
                 checkpoint: saved.checkpoint,
                 comparison: 0,
             }),
@@ -153,7 +153,7 @@ impl History {
     pub async fn adopt(&self, store: &dyn Store) -> Result<(), Error> {
         self.0.known.lock().await.checkpoint = None;
         self.verify(store).await?;
-        let mut saved = Saved::default();
+        let mut saved = SavedHistory::default();
         let mut failures = FailureLog::default();
         self.save(&mut saved, &mut failures).await;
         Ok(())
@@ -161,7 +161,7 @@ impl History {
 
     /// Compares with the store and saves the result periodically, and once more at `stop`.
     pub async fn run(self, store: Arc<dyn Store>, stop: CancellationToken) {
-        let mut saved = Saved::default();
+        let mut saved = SavedHistory::default();
         let mut failures = FailureLog::default();
         // Errors are ignored here, because the watches log an unresponsive store.
         let verify_and_pause = async {
@@ -200,7 +200,7 @@ impl History {
             self.end_epoch(self.epoch(), why);
         }
         let revision = compared.current.revision;
-        *known = Known {
+        *known = KnownHistory {
             checkpoint: Some(compared.current),
             comparison,
         };
@@ -233,12 +233,12 @@ impl History {
         let _ = current.wait_for(|current| *current != epoch).await;
     }
 
-    async fn save(&self, saved: &mut Saved, failures: &mut FailureLog) {
+    async fn save(&self, saved: &mut SavedHistory, failures: &mut FailureLog) {
         let Some(file) = self.0.file.clone() else {
             return;
         };
         let checkpoint = self.0.known.lock().await.checkpoint.clone();
-        let current = Saved {
+        let current = SavedHistory {
             checkpoint,
             changed_at_ms: self.epoch().began_at_ms,
         };
@@ -279,6 +279,6 @@ impl Comparison {
     }
 }
 
-async fn read(file: &Path) -> std::io::Result<Saved> {
+async fn read(file: &Path) -> std::io::Result<SavedHistory> {
     Ok(serde_json::from_slice(&tokio::fs::read(file).await?)?)
 }

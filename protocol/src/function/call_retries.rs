@@ -19,18 +19,22 @@ impl Function {
     pub fn has_attempts(&self) -> bool {
         self.delivery
             .as_ref()
-            .is_some_and(|it| it.attempts.is_some())
+            .is_some_and(|spec| spec.attempts.is_some())
     }
 
     /// Fills in `delivery.retryInWorkflows` if only `delivery.attempts` is set. The value is inherited from `previous`
     /// if that sets attempts too, and is true otherwise.
     pub fn fill_retry_in_workflows(&mut self, previous: Option<&Self>) {
-        let Some(delivery) = self.delivery.as_mut().filter(|it| it.attempts.is_some()) else {
+        let Some(delivery) = self
+            .delivery
+            .as_mut()
+            .filter(|spec| spec.attempts.is_some())
+        else {
             return;
         };
-        let before = previous.and_then(|it| it.delivery.as_ref());
-        let before = before.filter(|it| it.attempts.is_some());
-        let default = before.map_or(Some(true), |it| it.retry_in_workflows);
+        let before = previous.and_then(|previous| previous.delivery.as_ref());
+        let before = before.filter(|spec| spec.attempts.is_some());
+        let default = before.map_or(Some(true), |spec| spec.retry_in_workflows);
         delivery.retry_in_workflows = delivery.retry_in_workflows.or(default);
     }
 }

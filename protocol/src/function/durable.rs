@@ -99,12 +99,12 @@ impl Function {
 
 /// Reads `durable` as a client sends it.
 pub(super) fn read<'de, D: Deserializer<'de>>(from: D) -> Result<Option<DurableSpec>, D::Error> {
-    from.deserialize_any(SentDurable)
+    from.deserialize_any(DurableVisitor)
 }
 
-struct SentDurable;
+struct DurableVisitor;
 
-impl<'de> Visitor<'de> for SentDurable {
+impl<'de> Visitor<'de> for DurableVisitor {
     type Value = Option<DurableSpec>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -135,7 +135,9 @@ mod tests {
         let object = body.as_object_mut().unwrap();
         object.extend(fields.as_object().unwrap().clone());
         let function = Function::parse("default", Some("f"), body.to_string().as_bytes());
-        function.map(|it| it.durable).map_err(|why| why.0)
+        function
+            .map(|function| function.durable)
+            .map_err(|why| why.0)
     }
 
     #[test]

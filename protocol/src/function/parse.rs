@@ -18,7 +18,7 @@ use super::{
     TOKEN_VARIABLE, TYPES, URL_VARIABLE,
 };
 use crate::id::{FunctionId, InvalidId, Space};
-use crate::json::{self, LenientJson as SentValue};
+use crate::json::{self, LenientJson};
 use crate::origin::redact_quoted_urls;
 use crate::quota::check_calls;
 use crate::secret;
@@ -59,7 +59,7 @@ const RETRY_ON_LEN_MAX: usize = 32;
 /// A record as a client sends it. The URL determines the space; `space` in the body is ignored.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Sent {
+struct RawFunction {
     #[serde(default)]
     #[expect(dead_code, reason = "`space` is a known field, but the URL's is used")]
     space: Option<Value>,
@@ -127,7 +127,7 @@ impl Function {
         let mut unknown = Vec::new();
         let body = parse_object(body)?;
         check_destination_fields(&body)?;
-        let sent: Sent = read(&body, "", &mut unknown)?;
+        let sent: RawFunction = read(&body, "", &mut unknown)?;
         let type_name = match sent.type_name.as_deref() {
             None | Some("") => return Err(Invalid("provider configuration not set".into())),
             Some(name) => name,
@@ -375,7 +375,7 @@ fn read_provider(
             Ok(Provider::Process(provider))
         }
         "http" => {
-            let sent: SentRemote = read(value, "provider", unknown).map_err(config_error)?;
+            let sent: RawRemoteProvider = read(value, "provider", unknown).map_err(config_error)?;
             let url = sent.url.unwrap_or_default();
             match url::Url::parse(&url) {
                 Ok(parsed) if parsed.has_host() && matches!(parsed.scheme(), "http" | "https") => {
@@ -404,7 +404,7 @@ fn read_provider(
             Ok(Provider::OpenWhisk(provider))
         }
         _ => {
-            let sent: SentRemote = read(value, "provider", unknown).map_err(config_error)?;
+            let sent: RawRemoteProvider = read(value, "provider", unknown).map_err(config_error)?;
             sent.into_provider(type_name, unknown)
         }
     }
@@ -414,7 +414,7 @@ fn read_provider(
 /// field with the same message.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct SentRemote {
+struct RawRemoteProvider {
     url: Option<String>,
     headers: Option<Value>,
     arn: Option<String>,
@@ -428,7 +428,7 @@ struct SentRemote {
     aws_session_token: Option<String>,
 }
 
-impl SentRemote {
+impl RawRemoteProvider {
     fn into_provider(self, type_name: &str, unknown: &[UnknownField]) -> Result<Provider, Invalid> {
         let is_set = |text: &String| !text.is_empty();
         let credentials = AwsCredentials {
@@ -581,7 +581,7 @@ fn read<T: DeserializeOwned>(
         (root, path) => format!("{root}.{path}"),
     };
     let mut track = serde_path_to_error::Track::new();
-    let tracked = serde_path_to_error::Deserializer::new(SentValue(value), &mut track);
+    let tracked = serde_path_to_error::Deserializer::new(LenientJson(value), &mut track);
     let result = serde_ignored::deserialize(tracked, |path| {
         let path = path.to_string().replace("?.", "");
         // Only the fields of `T` itself are known here, so nested fields get no suggestion.

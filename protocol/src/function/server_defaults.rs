@@ -29,8 +29,9 @@ impl Function {
         previous: Option<&Self>,
         is_allowed: impl Fn(&str) -> bool,
     ) {
-        if previous.is_none_or(|it| {
-            it.limits
+        if previous.is_none_or(|previous| {
+            previous
+                .limits
                 .as_ref()
                 .is_some_and(|limits| limits.memory_mb.is_some())
         }) {
@@ -39,12 +40,12 @@ impl Function {
                 .memory_mb
                 .get_or_insert(MEMORY_MB);
         }
-        let had_no_choice = |it: &Self| {
-            let is_set = it
+        let had_no_choice = |previous: &Self| {
+            let is_set = previous
                 .sandbox
                 .as_ref()
                 .is_some_and(|sandbox| sandbox.capabilities.is_some());
-            it.is_container() && !is_set
+            previous.is_container() && !is_set
         };
         if self.is_container() && !previous.is_some_and(had_no_choice) {
             let allowed = CAPABILITIES.into_iter().filter(|name| is_allowed(name));

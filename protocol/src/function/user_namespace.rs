@@ -52,8 +52,9 @@ impl Function {
     /// Defaults `sandbox.userNamespace` to true. An existing container function is affected only if its previous record
     /// has the field, and a new one only if the field `is_supported` by all nodes.
     pub fn fill_user_namespace(&mut self, previous: Option<&Self>, is_supported: bool) {
-        let previous = previous.filter(|it| it.is_container());
-        if self.is_container() && previous.map_or(is_supported, |it| it.user_namespace().is_some())
+        let previous = previous.filter(|previous| previous.is_container());
+        if self.is_container()
+            && previous.map_or(is_supported, |previous| previous.user_namespace().is_some())
         {
             let sandbox = self.sandbox.get_or_insert_default();
             sandbox.user_namespace.get_or_insert(true);

@@ -12,7 +12,7 @@ use crate::id::{AliasName, FunctionId};
 use crate::subscription::EventType;
 
 /// Response-only fields, which are ignored when a client sends them back.
-const ANSWER_FIELDS: [&str; 3] = ["space", "next", "last"];
+const RESPONSE_FIELDS: [&str; 3] = ["space", "next", "last"];
 
 /// Why a record is invalid: the text after `Validation error: `.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -33,7 +33,7 @@ impl Invalid {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct Sent {
+struct RawSchedule {
     schedule_id: Option<String>,
     cron: Option<String>,
     time_zone: Option<String>,
@@ -51,7 +51,7 @@ struct Sent {
 
 /// The data as it was written, which a `Value` would not preserve.
 #[derive(Deserialize)]
-struct Written<'a> {
+struct VerbatimData<'a> {
     #[serde(borrow, default)]
     data: Option<&'a RawValue>,
 }
@@ -160,11 +160,11 @@ fn overlap(text: &str) -> Result<Overlap, Invalid> {
 }
 
 /// Parses the JSON as an object first, because serde would accept arrays for structs. Removes response-only fields.
-fn read(body: &[u8]) -> Result<(Sent, Option<Box<RawValue>>), Invalid> {
+fn read(body: &[u8]) -> Result<(RawSchedule, Option<Box<RawValue>>), Invalid> {
     let invalid = |error: serde_json::Error| Invalid(error.to_string());
     let mut record: serde_json::Map<String, Value> =
         serde_json::from_slice(body).map_err(invalid)?;
-    for name in ANSWER_FIELDS {
+    for name in RESPONSE_FIELDS {
         record.remove(name);
     }
     if let Some(metadata) = record.get("metadata")
@@ -180,7 +180,7 @@ fn read(body: &[u8]) -> Result<(Sent, Option<Box<RawValue>>), Invalid> {
             _ => Invalid(format!("{path}: {}", error.into_inner())),
         }
     })?;
-    let written: Written<'_> = serde_json::from_slice(body).map_err(invalid)?;
+    let written: VerbatimData<'_> = serde_json::from_slice(body).map_err(invalid)?;
     Ok((sent, written.data.map(ToOwned::to_owned)))
 }
 

@@ -36,7 +36,7 @@ pub enum Invalid {
 /// A record as a client sends it; its space, its id and unknown fields are ignored.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Sent {
+struct RawSubscription {
     event: Option<String>,
     #[serde(rename = "type")]
     mode: Option<Value>,
@@ -45,17 +45,17 @@ struct Sent {
     alias: Option<String>,
     method: Option<String>,
     path: Option<String>,
-    cors: Option<SentCors>,
+    cors: Option<RawCors>,
     authorizer_id: Option<String>,
     jwt: Option<Box<JwtRequirement>>,
     metadata: Option<BTreeMap<String, String>>,
     filter: Option<BTreeMap<String, OneOrMany>>,
-    delivery: Option<SentDelivery>,
+    delivery: Option<RawDelivery>,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct SentCors {
+struct RawCors {
     origins: Option<Vec<String>>,
     methods: Option<Vec<String>>,
     headers: Option<Vec<String>>,
@@ -65,7 +65,7 @@ struct SentCors {
 /// Event Gateway's clients never send `delivery`, so its unknown fields can be rejected as mistakes.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct SentDelivery {
+struct RawDelivery {
     attempts: Option<u32>,
     max_age_seconds: Option<u32>,
     retry_on: Option<Vec<u16>>,
@@ -80,11 +80,11 @@ impl Subscription {
     pub fn parse(space: &str, body: &[u8]) -> Result<Self, Invalid> {
         let sections = ["cors", "metadata", "filter", "delivery", "jwt"];
         let record = json::read_object(body, &sections).map_err(Invalid::Validation)?;
-        let sent: Sent =
+        let sent: RawSubscription =
             json::read_fields(json::LenientJson(&record)).map_err(Invalid::Validation)?;
         let subscription = match (&sent.event_type, &sent.mode, &sent.event) {
-            (Some(_), ..) | (None, Some(_), None) => Self::of_typed(space, sent),
-            _ => Self::of_named(space, sent),
+            (Some(_), ..) | (None, Some(_), None) => Self::parse_typed(space, sent),
+            _ => Self::parse_untyped(space, sent),
         }?;
         subscription.check_authorizer()?;
         subscription.check_jwt()?;
@@ -140,7 +140,7 @@ impl Subscription {
             .map_err(|error| Invalid::Validation(error.to_string()))
     }
 
-    fn of_named(space: &str, sent: Sent) -> Result<Self, Invalid> {
+    fn parse_untyped(space: &str, sent: RawSubscription) -> Result<Self, Invalid> {
         let mut lines = ValidationErrors::default();
         let name = sent.event.unwrap_or_default();
         let is_http = name == "http";
@@ -200,7 +200,7 @@ impl Subscription {
             jwt: sent.jwt,
             metadata: sent.metadata.filter(|metadata| !metadata.is_empty()),
             filter: sent.filter.filter(|filter| !filter.is_empty()),
-            delivery: sent.delivery.and_then(SentDelivery::spec),
+            delivery: sent.delivery.and_then(RawDelivery::spec),
         })
     }
 }
@@ -264,7 +264,7 @@ impl ValidationErrors {
     }
 }
 
-impl SentCors {
+impl RawCors {
     /// The settings, with the defaults where they apply.
     fn filled(self, has_defaults: bool) -> Cors {
         let list_or = |list: Option<Vec<String>>, default: &[&str]| {
@@ -282,7 +282,7 @@ impl SentCors {
     }
 }
 
-impl SentDelivery {
+impl RawDelivery {
     /// The settings; `None` when all are absent.
     fn spec(self) -> Option<DeliverySpec> {
         let spec = DeliverySpec {

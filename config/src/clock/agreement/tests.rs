@@ -10,7 +10,7 @@ struct Node {
 }
 
 impl Node {
-    fn start(own: i64, saved: Option<Saved>) -> Self {
+    fn start(own: i64, saved: Option<SavedTime>) -> Self {
         let agreement = Agreement::new(Duration::from_secs(2), (own, 0), saved);
         Self {
             agreement,
@@ -133,7 +133,7 @@ fn jump_of_a_single_clock_deletes_nothing_for_a_day_also_after_a_restart() {
     let own = TRUE + jump + passed;
     let mut node = Node::start(own, Some(saved));
     assert_eq!(node.decide(own), (jump + passed, passed));
-    node.boot_us += DOUBT_US;
+    node.boot_us += JUMP_QUARANTINE_US;
     assert_eq!(node.decide(own), (jump + passed, jump + passed));
 }
 

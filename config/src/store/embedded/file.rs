@@ -43,7 +43,7 @@ pub(super) struct File {
 
 /// Why commits were not written.
 #[derive(Debug, Clone)]
-pub(super) struct Refusal {
+pub(super) struct WriteError {
     why: String,
     effect: Effect,
 }
@@ -75,7 +75,11 @@ impl File {
     /// # Errors
     /// Fails if the disk does. Either all commits were written or none; the effect is `Interrupted` if the outcome is
     /// unknown.
-    pub(super) fn write(&mut self, commits: Vec<Commit>, memory: &Writer) -> Result<(), Refusal> {
+    pub(super) fn write(
+        &mut self,
+        commits: Vec<Commit>,
+        memory: &Writer,
+    ) -> Result<(), WriteError> {
         let Some(last) = commits.last().map(|commit| commit.revision) else {
             return Ok(());
         };
@@ -114,7 +118,7 @@ impl File {
     ///
     /// # Errors
     /// When the disk still fails.
-    pub(super) fn reopen(&mut self, memory: &Writer) -> Result<(), Refusal> {
+    pub(super) fn reopen(&mut self, memory: &Writer) -> Result<(), WriteError> {
         if self.database.is_some() {
             return Ok(());
         }
@@ -140,7 +144,7 @@ impl File {
             }
             Err(error) => Err(match (self.failure(), error) {
                 (Some(why), _) => self.refusal(&why, Effect::Refused),
-                (None, Error::Unavailable { why, effect }) => Refusal { why, effect },
+                (None, Error::Unavailable { why, effect }) => WriteError { why, effect },
                 (None, error) => self.refusal(&error.to_string(), Effect::Refused),
             }),
         }
@@ -154,9 +158,9 @@ impl File {
         Some(describe(&failure.error))
     }
 
-    fn refusal(&self, why: &str, effect: Effect) -> Refusal {
+    fn refusal(&self, why: &str, effect: Effect) -> WriteError {
         let why = format!("file {}: {why}", self.path.display());
-        Refusal { why, effect }
+        WriteError { why, effect }
     }
 
     #[cfg(test)]
@@ -165,8 +169,8 @@ impl File {
     }
 }
 
-impl From<Refusal> for Error {
-    fn from(Refusal { why, effect }: Refusal) -> Self {
+impl From<WriteError> for Error {
+    fn from(WriteError { why, effect }: WriteError) -> Self {
         Self::Unavailable { why, effect }
     }
 }

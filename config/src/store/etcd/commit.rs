@@ -26,7 +26,7 @@ const MARKERS: u32 = 1024;
 const DELETION_PUT_BYTES_MAX: usize = 4096;
 
 /// The result of an attempt.
-enum Answer {
+enum CommitOutcome {
     /// This attempt or an earlier one committed.
     Written(Revision),
     /// The precondition of this key does not hold, and the marker, if any, was last written at this revision.
@@ -45,11 +45,11 @@ impl Cluster {
         while let Some(attempt) = attempts.next().await {
             let call = self.send(Arc::clone(&attempt.member), request.clone(), &transaction);
             match attempt.run(call).await {
-                Ok(Answer::Written(revision)) => {
+                Ok(CommitOutcome::Written(revision)) => {
                     attempts.answered();
                     return Ok(revision);
                 }
-                Ok(Answer::Refused { key, marked_at }) => {
+                Ok(CommitOutcome::Refused { key, marked_at }) => {
                     attempts.answered();
                     if may_have_happened && marked_at > newest_at_start {
                         let why = "the outcome of the write is unknown: an earlier attempt got no response, and other writes have happened since".to_owned();
@@ -138,25 +138,25 @@ impl Cluster {
         member: Arc<Member>,
         request: Txn,
         transaction: &Transaction,
-    ) -> Result<Answer, etcd_client::Error> {
+    ) -> Result<CommitOutcome, etcd_client::Error> {
         let response = member.kv().await?.txn(request).await?;
         let revision = self.record_header(response.header());
         let once = nested(response.op_responses())?;
         if once.succeeded() {
             // An earlier attempt committed, so use the marker's revision instead of the response's.
             let marker = once.op_responses().first().and_then(first_record);
-            return Ok(Answer::Written(
+            return Ok(CommitOutcome::Written(
                 marker.map_or(revision, |marker| revision_of(&marker)),
             ));
         }
         let guarded = nested(once.op_responses())?;
         if guarded.succeeded() {
-            return Ok(Answer::Written(revision));
+            return Ok(CommitOutcome::Written(revision));
         }
         let answers = guarded.op_responses();
         let marker = answers.first().and_then(first_record);
         let key = refused_key(transaction, answers.get(1..).unwrap_or_default());
-        Ok(Answer::Refused {
+        Ok(CommitOutcome::Refused {
             key,
             marked_at: marker.map_or(0, |marker| marker.mod_revision()),
         })

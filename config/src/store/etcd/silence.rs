@@ -16,9 +16,9 @@ const PAUSE: Duration = Duration::from_millis(200);
 
 /// Since when etcd has been unresponsive, if it is known to hang.
 #[derive(Debug, Default)]
-pub(super) struct Silence(Mutex<Option<Instant>>);
+pub(super) struct HangDetector(Mutex<Option<Instant>>);
 
-impl Silence {
+impl HangDetector {
     /// Admits a read, and returns its start time.
     ///
     /// # Errors

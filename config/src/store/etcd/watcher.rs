@@ -35,15 +35,15 @@ pub(super) struct WatchTimeouts {
 
 /// When a watch last received a response.
 #[derive(Debug)]
-pub(super) struct LastAnswer(Mutex<Instant>);
+pub(super) struct LastResponse(Mutex<Instant>);
 
-impl Default for LastAnswer {
+impl Default for LastResponse {
     fn default() -> Self {
         Self(Mutex::new(Instant::now()))
     }
 }
 
-impl LastAnswer {
+impl LastResponse {
     fn renew(&self) {
         *self.0.lock() = Instant::now();
     }
@@ -60,7 +60,7 @@ pub(super) struct Watcher {
     /// All changes up to this revision are reported.
     after: Revision,
     sender: mpsc::Sender<WatchEvent>,
-    last_answer: Arc<LastAnswer>,
+    last_response: Arc<LastResponse>,
     /// The epoch in which `after` was read.
     epoch: Epoch,
     /// A change that was reported at `after`.
@@ -89,7 +89,7 @@ impl Watcher {
         prefix: String,
         after: Revision,
         sender: mpsc::Sender<WatchEvent>,
-        last_answer: Arc<LastAnswer>,
+        last_response: Arc<LastResponse>,
     ) -> Self {
         Self {
             epoch: cluster.history.epoch(),
@@ -98,7 +98,7 @@ impl Watcher {
             prefix,
             after,
             sender,
-            last_answer,
+            last_response,
             last_change: None,
             backoff: Backoff::capped(BACKOFF_MIN, timeouts.backoff_max),
             is_failing: false,
@@ -157,7 +157,7 @@ impl Watcher {
             return StreamEnd::Server(error.to_string());
         }
         let (mut requests, mut responses) = stream.split();
-        let mut assembly = Assembly::default();
+        let mut assembler = CommitAssembler::default();
         let mut deadline = Instant::now() + silence_max;
         let mut progress = interval_at(
             Instant::now() + self.timeouts.progress_interval,
@@ -182,10 +182,10 @@ impl Watcher {
                 }
                 () = sleep_until(deadline) => return StreamEnd::Server(format!("silent for {silence_max:?}")),
             };
-            self.last_answer.renew();
+            self.last_response.renew();
             self.cluster.members.record_answer();
             self.cluster.export_staleness();
-            if let Err(ended) = self.apply_response(member, response, &mut assembly).await {
+            if let Err(ended) = self.apply_response(member, response, &mut assembler).await {
                 return ended;
             }
             // Reset the deadline after sending, so that a slow receiver does not count as a silent server.
@@ -210,7 +210,7 @@ impl Watcher {
         &mut self,
         member: &Member,
         response: WatchResponse,
-        assembly: &mut Assembly,
+        assembler: &mut CommitAssembler,
     ) -> Result<(), StreamEnd> {
         if response.canceled() {
             if response.compact_revision() > 0 {
@@ -253,7 +253,7 @@ impl Watcher {
             };
             Some((revision, change))
         });
-        let commits = assembly.add(events, response.0.fragment);
+        let commits = assembler.add(events, response.0.fragment);
         for (revision, changes) in commits {
             // A commit is never reported twice, whatever the server sends.
             if revision > self.after {
@@ -292,7 +292,7 @@ impl Watcher {
             self.epoch = self.cluster.history.epoch();
             match self.cluster.list(&self.prefix, time).await {
                 Ok(listing) => {
-                    self.last_answer.renew();
+                    self.last_response.renew();
                     self.last_change = None;
                     self.after = listing.revision;
                     return self.send_event(WatchEvent::Reset(listing)).await;
@@ -346,12 +346,12 @@ async fn message(responses: &mut WatchResponseStream) -> Result<WatchResponse, S
 
 /// Groups events into commits. A message has whole commits, except that a fragment may end within one.
 #[derive(Debug, Default)]
-struct Assembly {
+struct CommitAssembler {
     /// The commit that the last fragment ended in.
     unfinished: Option<(Revision, Vec<Change>)>,
 }
 
-impl Assembly {
+impl CommitAssembler {
     fn add(
         &mut self,
         events: impl Iterator<Item = (Revision, Change)>,
@@ -391,30 +391,38 @@ mod tests {
 
     #[test]
     fn events_of_one_revision_form_one_commit() {
-        let mut assembly = Assembly::default();
-        let commits = assembly.add(
+        let mut assembler = CommitAssembler::default();
+        let commits = assembler.add(
             [deleted(3, "b"), deleted(3, "a"), deleted(4, "a")].into_iter(),
             false,
         );
         assert_eq!(keys(&commits), [(3, vec!["a", "b"]), (4, vec!["a"])]);
-        assert!(assembly.add(std::iter::empty(), false).is_empty());
+        assert!(assembler.add(std::iter::empty(), false).is_empty());
     }
 
     #[test]
     fn fragmented_commit_is_reported_whole() {
-        let mut assembly = Assembly::default();
-        let commits = assembly.add([deleted(3, "a"), deleted(4, "c")].into_iter(), true);
+        let mut assembler = CommitAssembler::default();
+        let commits = assembler.add([deleted(3, "a"), deleted(4, "c")].into_iter(), true);
         assert_eq!(keys(&commits), [(3, vec!["a"])]);
-        assert!(assembly.add([deleted(4, "b")].into_iter(), true).is_empty());
-        let commits = assembly.add([deleted(4, "a"), deleted(5, "a")].into_iter(), false);
+        assert!(
+            assembler
+                .add([deleted(4, "b")].into_iter(), true)
+                .is_empty()
+        );
+        let commits = assembler.add([deleted(4, "a"), deleted(5, "a")].into_iter(), false);
         assert_eq!(keys(&commits), [(4, vec!["a", "b", "c"]), (5, vec!["a"])]);
     }
 
     #[test]
     fn commit_ending_with_its_fragment_waits_for_next_message() {
-        let mut assembly = Assembly::default();
-        assert!(assembly.add([deleted(3, "a")].into_iter(), true).is_empty());
-        let commits = assembly.add([deleted(4, "a")].into_iter(), false);
+        let mut assembler = CommitAssembler::default();
+        assert!(
+            assembler
+                .add([deleted(3, "a")].into_iter(), true)
+                .is_empty()
+        );
+        let commits = assembler.add([deleted(4, "a")].into_iter(), false);
         assert_eq!(keys(&commits), [(3, vec!["a"]), (4, vec!["a"])]);
     }
 }

@@ -2,13 +2,13 @@
 
 use serde_json::Value;
 
-use super::{Invalid, Sent, SentDelivery, ValidationErrors, alias, authorizer};
+use super::{Invalid, RawDelivery, RawSubscription, ValidationErrors, alias, authorizer};
 use crate::id::{FunctionId, Space};
 use crate::subscription::{EventType, Method, Mode, Subscription, SubscriptionId};
 
 impl Subscription {
     /// Reads, normalises and checks a typed record.
-    pub(super) fn of_typed(space: &str, sent: Sent) -> Result<Self, Invalid> {
+    pub(super) fn parse_typed(space: &str, sent: RawSubscription) -> Result<Self, Invalid> {
         let mut lines = ValidationErrors::default();
         let space: Option<Space> = lines.parsed("Space", space.parse());
         let mode = mode(&mut lines, sent.mode.as_ref());
@@ -57,7 +57,7 @@ impl Subscription {
             jwt: sent.jwt,
             metadata: sent.metadata.filter(|metadata| !metadata.is_empty()),
             filter,
-            delivery: sent.delivery.and_then(SentDelivery::spec),
+            delivery: sent.delivery.and_then(RawDelivery::spec),
         })
     }
 }

@@ -13,6 +13,7 @@ use crate::invocation::Call;
 use crate::record::Record;
 use crate::schedule::ScheduleRecord;
 use crate::subscription::Subscription;
+use crate::workload::Workload;
 
 const COMMIT_LEN_MAX: usize = 200;
 
@@ -81,6 +82,7 @@ impl FunctionSpec {
                 .health_host
                 .get_or_insert_with(|| domain.host().to_owned());
         }
+        let takes_calls = Workload::of(&record).takes_calls();
         let callers = [
             ("domains", self.domains.len()),
             ("subscriptions", self.subscriptions.len()),
@@ -88,7 +90,7 @@ impl FunctionSpec {
         ];
         if let Some((field, _)) = callers
             .into_iter()
-            .find(|(_, count)| record.worker && *count > 0)
+            .find(|(_, count)| !takes_calls && *count > 0)
         {
             return Err((
                 field,
@@ -173,7 +175,7 @@ impl ReleasedFunction {
     /// The function's `$LATEST` record. It has no `scaling.min`, because the live version runs those instances.
     pub fn current_record(&self) -> Function {
         let mut record = self.record.clone();
-        if record.worker || record.has_volumes() {
+        if Workload::of(&record).is_resident() {
             record.scaling.get_or_insert_default().min = Some(0);
         } else if let Some(scaling) = &mut record.scaling {
             scaling.min = None;

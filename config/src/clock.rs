@@ -353,7 +353,7 @@ async fn delete_old_records(store: &dyn Store) -> Result<(), crate::store::Error
 }
 
 fn parse(entry: &Entry) -> Option<Record> {
-    serde_json::from_slice(&entry.value).ok()
+    entry.decode().ok()
 }
 
 async fn read(file: &Path) -> Option<SavedTime> {

@@ -79,9 +79,9 @@ mod tests {
         for entry in entries {
             let path = home.join(entry);
             if entry.ends_with('/') {
-                fs::create_dir_all(path).unwrap()
+                fs::create_dir_all(path).unwrap();
             } else {
-                fs::write(path, "").unwrap()
+                fs::write(path, "").unwrap();
             }
         }
         let found = data_dir_for(&home.join(current), Some(&home));

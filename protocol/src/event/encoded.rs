@@ -249,7 +249,7 @@ mod tests {
             let has_encoding = headers.get("content-encoding") == Some(b"gzip");
             assert_eq!(has_encoding, is_as_sent, "{function:?}");
             if is_as_sent {
-                assert_eq!(encoded.payload, sent, "{function:?}")
+                assert_eq!(encoded.payload, sent, "{function:?}");
             } else {
                 let text = String::from_utf8(encoded.payload.to_vec()).unwrap();
                 assert!(text.contains("{\"n\":1.0}"), "{function:?}: {text}");

@@ -368,7 +368,7 @@ mod tests {
             (r#"{"callback":"/x"}"#, "callback is \\\"…\\\", expected"),
             (
                 r#"{"callback":"ftp://h/"}"#,
-                "absolute URL of http or https",
+                "absolute http or https URL",
             ),
             (r#"{"callback":{"url":"http://h/"}}"#, "invalid type: map"),
         ] {

@@ -443,7 +443,7 @@ mod tests {
         );
         refuses(
             r#"{"function_name":"a b"}"#,
-            "function_name: a function id has only",
+            "function_name: a function id may contain only",
         );
         refuses(
             r#"{"function_name":""}"#,
@@ -463,7 +463,7 @@ mod tests {
         );
         refuses(
             r#"{"function_name":"f","space":"ab"}"#,
-            "space: a space has at least 3 characters",
+            "space: a space name must have at least 3 characters",
         );
         refuses(
             r#"{"function_name":"f","async":"yes"}"#,

@@ -70,7 +70,7 @@ fn invalid_arguments_are_refused_without_a_request() {
     let set = |words: &str| format!("alias set f {words}");
     for (words, expected) in [
         ("a", "--version <VERSION>"),
-        ("7 --version 1", "an alias's name has more than digits"),
+        ("7 --version 1", "an alias's name cannot be only digits"),
         ("a --version 0", "a version is a whole number from 1"),
         ("a --version 1 --weight 2", "such as 4=0.1"),
         (

@@ -90,12 +90,12 @@ fn invalid_subscription_is_not_sent() {
     check_bad(
         "http f --method GET --attempts 3",
         "",
-        "delivery is set, expected none: a client waits",
+        "delivery is set, but this subscription is synchronous",
     );
     check_bad(
         "a f --authorizer who",
         "",
-        "authorizerId is set, expected none: authorizers apply only to the event http",
+        "authorizerId is set, but authorizers apply only to the event http",
     );
     check_bad("a f --cors", "", "'Subscription.CORS.Origins'");
     check_bad(

@@ -196,7 +196,7 @@ mod tests {
             (r#"{"image":"a b"}"#, "image is \\\"a b\\\""),
             (
                 r#"{"image":"i","name":"a/b"}"#,
-                "name: a function id has only",
+                "name: a function id may contain only",
             ),
             (
                 r#"{"image":"i","name":""}"#,

@@ -116,7 +116,7 @@ async fn invalid_or_unknown_alias_is_refused() {
         (
             "subscriptions",
             json!({"event": "a", "functionId": "f", "alias": "2"}),
-            "more than digits",
+            "cannot be only digits",
         ),
         (
             "subscriptions",
@@ -126,7 +126,7 @@ async fn invalid_or_unknown_alias_is_refused() {
         (
             "schedules",
             json!({"scheduleId": "s", "every": "1h", "eventType": "a", "alias": "live"}),
-            "only a schedule with functionId",
+            "an alias requires functionId",
         ),
     ] {
         let call = Call::post(&format!("/v1/spaces/default/{kind}"), record.to_string());

@@ -153,7 +153,7 @@ async fn invalid_invoke_request_names_the_fault() {
         (r#"{"function_name":"a/b"}"#, r#"got "a/b""#),
         (
             r#"{"function_name":"hello","space":"x"}"#,
-            "space: a space has at least 3 characters",
+            "space: a space name must have at least 3 characters",
         ),
     ] {
         let answer = sandbox.invoke(body).await;

@@ -131,7 +131,7 @@ async fn invalid_schedule_is_refused_and_not_stored() {
     for (body, expected) in [
         (
             json!({"scheduleId": "a", "every": "1s"}),
-            "eventType is missing, expected the type of the event that is emitted, or functionId, the function that gets it",
+            "eventType is missing, expected the type of the event to emit, unless functionId names a function to call",
         ),
         (
             json!({"scheduleId": "a", "every": "10ms", "functionId": "f"}),

@@ -36,7 +36,7 @@ async fn a_secret_is_set_listed_and_deleted() {
         (
             "a%2Fb",
             json!({"value": "x"}),
-            "a secret's name has at most 128",
+            "a secret's name must consist of at most 128",
         ),
         ("..", json!({"value": "x"}), ""),
     ] {

@@ -417,7 +417,7 @@ async fn subscription_accepts_delivery_settings() {
     is_error(
         &create(&sandbox, &waits).await,
         400,
-        "Subscription doesn't validate. Validation error: delivery is set, expected none: a client waits for the function's answer, so nothing is queued",
+        "Subscription doesn't validate. Validation error: delivery is set, but this subscription is synchronous, so nothing is queued",
     );
 }
 
@@ -520,7 +520,7 @@ async fn http_subscription_accepts_authorizer() {
     let types = "/v1/spaces/default/eventtypes";
     let body = json!({"name": "http.request"}).to_string();
     assert_eq!(sandbox.admin(Call::post(types, body)).await.status, 201);
-    let wrong = "Subscription doesn't validate. Validation error: authorizerId is set, expected none: authorizers apply only to the event http, and this is a";
+    let wrong = "Subscription doesn't validate. Validation error: authorizerId is set, but authorizers apply only to the event http, not to a";
     let unknown = "authorizerId is \"nobody\", expected a function that is registered in the space";
     for (record, message) in [
         (

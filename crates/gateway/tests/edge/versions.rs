@@ -140,7 +140,7 @@ async fn aliases_are_set_rolled_back_and_deleted() {
             "aliases/7",
             r#"{"version":1}"#,
             400,
-            "more than digits",
+            "cannot be only digits",
         ),
         ("PUT", "aliases/prod", "{", 400, ""),
         (

@@ -115,7 +115,7 @@ async fn unsupported_coding_is_named_in_refusal() {
     });
     subscribe(&sandbox, &[("default", http("POST", "/a", "f"))]);
     let json = "application/json";
-    let message = "content-encoding is \"br\", expected gzip, deflate or none: the body is needed uncompressed";
+    let message = "content-encoding is \"br\", expected gzip, deflate or none, because the node must decompress this body";
     refused(&sandbox, post("br", json, b"x"), 415, message).await;
     let answer = send(&sandbox, post("br", json, b"x")).await;
     assert_eq!(answer.header("accept-encoding"), Some("gzip, deflate"));
@@ -129,7 +129,7 @@ async fn unsupported_coding_is_named_in_refusal() {
     )
     .await;
     let bomb = gzip(&vec![b' '; 1_000_000]);
-    let message = "the body has more than 65536 bytes when its content-encoding \"gzip\" is removed (limits.body_max)";
+    let message = "the body has more than 65536 bytes after decompression (content-encoding \"gzip\") (limits.body_max)";
     refused(&sandbox, post("gzip", json, &bomb), 413, message).await;
     assert_eq!(sandbox.node.calls(), 0);
 }

@@ -240,7 +240,7 @@ async fn http_event_space_follows_header_and_host() {
         assert_eq!(send(&sandbox, call).await.header("x-space"), Some(space));
     }
     refused(&sandbox, get("/one", "default"), 404, "resource not found").await;
-    let message = "Space header: a space has only letters, digits, '.', '-' and '_', got \"a b c\"";
+    let message = "Space header: a space name may contain only letters, digits, '.', '-' and '_', got \"a b c\"";
     refused(&sandbox, get("/one", "a b c"), 400, message).await;
 }
 

@@ -12,20 +12,20 @@ use crate::json::{read_fields, read_object};
 use crate::record::Record;
 use crate::subscription::EventType;
 
-/// A registered event type. A field that was not set is absent from answers.
+/// A registered event type. Responses omit fields that are not set.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct EventTypeRecord {
-    /// Its space.
+    /// The event type's space.
     #[schema(required = false)]
     pub space: Space,
-    /// Its name within the space; never a pattern.
+    /// The name within the space. Patterns are not allowed.
     #[schema(required = false)]
     pub name: EventType,
     /// The function of the space that authorizes an event of this type before it is delivered to a typed subscription.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub authorizer_id: Option<FunctionId>,
-    /// Names and values that the owner attaches.
+    /// User-defined key-value pairs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub metadata: Option<BTreeMap<String, String>>,
 }
@@ -48,10 +48,10 @@ impl Record for EventTypeRecord {
     }
 }
 
-/// Why a record is refused.
+/// Why an event type is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Invalid {
-    /// It does not validate; the text after `Validation error: `.
+    /// Validation failed. Holds the text after `Validation error: `.
     #[error("{0}")]
     Validation(String),
     /// The id of the authorizer is not a valid function id.
@@ -62,7 +62,7 @@ pub enum Invalid {
 /// A record as a client sends it; its space and unknown fields are ignored.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Sent {
+struct RawEventType {
     name: Option<String>,
     authorizer_id: Option<String>,
     metadata: Option<BTreeMap<String, String>>,
@@ -75,7 +75,7 @@ impl EventTypeRecord {
     /// [`Invalid`], with one line for each invalid field.
     pub fn parse(space: &str, name: Option<&str>, body: &[u8]) -> Result<Self, Invalid> {
         let record = read_object(body, &["metadata"]).map_err(Invalid::Validation)?;
-        let sent: Sent = read_fields(record).map_err(Invalid::Validation)?;
+        let sent: RawEventType = read_fields(record).map_err(Invalid::Validation)?;
         let name = name.map_or_else(|| sent.name.unwrap_or_default(), str::to_owned);
         let mut lines = Vec::new();
         let mut add = |field: &str, tag: &str| {
@@ -99,13 +99,14 @@ impl EventTypeRecord {
         };
         if name.is_http() || name.is_invoke() {
             let why = format!(
-                "name is {name}, expected another: {name} is for subscriptions with event, and a request is an event of the type http.request"
+                "name is {name}, which is reserved for subscriptions with the event field; for HTTP requests, \
+                 use the event type http.request"
             );
             return Err(Invalid::Validation(why));
         }
         if name.as_str().starts_with(SYSTEM_PREFIX) {
             let why = format!(
-                "name is {name}, expected another: the event types of the gateway itself are {TYPED_SYSTEM_PREFIX}…"
+                "name is {name}, which is reserved; the types of system events begin with \"{TYPED_SYSTEM_PREFIX}\""
             );
             return Err(Invalid::Validation(why));
         }
@@ -115,7 +116,7 @@ impl EventTypeRecord {
         };
         if authorizer_id.is_some() && name.as_str().starts_with(TYPED_SYSTEM_PREFIX) {
             let why = format!(
-                "authorizerId is set, expected none: {name} is an event of the gateway itself and needs no authorization"
+                "authorizerId is set, but {name} is a system event and needs no authorization"
             );
             return Err(Invalid::Validation(why));
         }
@@ -146,7 +147,6 @@ mod tests {
         assert!(error.to_string().starts_with(expected), "{body}: {error}");
     }
 
-    /// Section 12 of the reference: event types as a resource.
     #[test]
     fn event_type_accepts_authorizer_and_metadata() {
         parses_to(
@@ -170,11 +170,11 @@ mod tests {
         refuses(r#"{"name":""}"#, &tag("required"));
         refuses(r#"{"name":"a b"}"#, &tag("eventType"));
         refuses(r#"{"name":"user.*"}"#, &tag("eventType"));
-        refuses(r#"{"name":"http"}"#, "name is http, expected another");
-        refuses(r#"{"name":"invoke"}"#, "name is invoke, expected another");
+        refuses(r#"{"name":"http"}"#, "name is http, which is reserved");
+        refuses(r#"{"name":"invoke"}"#, "name is invoke, which is reserved");
         refuses(
             r#"{"name":"gateway.event.received"}"#,
-            "name is gateway.event.received, expected another",
+            "name is gateway.event.received, which is reserved",
         );
         refuses(r#"{"name":1}"#, "name: invalid type");
         refuses(r#"{"name":"a","metadata":[]}"#, "metadata is []");
@@ -185,7 +185,7 @@ mod tests {
         );
         refuses(
             r#"{"name":"eventgateway.event.received","authorizerId":"f"}"#,
-            "authorizerId is set, expected none",
+            "authorizerId is set, but",
         );
         let spaces = EventTypeRecord::parse("ab", None, br#"{"name":"a"}"#).unwrap_err();
         assert!(spaces.to_string().contains("'Type.Space'"), "{spaces}");

@@ -1,4 +1,4 @@
-//! Validated ids and names: a value of one of these types always has a valid text.
+//! Validated IDs and names. A value of one of these types is always valid.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -6,15 +6,15 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// Why a text is not a valid name; `tag` is the validator's name as Event Gateway clients know it.
+/// Why a string is not a valid name. `tag` is the validator name that Event Gateway clients expect.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{expected}, got \"{value}\"")]
 pub struct InvalidId {
-    /// The text as it was given.
+    /// The rejected string.
     pub value: String,
     /// `required`, `functionid`, `space` or `min`.
     pub tag: &'static str,
-    /// What a valid text looks like.
+    /// A description of valid values.
     pub expected: &'static str,
 }
 
@@ -24,10 +24,10 @@ fn is_name(value: &str) -> bool {
         .all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_'))
 }
 
-/// Parses an id from a text that is not copied first.
-struct Parsing<T>(PhantomData<T>);
+/// A visitor that parses an ID without copying the string first.
+struct IdVisitor<T>(PhantomData<T>);
 
-impl<T: FromStr<Err = InvalidId>> serde::de::Visitor<'_> for Parsing<T> {
+impl<T: FromStr<Err = InvalidId>> serde::de::Visitor<'_> for IdVisitor<T> {
     type Value = T;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -90,7 +90,7 @@ macro_rules! text_id {
 
         impl<'de> Deserialize<'de> for $name {
             fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-                deserializer.deserialize_str(Parsing(PhantomData))
+                deserializer.deserialize_str(IdVisitor(PhantomData))
             }
         }
 
@@ -103,8 +103,8 @@ text_id!(
     Space,
     |value| match value {
         "" => Err(("required", "a space is required")),
-        _ if !is_name(value) => Err(("space", "a space has only letters, digits, '.', '-' and '_'")),
-        _ if value.len() < 3 => Err(("min", "a space has at least 3 characters")),
+        _ if !is_name(value) => Err(("space", "a space name may contain only letters, digits, '.', '-' and '_'")),
+        _ if value.len() < 3 => Err(("min", "a space name must have at least 3 characters")),
         _ => Ok(()),
     }
 );
@@ -114,7 +114,7 @@ text_id!(
     FunctionId,
     |value| match value {
         "" => Err(("required", "a function id is required")),
-        _ if !is_name(value) => Err(("functionid", "a function id has only letters, digits, '.', '-' and '_'")),
+        _ if !is_name(value) => Err(("functionid", "a function id may contain only letters, digits, '.', '-' and '_'")),
         _ => Ok(()),
     }
 );
@@ -125,34 +125,36 @@ text_id!(
     |value| match value {
         "" => Err(("required", "a schedule id is required")),
         _ if !is_name(value) || value.len() > 128 => {
-            Err(("scheduleid", "a schedule id has at most 128 letters, digits, '.', '-' and '_'"))
+            Err(("scheduleid", "a schedule id must consist of at most 128 letters, digits, '.', '-' and '_'"))
         }
         _ => Ok(()),
     }
 );
 
 text_id!(
-    /// An alias's name within its function: 1 to 128 letters, digits, '-' and '_', and not digits alone, which are a version.
+    /// An alias's name within its function: 1 to 128 letters, digits, '-' and '_'. All-digit names are reserved for
+    /// versions.
     AliasName,
     |value| match value {
         "" => Err(("required", "an alias's name is required")),
         _ if !is_name(value) || value.contains('.') || value.len() > 128 => {
-            Err(("aliasname", "an alias's name has at most 128 letters, digits, '-' and '_'"))
+            Err(("aliasname", "an alias's name must consist of at most 128 letters, digits, '-' and '_'"))
         }
         _ if value.bytes().all(|byte| byte.is_ascii_digit()) => {
-            Err(("aliasname", "an alias's name has more than digits, which are a version"))
+            Err(("aliasname", "an alias's name cannot be only digits, because a number refers to a version"))
         }
         _ => Ok(()),
     }
 );
 
 text_id!(
-    /// A secret's name within its space: 1 to 128 letters, digits, '.', '-' and '_', and not one of `.` and `..`, since files are named by it.
+    /// A secret's name within its space: 1 to 128 letters, digits, '.', '-' and '_'. The name is used as a file name,
+    /// so `.` and `..` are not allowed.
     SecretName,
     |value| match value {
         "" => Err(("required", "a secret's name is required")),
         _ if !is_name(value) || value.len() > 128 || matches!(value, "." | "..") => {
-            Err(("secretname", "a secret's name has at most 128 letters, digits, '.', '-' and '_'"))
+            Err(("secretname", "a secret's name must consist of at most 128 letters, digits, '.', '-' and '_'"))
         }
         _ => Ok(()),
     }
@@ -164,7 +166,7 @@ text_id!(
     |value| match value {
         "" => Err(("required", "an application's name is required")),
         _ if !is_name(value) || value.contains('.') || value.len() > 64 => {
-            Err(("applicationname", "an application's name has at most 64 letters, digits, '-' and '_'"))
+            Err(("applicationname", "an application's name must consist of at most 64 letters, digits, '-' and '_'"))
         }
         _ => Ok(()),
     }
@@ -176,7 +178,7 @@ text_id!(
     |value| match value {
         "" => Err(("required", "a volume's name is required")),
         _ if !is_name(value) || value.contains('.') || value.starts_with('-') || value.len() > 64 => {
-            Err(("volumename", "a volume's name has at most 64 letters, digits, '-' and '_', and does not begin with '-'"))
+            Err(("volumename", "a volume's name must consist of at most 64 letters, digits, '-' and '_', and cannot begin with '-'"))
         }
         _ => Ok(()),
     }
@@ -197,7 +199,7 @@ text_id!(
     |value| match value {
         "" => Err(("required", "a node id is required")),
         _ if !is_name(value) || value.len() > 64 => {
-            Err(("nodeid", "a node id has at most 64 letters, digits, '.', '-' and '_'"))
+            Err(("nodeid", "a node id must consist of at most 64 letters, digits, '.', '-' and '_'"))
         }
         _ => Ok(()),
     }
@@ -209,7 +211,7 @@ text_id!(
     |value| match value {
         "" => Err(("required", "an invocation id is required")),
         _ if !is_name(value) || value.len() > 64 => {
-            Err(("invocationid", "an invocation id has at most 64 letters, digits, '.', '-' and '_'"))
+            Err(("invocationid", "an invocation id must consist of at most 64 letters, digits, '.', '-' and '_'"))
         }
         _ => Ok(()),
     }
@@ -221,14 +223,14 @@ text_id!(
     |value| match value {
         "" => Err(("required", "an instance id is required")),
         _ if !is_name(value) || value.len() > 128 => {
-            Err(("instanceid", "an instance id has at most 128 letters, digits, '.', '-' and '_'"))
+            Err(("instanceid", "an instance id must consist of at most 128 letters, digits, '.', '-' and '_'"))
         }
         _ => Ok(()),
     }
 );
 
 impl Space {
-    /// The space of requests that name none.
+    /// The space used when a request specifies none.
     pub fn default_space() -> Self {
         Self("default".into())
     }
@@ -339,7 +341,7 @@ impl Serialize for InstanceKey {
 
 impl<'de> Deserialize<'de> for InstanceKey {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_str(Parsing(PhantomData))
+        deserializer.deserialize_str(IdVisitor(PhantomData))
     }
 }
 

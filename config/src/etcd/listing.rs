@@ -1,4 +1,4 @@
-//! Lists a range of records in pages, whose length adapts to the size limit and the timeout of an answer.
+//! Lists a key range in pages, adapting the page length to the response size limit and the timeout.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,15 +9,15 @@ use super::fault::{is_answer_too_large, is_revision_gone};
 use super::{ANSWER_BYTES_MAX, Member, Members, refused};
 use crate::store::Error;
 
-/// Records of the first page: at most 12 MiB, with the largest records that etcd accepts by default.
+/// Length of the first page. With the largest records that etcd accepts by default, this is 12 MiB.
 const FIRST_LEN: usize = 8;
-/// The most records of a page.
+/// Maximum number of records per page.
 const LEN_MAX: usize = 1_000;
 /// The factor by which a page may be longer than the one before.
 const GROWTH: usize = 8;
 /// The target size of a page, in bytes.
 const PAGE_BYTES: usize = 4 << 20;
-/// How often a listing is tried, since its revision may be compacted meanwhile.
+/// Maximum attempts for a listing, whose revision may be compacted between pages.
 const TRIES_MAX: usize = 5;
 
 /// Records of a range, in the order of their keys, as they were at one revision.
@@ -25,25 +25,24 @@ const TRIES_MAX: usize = 5;
 pub struct Listed {
     /// The records.
     pub records: Vec<KeyValue>,
-    /// The header of the first answer; `None` when no page was requested.
+    /// The header of the first response; `None` if no page was requested.
     pub header: Option<ResponseHeader>,
     /// The key at which the omitted records begin, if there are any.
     pub next: Option<Vec<u8>>,
 }
 
 /// The result of a request for a page.
-enum Answer {
+enum PageResponse {
     Page(GetResponse),
     TooLarge,
     RevisionGone,
 }
 
 impl Members {
-    /// Lists at most `max` records from the key `from` up to, but not including, the key `end`. `time` is the timeout of each
-    /// page.
+    /// Lists at most `max` records in the key range `from..end`. `time` is the timeout of each page.
     ///
     /// # Errors
-    /// When etcd does not answer in time.
+    /// Fails if etcd does not respond in time.
     pub async fn list(
         &self,
         from: &[u8],
@@ -84,16 +83,16 @@ impl Members {
                 .with_revision(revision)
                 .with_limit(i64::try_from(limit).unwrap_or(i64::MAX));
             match self.page(from, options, time).await {
-                Ok(Answer::Page(page)) => len = listed.add(page),
-                Ok(Answer::RevisionGone) => return Ok(None),
-                Ok(Answer::TooLarge) if limit > 1 => len = (limit / GROWTH).max(1),
-                Ok(Answer::TooLarge) => {
+                Ok(PageResponse::Page(page)) => len = listed.add(page),
+                Ok(PageResponse::RevisionGone) => return Ok(None),
+                Ok(PageResponse::TooLarge) if limit > 1 => len = (limit / GROWTH).max(1),
+                Ok(PageResponse::TooLarge) => {
                     let from = String::from_utf8_lossy(from);
                     return Err(refused(format!(
                         "the record at {from} or after it has more than {ANSWER_BYTES_MAX} bytes"
                     )));
                 }
-                // etcd answered earlier pages, so this one may have been too long for the timeout.
+                // etcd returned earlier pages, so this one may have been too long for the timeout.
                 Err(_) if limit > 1 && !listed.records.is_empty() => {
                     len = (limit / GROWTH).max(1);
                 }
@@ -108,13 +107,13 @@ impl Members {
         from: &[u8],
         options: GetOptions,
         time: Duration,
-    ) -> Result<Answer, Error> {
+    ) -> Result<PageResponse, Error> {
         let get = async |member: Arc<Member>| {
             let mut client = member.kv().await?;
             match client.get(from, Some(options.clone())).await {
-                Ok(page) => Ok(Answer::Page(page)),
-                Err(error) if is_answer_too_large(&error) => Ok(Answer::TooLarge),
-                Err(error) if is_revision_gone(&error) => Ok(Answer::RevisionGone),
+                Ok(page) => Ok(PageResponse::Page(page)),
+                Err(error) if is_answer_too_large(&error) => Ok(PageResponse::TooLarge),
+                Err(error) if is_revision_gone(&error) => Ok(PageResponse::RevisionGone),
                 Err(error) => Err(error),
             }
         };

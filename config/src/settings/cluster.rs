@@ -26,10 +26,12 @@ section! {
         pub secret_reload_interval: Duration = Duration::from_secs(2),
         /// Addresses of peers, `HOST:PORT`, through which the node joins the cluster. Optional with etcd and `secret_file`: nodes then find each other in the store.
         pub seeds: Vec<String> = Vec::new(),
-        /// Interval between rounds of gossip. With more than 8 nodes, rounds become longer by themselves: up to 4 intervals, but not beyond 800 ms.
+        /// Interval between gossip rounds. In clusters of more than 8 nodes, it automatically grows to up to 4 times
+        /// this value, but not beyond 800 ms.
         #[serde(with = "humantime_serde")]
         pub gossip_interval: Duration = Duration::from_millis(200),
-        /// Threshold of the phi accrual failure detector: with a higher value, a silent node counts as dead later.
+        /// Threshold of the phi accrual failure detector. With a higher value, it takes longer to declare a silent node
+        /// dead.
         pub phi_threshold: f64 = 8.0,
         /// Time for which the state of a dead node is kept.
         #[serde(with = "humantime_serde")]
@@ -57,7 +59,7 @@ impl ClusterSettings {
     pub(super) fn check(&self) -> Result<(), Error> {
         above_zero!("cluster", self: secret_reload_interval, gossip_interval, dead_node_grace, hints_max, images_max, probe_interval, probe_misses_max,
             connect_timeout, idle_connections_max, peer_connections_max);
-        let name = "a name of letters, digits, '.', '-' and '_', 64 at most, that begins with a letter or digit";
+        let name = "a name of at most 64 letters, digits, '.', '-' and '_' that begins with a letter or digit";
         require(
             is_name(&self.id, 64),
             "cluster.id",

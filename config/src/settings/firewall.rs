@@ -10,12 +10,12 @@ pub struct FirewallException {
     pub address: IpAddr,
     /// The length of the network's prefix in bits.
     pub prefix_len: u8,
-    /// The only port; `None` stands for all.
+    /// The allowed port; `None` allows all ports.
     pub port: Option<NonZeroU16>,
 }
 
 impl FirewallException {
-    /// Reads `ADDRESS[/BITS][:PORT]`. Before a port, an IPv6 network stands in brackets.
+    /// Parses `ADDRESS[/BITS][:PORT]`. An IPv6 network needs brackets if a port follows.
     pub fn parse(text: &str) -> Option<Self> {
         let (network, port) = match text.rsplit_once(':') {
             Some((network, port)) if network.ends_with(']') || !network.contains(':') => {
@@ -25,7 +25,7 @@ impl FirewallException {
         };
         let bare = network
             .strip_prefix('[')
-            .and_then(|it| it.strip_suffix(']'));
+            .and_then(|rest| rest.strip_suffix(']'));
         let network = bare.unwrap_or(network);
         let (address, bits) = match network.split_once('/') {
             Some((address, bits)) => (address, Some(bits.parse().ok()?)),
@@ -66,7 +66,7 @@ mod tests {
             ("", None),
         ] {
             let found = FirewallException::parse(text);
-            let found = found.map(|it| (it.prefix_len, it.port.map(NonZeroU16::get)));
+            let found = found.map(|rule| (rule.prefix_len, rule.port.map(NonZeroU16::get)));
             assert_eq!(found, expected, "{text}");
         }
     }

@@ -6,7 +6,7 @@ use super::Settings;
 use super::field::{Field, Kind, Setting};
 use super::load::VARIABLE_PREFIX;
 
-/// The settings that operators usually change. They open the page.
+/// The settings that operators usually change, which are listed first.
 const COMMON: [&str; 22] = [
     "node.name",
     "node.data_dir",
@@ -39,7 +39,7 @@ pub fn table() -> String {
     let mut page = String::from(
         "# Settings\n\n\
          This page is generated from the code. Set a setting in the TOML file of `hearth node`, in an environment variable, or with a flag.\n\
-         Flags override environment variables, which override the file. Unknown keys are refused. Variables that Kubernetes and Docker set\n\
+         Flags override environment variables, which override the file. Unknown keys are rejected. Variables that Kubernetes and Docker set\n\
          for services whose names begin with `hearth` are ignored. `hearth settings` prints the effective settings.\n\
          Write a list in a variable as `a,b` or `[\"a\", \"b\"]`.\n",
     );
@@ -114,7 +114,7 @@ fn add_rows(rows: &mut Rows, key: &str, kind: &Kind, default: Option<&toml::Valu
                 }
             }
         }
-        // The items of a list have no own variables.
+        // List items have no environment variables of their own.
         Kind::Sections(fields) => {
             for field in *fields {
                 let item_key = format!("{key}[].{}", field.name);

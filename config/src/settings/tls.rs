@@ -14,11 +14,11 @@ section! {
         pub cert_file: Option<PathBuf> = None,
         /// Private key of the certificate, in PEM format.
         pub key_file: Option<PathBuf> = None,
-        /// Another certificate for the functions API.
+        /// Overrides the certificate for the functions API.
         pub functions: CertificateSettings = CertificateSettings::default(),
-        /// Another certificate for the events API.
+        /// Overrides the certificate for the events API.
         pub events: CertificateSettings = CertificateSettings::default(),
-        /// Another certificate for the config API.
+        /// Overrides the certificate for the config API.
         pub config: CertificateSettings = CertificateSettings::default(),
         /// Time limit for the TLS handshake.
         #[serde(with = "humantime_serde")]
@@ -156,7 +156,8 @@ mod tests {
             events: pair("events"),
             ..TlsSettings::default()
         };
-        let path = |files: Option<CertificateFiles<'_>>| files.map(|it| it.certificate.to_owned());
+        let path =
+            |files: Option<CertificateFiles<'_>>| files.map(|files| files.certificate.to_owned());
         assert_eq!(path(all.functions()), Some("all.pem".into()));
         assert_eq!(path(all.events()), Some("events.pem".into()));
         assert_eq!(path(all.config()), Some("all.pem".into()));

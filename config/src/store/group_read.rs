@@ -11,8 +11,8 @@ use super::{Entry, Error, OPERATIONS_MAX, Store};
 /// The longest page that shares a request.
 const PAGE_LEN_MAX: usize = 8;
 
-/// Makes the reads that arrive during one request together in the next. So each sees all that was committed before it began.
-/// Only for small records: one answer must hold a thousand of them.
+/// Batches the reads that arrive during one request into the next, so each read sees everything committed before it
+/// began. Use this only for small records, because one response must hold a thousand of them.
 #[derive(Debug)]
 pub struct GroupRead {
     store: Arc<dyn Store>,
@@ -62,7 +62,8 @@ impl GroupRead {
                     _turn = self.turn.lock() => self.read_waiting().await,
                 }
             };
-            // Without an answer, the shared request was dropped, or failed for a reason that may be another caller's.
+            // Otherwise the shared request was dropped, or failed possibly because of another caller, so read
+            // individually.
             if let Ok(listed) = answer {
                 return listed;
             }
@@ -74,19 +75,22 @@ impl GroupRead {
         let (pages, replies): (Vec<_>, Vec<_>) = {
             let mut waiting = self.waiting.lock();
             let len = waiting.len().min(OPERATIONS_MAX);
-            waiting.drain(..len).map(|it| (it.page, it.reply)).unzip()
+            waiting
+                .drain(..len)
+                .map(|read| (read.page, read.reply))
+                .unzip()
         };
-        // A reply fails if its caller has gone.
+        // Sending fails if the caller has stopped waiting.
         match self.store.list_first_pages(&pages).await {
             Ok(listed) => {
                 for (reply, entries) in replies.into_iter().zip(listed) {
                     let _ = reply.send(Ok(entries));
                 }
             }
-            // All that wait fail too, so that none waits for more than one time limit of the store.
+            // Fail the queued reads too, so that none waits for more than one store timeout.
             Err(Error::Unavailable { why, effect }) => {
                 let later = std::mem::take(&mut *self.waiting.lock()).into_iter();
-                for reply in replies.into_iter().chain(later.map(|it| it.reply)) {
+                for reply in replies.into_iter().chain(later.map(|read| read.reply)) {
                     let why = why.clone();
                     let _ = reply.send(Err(Error::Unavailable { why, effect }));
                 }
@@ -123,7 +127,7 @@ mod tests {
         let mut all = std::pin::pin!(join_all(keys.iter().map(|key| reads.get(key))));
         assert!((&mut all).now_or_never().is_none());
         drop(turn);
-        let found = all.await.into_iter().map(|it| it.unwrap().unwrap().key);
+        let found = all.await.into_iter().map(|read| read.unwrap().unwrap().key);
         assert_eq!(found.collect::<Vec<_>>(), keys);
         assert_eq!(reads.get("k/").await.unwrap(), None);
         assert_eq!(reads.first_page("k/", 2).await.unwrap().len(), 2);

@@ -18,10 +18,10 @@ use support::failure_log::FailureLog;
 #[cfg(test)]
 mod tests;
 
-/// The name of its file in the data directory.
+/// The file in the data directory that holds the last checkpoint.
 const FILE: &str = "store.history";
 
-/// The pause between two comparisons with the store.
+/// Interval between comparisons with the store.
 const INTERVAL: Duration = Duration::from_secs(2);
 
 /// What a node knows of the history of its store; cheap to clone. The default is not kept across a restart.
@@ -34,24 +34,24 @@ struct Inner {
     /// Whether an earlier run of the node saved a checkpoint.
     has_saved_checkpoint: bool,
     /// Locked during a comparison.
-    known: Mutex<Known>,
+    known: Mutex<KnownHistory>,
     /// How many comparisons have begun.
     comparisons: AtomicU64,
     epoch: watch::Sender<Epoch>,
 }
 
 #[derive(Debug, Default)]
-struct Known {
+struct KnownHistory {
     checkpoint: Option<Checkpoint>,
-    /// The number of the comparison that returned it.
+    /// The sequence number of the comparison that returned the checkpoint.
     comparison: u64,
 }
 
-/// The time between two changes of the history. What was read in another epoch may not be true any more.
+/// A period in which the store's history was not replaced. Anything read in an earlier epoch may be invalid.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Epoch {
     number: u64,
-    /// When this node last found another history, also before its start, in milliseconds since 1970.
+    /// When this node last detected a replaced history, possibly in an earlier run, in milliseconds since 1970.
     pub began_at_ms: Option<u64>,
 }
 
@@ -75,33 +75,33 @@ pub(super) struct CommitMarker {
     pub(super) written: i64,
 }
 
-/// The answer of [`Store::compare_history`].
+/// The result of [`Store::compare_history`].
 #[derive(Debug)]
 pub struct Comparison {
-    /// Where the store is now.
+    /// The store's current checkpoint.
     pub(super) current: Checkpoint,
-    /// Why its history does not contain the known checkpoint, if so.
+    /// Why the store's history does not contain the known checkpoint; `None` if it does.
     pub(super) difference: Option<String>,
 }
 
 /// The content of the file.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Saved {
+struct SavedHistory {
     checkpoint: Option<Checkpoint>,
     changed_at_ms: Option<u64>,
 }
 
 impl History {
-    /// Reads what the node knew before its start. [`History::run`] keeps the file up to date.
+    /// Loads the history saved by the node's previous run. [`History::run`] keeps the file up to date.
     pub async fn open(data_dir: &Path) -> Self {
         let file = data_dir.join(FILE);
         let saved = match read(&file).await {
             Ok(saved) => saved,
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Saved::default(),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => SavedHistory::default(),
             Err(error) => {
                 tracing::warn!(%error, file = FILE, "the known history of the config store cannot be read; assuming that it changed");
-                Saved {
+                SavedHistory {
                     checkpoint: None,
                     changed_at_ms: Some(now_ms()),
                 }
@@ -110,7 +110,7 @@ impl History {
         Self(Arc::new(Inner {
             file: Some(file),
             has_saved_checkpoint: saved.checkpoint.is_some(),
-            known: Mutex::new(Known {
+            known: Mutex::new(KnownHistory {
                 checkpoint: saved.checkpoint,
                 comparison: 0,
             }),
@@ -127,10 +127,11 @@ impl History {
         *self.0.epoch.borrow()
     }
 
-    /// Compares with the store now. Call it after reading that a record is absent, and before deleting anything for that reason.
+    /// Compares with the store now. Call this after finding a record absent, and before deleting anything for that
+    /// reason.
     ///
     /// # Errors
-    /// When the store does not answer in time.
+    /// Fails if the store does not respond in time.
     pub async fn verify(&self, store: &dyn Store) -> Result<Epoch, Error> {
         let compare = |known| store.compare_history(known);
         self.verify_with(compare).await?;
@@ -140,29 +141,29 @@ impl History {
     /// Whether an earlier run of this node used this store, and the store has not been restored or wiped since.
     ///
     /// # Errors
-    /// When the store does not answer in time.
+    /// Fails if the store does not respond in time.
     pub async fn continues_earlier_run(&self, store: &dyn Store) -> Result<bool, Error> {
         Ok(self.0.has_saved_checkpoint && self.verify(store).await?.number == 0)
     }
 
-    /// Takes the store's history for the known one, and saves that. For a store to which this node has copied all its records.
+    /// Accepts and saves the store's history as the known one. Call this after copying all records to a new store.
     ///
     /// # Errors
-    /// When the store does not answer in time.
+    /// Fails if the store does not respond in time.
     pub async fn adopt(&self, store: &dyn Store) -> Result<(), Error> {
         self.0.known.lock().await.checkpoint = None;
         self.verify(store).await?;
-        let mut saved = Saved::default();
+        let mut saved = SavedHistory::default();
         let mut failures = FailureLog::default();
         self.save(&mut saved, &mut failures).await;
         Ok(())
     }
 
-    /// Compares with the store regularly and saves the result, for the last time at `stop`.
+    /// Compares with the store and saves the result periodically, and once more at `stop`.
     pub async fn run(self, store: Arc<dyn Store>, stop: CancellationToken) {
-        let mut saved = Saved::default();
+        let mut saved = SavedHistory::default();
         let mut failures = FailureLog::default();
-        // The watches report a store that does not answer.
+        // Errors are ignored here, because the watches log an unresponsive store.
         let verify_and_pause = async {
             loop {
                 let _ = self.verify(&*store).await;
@@ -199,7 +200,7 @@ impl History {
             self.end_epoch(self.epoch(), why);
         }
         let revision = compared.current.revision;
-        *known = Known {
+        *known = KnownHistory {
             checkpoint: Some(compared.current),
             comparison,
         };
@@ -228,16 +229,16 @@ impl History {
     /// Resolves when this epoch has ended.
     pub async fn ended(&self, epoch: Epoch) {
         let mut current = self.0.epoch.subscribe();
-        // Never an error, since `self` has the sender.
+        // Cannot fail, because `self` holds the sender.
         let _ = current.wait_for(|current| *current != epoch).await;
     }
 
-    async fn save(&self, saved: &mut Saved, failures: &mut FailureLog) {
+    async fn save(&self, saved: &mut SavedHistory, failures: &mut FailureLog) {
         let Some(file) = self.0.file.clone() else {
             return;
         };
         let checkpoint = self.0.known.lock().await.checkpoint.clone();
-        let current = Saved {
+        let current = SavedHistory {
             checkpoint,
             changed_at_ms: self.epoch().began_at_ms,
         };
@@ -278,6 +279,6 @@ impl Comparison {
     }
 }
 
-async fn read(file: &Path) -> std::io::Result<Saved> {
+async fn read(file: &Path) -> std::io::Result<SavedHistory> {
     Ok(serde_json::from_slice(&tokio::fs::read(file).await?)?)
 }

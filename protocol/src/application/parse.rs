@@ -1,4 +1,4 @@
-//! Reads the records that an application's spec asks for.
+//! Converts an application's spec into validated records.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,13 +13,14 @@ use crate::invocation::Call;
 use crate::record::Record;
 use crate::schedule::ScheduleRecord;
 use crate::subscription::Subscription;
+use crate::workload::Workload;
 
 const COMMIT_LEN_MAX: usize = 200;
 
 /// How long a release command may run: ten minutes.
 const COMMAND_TIMEOUT_MS: u32 = 600_000;
 
-/// Why a spec is refused. The text begins with the field.
+/// Why a spec is invalid. The message begins with the field's path.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Invalid(pub String);
@@ -81,6 +82,7 @@ impl FunctionSpec {
                 .health_host
                 .get_or_insert_with(|| domain.host().to_owned());
         }
+        let takes_calls = Workload::of(&record).takes_calls();
         let callers = [
             ("domains", self.domains.len()),
             ("subscriptions", self.subscriptions.len()),
@@ -88,9 +90,12 @@ impl FunctionSpec {
         ];
         if let Some((field, _)) = callers
             .into_iter()
-            .find(|(_, count)| record.worker && *count > 0)
+            .find(|(_, count)| !takes_calls && *count > 0)
         {
-            return Err((field, "expected none: a worker takes no calls".to_owned()));
+            return Err((
+                field,
+                "must be empty, because a worker takes no calls".to_owned(),
+            ));
         }
         if let Some(VersionCheck::Health(path) | VersionCheck::Responds(path)) = &self.check {
             let call = Call {
@@ -113,7 +118,7 @@ impl FunctionSpec {
             schedules: Vec::new(),
         };
         if !self.release.is_empty() && function.command_record().is_none() {
-            let why = "a command is set, expected none: only containers without a zip archive and processes run one";
+            let why = "release commands are supported only for processes and for containers without a zip archive";
             return Err(("release", why.to_owned()));
         }
         if let Some(jwt) = &self.jwt {
@@ -152,7 +157,7 @@ impl FunctionSpec {
 }
 
 impl ReleasedFunction {
-    /// Whether schedules are its only triggers.
+    /// Whether schedules are the function's only triggers.
     pub fn is_scheduled_job(&self) -> bool {
         !self.schedules.is_empty() && self.domains.is_empty() && self.subscriptions.is_empty()
     }
@@ -167,10 +172,10 @@ impl ReleasedFunction {
         Some(record)
     }
 
-    /// The function's current record. It has no `scaling.min`, since the version in service keeps those instances.
+    /// The function's `$LATEST` record. It has no `scaling.min`, because the live version runs those instances.
     pub fn current_record(&self) -> Function {
         let mut record = self.record.clone();
-        if record.worker || record.has_volumes() {
+        if Workload::of(&record).is_resident() {
             record.scaling.get_or_insert_default().min = Some(0);
         } else if let Some(scaling) = &mut record.scaling {
             scaling.min = None;
@@ -179,7 +184,7 @@ impl ReleasedFunction {
     }
 }
 
-/// The JSON of a record that calls the version in service.
+/// Returns a trigger's JSON with the function's live alias as its target.
 fn with_target(fields: &Map<String, Value>, id: &FunctionId) -> String {
     let mut fields = fields.clone();
     fields.insert("functionId".to_owned(), id.as_str().into());

@@ -10,26 +10,26 @@ use super::{HttpProvider, Invalid};
 use crate::id::SecretName;
 use crate::invocation::is_hop_by_hop;
 
-/// The most headers of a webhook.
+/// Maximum number of headers per webhook.
 const HEADERS_MAX: usize = 32;
 
-/// The longest name, in bytes.
+/// Maximum length of a header name.
 const NAME_BYTES_MAX: usize = 128;
 
-/// The longest text, in bytes. Common servers accept 8 KiB for a line.
+/// Maximum length of a literal value or prefix. Common servers accept 8 KiB per line.
 const TEXT_BYTES_MAX: usize = 4_096;
 
 /// Where the value of a header comes from.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(untagged)]
 pub enum HeaderSource {
-    /// This text, as it is written.
+    /// A literal value.
     Text(String),
     /// A secret of the function's space.
     Secret(SecretHeader),
 }
 
-/// The value of a header that is made of a secret.
+/// A header value that is read from a secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct SecretHeader {
     /// The secret's name in the function's space.
@@ -40,7 +40,7 @@ pub struct SecretHeader {
 }
 
 impl HttpProvider {
-    /// The secrets of its headers, each with the name of the header.
+    /// The secrets used in headers, as `(header name, secret)`.
     pub fn secrets(&self) -> impl Iterator<Item = (&str, &SecretName)> {
         let headers = self.headers.iter();
         headers.filter_map(|(name, source)| match source {
@@ -56,7 +56,9 @@ pub(super) fn read_headers(sent: Option<Value>) -> Result<BTreeMap<String, Heade
     let sent = match sent {
         None => return Ok(BTreeMap::new()),
         Some(Value::Object(sent)) => sent,
-        Some(_) => return refused("is no object, expected values by name".to_owned()),
+        Some(_) => {
+            return refused("is not an object, expected header names mapped to values".to_owned());
+        }
     };
     if sent.len() > HEADERS_MAX {
         let count = sent.len();
@@ -87,8 +89,7 @@ pub(super) fn read_headers(sent: Option<Value>) -> Result<BTreeMap<String, Heade
     Ok(headers)
 }
 
-/// # Errors
-/// What is expected instead.
+/// Parses one header value. The error describes what was expected.
 fn read_source(value: &Value) -> Result<HeaderSource, String> {
     let is_known = |name: &String| matches!(name.as_str(), "secret" | "prefix");
     let has_shape = value.is_string()
@@ -98,7 +99,7 @@ fn read_source(value: &Value) -> Result<HeaderSource, String> {
     let source = HeaderSource::deserialize(value).ok().filter(|_| has_shape);
     let Some(source) = source else {
         return Err(
-            "a text, or an object with secret, the name of a secret, and optionally prefix"
+            "a string, or an object with secret (a secret's name) and an optional prefix"
                 .to_owned(),
         );
     };
@@ -153,7 +154,7 @@ mod tests {
     #[test]
     fn invalid_header_is_refused_without_its_value() {
         for (headers, expected) in [
-            (json!(["hidden"]), "is no object"),
+            (json!(["hidden"]), "is not an object"),
             (json!({"a b": "hidden"}), "expected the name of a header"),
             (json!({"Host": "hidden"}), "which the node itself sets"),
             (json!({"Content-Length": "1"}), "which the node itself sets"),
@@ -165,9 +166,9 @@ mod tests {
             ),
             (
                 json!({"A": {"secret": "a", "suffix": "hidden"}}),
-                "expected a text, or an object",
+                "expected a string, or an object",
             ),
-            (json!({"A": ["hidden"]}), "expected a text, or an object"),
+            (json!({"A": ["hidden"]}), "expected a string, or an object"),
         ] {
             let Invalid(why) = parse(&headers).unwrap_err();
             assert!(why.contains(expected) && !why.contains("hidden"), "{why}");

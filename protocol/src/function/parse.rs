@@ -18,7 +18,7 @@ use super::{
     TOKEN_VARIABLE, TYPES, URL_VARIABLE,
 };
 use crate::id::{FunctionId, InvalidId, Space};
-use crate::json::{self, LenientJson as SentValue};
+use crate::json::{self, LenientJson};
 use crate::origin::redact_quoted_urls;
 use crate::quota::check_calls;
 use crate::secret;
@@ -26,7 +26,7 @@ use crate::secret;
 #[cfg(test)]
 mod tests;
 
-/// Why a record is refused: the text after `Validation error: `.
+/// Why a record is invalid: the text after `Validation error: `.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Invalid(pub String);
@@ -34,7 +34,7 @@ pub struct Invalid(pub String);
 /// A field that the record's type does not have.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UnknownField {
-    /// Its path, such as `provider.regoin`.
+    /// The field's path, such as `provider.regoin`.
     pub path: String,
     /// The field that was probably meant.
     pub nearest: Option<&'static str>,
@@ -50,16 +50,16 @@ impl fmt::Display for UnknownField {
     }
 }
 
-/// The types of Event Gateway. They ignore unknown fields, as it did.
+/// The function types inherited from Event Gateway, which ignore unknown fields for compatibility.
 const ORIGINAL_TYPES: [&str; 5] = ["http", "awslambda", "awskinesis", "awsfirehose", "awssqs"];
 
-/// The most statuses in `delivery.retryOn`.
+/// Maximum number of statuses in `delivery.retryOn`.
 const RETRY_ON_LEN_MAX: usize = 32;
 
 /// A record as a client sends it. The URL determines the space; `space` in the body is ignored.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Sent {
+struct RawFunction {
     #[serde(default)]
     #[expect(dead_code, reason = "`space` is a known field, but the URL's is used")]
     space: Option<Value>,
@@ -115,10 +115,10 @@ impl Function {
         Self::parse_with_unknown(space, id, body).map(|(function, _)| function)
     }
 
-    /// As [`Function::parse`], and returns the unknown fields that were ignored: types of the Event Gateway allow them, as it did.
+    /// Like [`Function::parse`], but also returns the ignored unknown fields, which Event Gateway's types allow.
     ///
     /// # Errors
-    /// As [`Function::parse`].
+    /// See [`Function::parse`].
     pub fn parse_with_unknown(
         space: &str,
         id: Option<&str>,
@@ -127,7 +127,7 @@ impl Function {
         let mut unknown = Vec::new();
         let body = parse_object(body)?;
         check_destination_fields(&body)?;
-        let sent: Sent = read(&body, "", &mut unknown)?;
+        let sent: RawFunction = read(&body, "", &mut unknown)?;
         let type_name = match sent.type_name.as_deref() {
             None | Some("") => return Err(Invalid("provider configuration not set".into())),
             Some(name) => name,
@@ -177,7 +177,7 @@ impl Function {
         Ok((function, unknown))
     }
 
-    /// Refuses variables and event formats that the `lambda` contract does not support.
+    /// Rejects variables and event formats that the `lambda` contract does not support.
     fn check_lambda(&self) -> Result<(), Invalid> {
         let (Some(Contract::Lambda), Some(env)) = (self.contract(), self.env()) else {
             return Ok(());
@@ -197,15 +197,16 @@ impl Function {
         }
         if self.event_format == Some(EventFormat::CloudeventsBinary) {
             return Err(Invalid(
-                "eventFormat is \"cloudevents-binary\", expected \"envelope\", \"cloudevents-structured\", \"raw\" or a format of AWS such as \"apigateway-v2\": \
-                 a function of the lambda contract gets no headers"
+                "eventFormat is \"cloudevents-binary\", expected \"envelope\", \"cloudevents-structured\", \
+                 \"raw\" or an AWS format such as \"apigateway-v2\", because the lambda contract passes no \
+                 headers"
                     .into(),
             ));
         }
         Ok(())
     }
 
-    /// The variables that it sets; `None` for remote types.
+    /// The function's environment variables; `None` for remote types.
     pub fn env(&self) -> Option<&BTreeMap<String, String>> {
         match &self.provider {
             Provider::Container(provider) => Some(&provider.env),
@@ -229,7 +230,7 @@ impl Function {
             check_range("limits.concurrency", limits.concurrency, 1, 10_000)?;
             check_range("limits.bodyBytes", limits.body_bytes, 1, 1_073_741_824)?;
             check_calls(limits.rate.as_ref(), None).map_err(Invalid)?;
-            // With 0, all calls are refused.
+            // 0 is valid, and rejects all calls.
             check_range("limits.concurrent", limits.concurrent, 0, 1_000_000)?;
             if let Some(cpus) = limits.cpus.filter(|cpus| !(0.01..=1024.0).contains(cpus)) {
                 return Err(Invalid(format!(
@@ -374,7 +375,7 @@ fn read_provider(
             Ok(Provider::Process(provider))
         }
         "http" => {
-            let sent: SentRemote = read(value, "provider", unknown).map_err(config_error)?;
+            let sent: RawRemoteProvider = read(value, "provider", unknown).map_err(config_error)?;
             let url = sent.url.unwrap_or_default();
             match url::Url::parse(&url) {
                 Ok(parsed) if parsed.has_host() && matches!(parsed.scheme(), "http" | "https") => {
@@ -403,17 +404,17 @@ fn read_provider(
             Ok(Provider::OpenWhisk(provider))
         }
         _ => {
-            let sent: SentRemote = read(value, "provider", unknown).map_err(config_error)?;
+            let sent: RawRemoteProvider = read(value, "provider", unknown).map_err(config_error)?;
             sent.into_provider(type_name, unknown)
         }
     }
 }
 
-/// `provider` of Event Gateway's types as a client sends it. All fields are optional, since each type has one message for all
-/// that is missing.
+/// The unvalidated `provider` of Event Gateway's types. All fields are optional, because each type reports any missing
+/// field with the same message.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct SentRemote {
+struct RawRemoteProvider {
     url: Option<String>,
     headers: Option<Value>,
     arn: Option<String>,
@@ -427,7 +428,7 @@ struct SentRemote {
     aws_session_token: Option<String>,
 }
 
-impl SentRemote {
+impl RawRemoteProvider {
     fn into_provider(self, type_name: &str, unknown: &[UnknownField]) -> Result<Provider, Invalid> {
         let is_set = |text: &String| !text.is_empty();
         let credentials = AwsCredentials {
@@ -449,15 +450,15 @@ impl SentRemote {
         check_name("region", &region, "-", 64)?;
         let endpoint = self.endpoint.filter(is_set);
         check_endpoint(endpoint.as_deref())?;
-        // What AWS accepts: https://docs.aws.amazon.com/lambda/latest/api/API_Invoke.html, and for streams
-        // https://docs.aws.amazon.com/kinesis/latest/APIReference/API_PutRecord.html and the same of Firehose.
+        // AWS's limits: https://docs.aws.amazon.com/lambda/latest/api/API_Invoke.html,
+        // https://docs.aws.amazon.com/kinesis/latest/APIReference/API_PutRecord.html and its Firehose equivalent.
         match type_name {
             "awslambda" => check_name("arn", &target, ":_-$", 256)?,
             "awskinesis" => check_name("streamName", &target, "_.-", 128)?,
             "awsfirehose" => check_name("deliveryStreamName", &target, "_.-", 64)?,
             _ => check_url("provider.queueUrl", &target)?,
         }
-        // At another endpoint, the region is only used to sign requests.
+        // With a custom endpoint, the region is only used to sign requests.
         if endpoint.is_none() {
             check_region(type_name, &target, &region)?;
         }
@@ -552,7 +553,7 @@ fn parse_object(body: &[u8]) -> Result<Value, Invalid> {
     Ok(record)
 }
 
-/// Refuses unknown fields of destinations, for every type. Stored destinations may have some.
+/// Rejects unknown fields in destinations, for every function type. Deserialization must allow them for stored records.
 fn check_destination_fields(body: &Value) -> Result<(), Invalid> {
     for field in ["onSuccess", "onFailure"] {
         let members = body["delivery"][field].as_object().into_iter().flatten();
@@ -580,10 +581,10 @@ fn read<T: DeserializeOwned>(
         (root, path) => format!("{root}.{path}"),
     };
     let mut track = serde_path_to_error::Track::new();
-    let tracked = serde_path_to_error::Deserializer::new(SentValue(value), &mut track);
+    let tracked = serde_path_to_error::Deserializer::new(LenientJson(value), &mut track);
     let result = serde_ignored::deserialize(tracked, |path| {
         let path = path.to_string().replace("?.", "");
-        // These are the fields of `T` itself, not those of nested structs.
+        // Only the fields of `T` itself are known here, so nested fields get no suggestion.
         let names = if path.contains('.') {
             &[]
         } else {

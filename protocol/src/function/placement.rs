@@ -6,7 +6,8 @@ use super::{Function, Invalid};
 use crate::label::{self, InvalidLabels};
 
 impl Function {
-    /// Whether a node with these labels may run it: the node has every label of `placement`, with the same value.
+    /// Whether a node with these labels may run the function, which requires a matching value for every label in
+    /// `placement`.
     pub fn may_run_on(&self, labels: &BTreeMap<String, String>) -> bool {
         let mut required = self.placement.iter();
         required.all(|(name, value)| labels.get(name) == Some(value))
@@ -15,7 +16,7 @@ impl Function {
     pub(super) fn check_placement(&self) -> Result<(), Invalid> {
         if self.contract().is_none() && !self.placement.is_empty() {
             return Err(Invalid(format!(
-                "placement is {:?}, expected none: functions of type {} have no instances",
+                "placement is {:?}, but functions of type {} have no instances to place",
                 self.placement,
                 self.type_name()
             )));

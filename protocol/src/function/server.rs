@@ -7,21 +7,21 @@ use super::{Contract, Function, Invalid};
 use crate::id::InstanceKey;
 use crate::invocation::Call;
 
-/// How the visitors of a domain stay with an instance.
+/// The sticky session mechanism that keeps a domain's client on the same instance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Affinity {
-    /// By a cookie that the node sets.
+    /// The node sets a cookie that identifies the instance.
     Cookie,
 }
 
 impl Function {
-    /// Whether it is a worker of which two copies must not run at once, such as a scheduler.
+    /// Whether this is a worker that must never have two replicas at once, such as a scheduler.
     pub fn is_single_worker(&self) -> bool {
         self.worker && self.scaling().max == 1
     }
 
-    /// The key under which nodes gossip their copies of a worker, of all its records.
+    /// The key under which nodes gossip a worker's replicas, across all its versions.
     pub fn copies_key(&self) -> InstanceKey {
         InstanceKey::hash([
             self.space.as_str().as_bytes(),
@@ -40,7 +40,7 @@ impl Function {
             all.find(|(_, is_set)| *is_set && self.contract() != Some(Contract::Http))
         {
             return refuse(format!(
-                "{field} is set, expected none: only containers and processes of the contract http have it"
+                "{field} is set, but is supported only for containers and processes with the http contract"
             ));
         }
         if let Some(path) = self
@@ -70,7 +70,7 @@ impl Function {
             .find(|(_, is_set)| *is_set && self.worker)
         {
             Some((field, _)) => refuse(format!(
-                "{field} is set, expected none: a worker always runs, and takes no calls"
+                "{field} is set, but does not apply to a worker, which always runs and takes no calls"
             )),
             None => Ok(()),
         }

@@ -1,6 +1,7 @@
-//! The defaults of an application's web servers and workers, with which ordinary images run.
+//! Defaults that let ordinary images run as an application's web servers and workers.
 //!
-//! They are written into new records. A field that the earlier record lacks stays absent, so that function keeps its value.
+//! They are written into new records. A field that the previous record lacks stays absent, so existing functions keep
+//! their behaviour.
 
 use super::{Function, Provider};
 
@@ -9,7 +10,8 @@ const MEMORY_MB: u32 = 512;
 /// As with `docker stop`.
 const STOP_TIMEOUT_SECONDS: u32 = 10;
 
-/// What a program needs that starts as root, prepares its files, becomes another user and signals its children.
+/// The capabilities needed by a program that starts as root, prepares its files, switches user and signals its
+/// children.
 const CAPABILITIES: [&str; 6] = [
     "CHOWN",
     "DAC_OVERRIDE",
@@ -20,14 +22,16 @@ const CAPABILITIES: [&str; 6] = [
 ];
 
 impl Function {
-    /// Sets an absent `limits.memoryMb` and `sandbox.capabilities`, the latter only to those that `is_allowed`.
+    /// Fills in an absent `limits.memoryMb` and `sandbox.capabilities`. Only capabilities that pass `is_allowed` are
+    /// granted.
     pub fn fill_server_defaults(
         &mut self,
         previous: Option<&Self>,
         is_allowed: impl Fn(&str) -> bool,
     ) {
-        if previous.is_none_or(|it| {
-            it.limits
+        if previous.is_none_or(|previous| {
+            previous
+                .limits
                 .as_ref()
                 .is_some_and(|limits| limits.memory_mb.is_some())
         }) {
@@ -36,12 +40,12 @@ impl Function {
                 .memory_mb
                 .get_or_insert(MEMORY_MB);
         }
-        let had_no_choice = |it: &Self| {
-            let is_set = it
+        let had_no_choice = |previous: &Self| {
+            let is_set = previous
                 .sandbox
                 .as_ref()
                 .is_some_and(|sandbox| sandbox.capabilities.is_some());
-            it.is_container() && !is_set
+            previous.is_container() && !is_set
         };
         if self.is_container() && !previous.is_some_and(had_no_choice) {
             let allowed = CAPABILITIES.into_iter().filter(|name| is_allowed(name));

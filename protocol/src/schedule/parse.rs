@@ -11,16 +11,16 @@ use super::{Missed, Overlap, ScheduleRecord, cron};
 use crate::id::{AliasName, FunctionId};
 use crate::subscription::EventType;
 
-/// Fields that answers have besides the record; they are ignored when a client sends them back.
-const ANSWER_FIELDS: [&str; 3] = ["space", "next", "last"];
+/// Response-only fields, which are ignored when a client sends them back.
+const RESPONSE_FIELDS: [&str; 3] = ["space", "next", "last"];
 
-/// Why a record is refused: the text after `Validation error: `.
+/// Why a record is invalid: the text after `Validation error: `.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Invalid(String);
 
 impl Invalid {
-    /// A field with another value than expected.
+    /// Reports a field with an unexpected value.
     pub fn new(field: &str, value: &impl Serialize, expected: impl fmt::Display) -> Self {
         let value = serde_json::to_string(value).unwrap_or_default();
         Self(format!("{field} is {value}, expected {expected}"))
@@ -33,7 +33,7 @@ impl Invalid {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct Sent {
+struct RawSchedule {
     schedule_id: Option<String>,
     cron: Option<String>,
     time_zone: Option<String>,
@@ -51,7 +51,7 @@ struct Sent {
 
 /// The data as it was written, which a `Value` would not preserve.
 #[derive(Deserialize)]
-struct Written<'a> {
+struct VerbatimData<'a> {
     #[serde(borrow, default)]
     data: Option<&'a RawValue>,
 }
@@ -107,15 +107,15 @@ impl ScheduleRecord {
         }
         if record.function_id.is_none() && record.event_type.is_none() {
             let expected =
-                "the type of the event that is emitted, or functionId, the function that gets it";
+                "the type of the event to emit, unless functionId names a function to call";
             return Err(Invalid::missing("eventType", expected));
         }
         if record.function_id.is_none() && record.alias.is_some() {
-            let expected = "none: only a schedule with functionId has an alias";
+            let expected = "none: an alias requires functionId";
             return Err(Invalid::new("alias", &record.alias, expected));
         }
         if record.function_id.is_none() && record.skips_overlap() {
-            let expected = "allow: only a schedule with functionId has runs";
+            let expected = "allow: only a schedule with functionId can skip overlapping runs";
             return Err(Invalid::new("overlap", &record.overlap, expected));
         }
         Ok(record)
@@ -159,12 +159,12 @@ fn overlap(text: &str) -> Result<Overlap, Invalid> {
     }
 }
 
-/// Parses the JSON as an object first, since serde would accept arrays for structs. Removes fields that only answers have.
-fn read(body: &[u8]) -> Result<(Sent, Option<Box<RawValue>>), Invalid> {
+/// Parses the JSON as an object first, because serde would accept arrays for structs. Removes response-only fields.
+fn read(body: &[u8]) -> Result<(RawSchedule, Option<Box<RawValue>>), Invalid> {
     let invalid = |error: serde_json::Error| Invalid(error.to_string());
     let mut record: serde_json::Map<String, Value> =
         serde_json::from_slice(body).map_err(invalid)?;
-    for name in ANSWER_FIELDS {
+    for name in RESPONSE_FIELDS {
         record.remove(name);
     }
     if let Some(metadata) = record.get("metadata")
@@ -180,7 +180,7 @@ fn read(body: &[u8]) -> Result<(Sent, Option<Box<RawValue>>), Invalid> {
             _ => Invalid(format!("{path}: {}", error.into_inner())),
         }
     })?;
-    let written: Written<'_> = serde_json::from_slice(body).map_err(invalid)?;
+    let written: VerbatimData<'_> = serde_json::from_slice(body).map_err(invalid)?;
     Ok((sent, written.data.map(ToOwned::to_owned)))
 }
 

@@ -16,13 +16,13 @@ use crate::jwt::JwtRequirement;
 
 mod typed;
 
-/// The most bytes of a path: a request with a longer one would not be read.
+/// Maximum length of a path. A request with a longer one would be rejected anyway.
 pub const PATH_BYTES_MAX: usize = 8192;
 
-/// Why a record is refused.
+/// Why a subscription is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Invalid {
-    /// It does not validate; the text after `Validation error: `.
+    /// Validation failed. Holds the text after `Validation error: `.
     #[error("{0}")]
     Validation(String),
     /// The function's id is not valid, so no function has it.
@@ -36,7 +36,7 @@ pub enum Invalid {
 /// A record as a client sends it; its space, its id and unknown fields are ignored.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Sent {
+struct RawSubscription {
     event: Option<String>,
     #[serde(rename = "type")]
     mode: Option<Value>,
@@ -45,27 +45,27 @@ struct Sent {
     alias: Option<String>,
     method: Option<String>,
     path: Option<String>,
-    cors: Option<SentCors>,
+    cors: Option<RawCors>,
     authorizer_id: Option<String>,
     jwt: Option<Box<JwtRequirement>>,
     metadata: Option<BTreeMap<String, String>>,
     filter: Option<BTreeMap<String, OneOrMany>>,
-    delivery: Option<SentDelivery>,
+    delivery: Option<RawDelivery>,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct SentCors {
+struct RawCors {
     origins: Option<Vec<String>>,
     methods: Option<Vec<String>>,
     headers: Option<Vec<String>>,
     allow_credentials: Option<bool>,
 }
 
-/// Clients of Event Gateway do not send it, so unknown fields are mistakes and not ignored.
+/// Event Gateway's clients never send `delivery`, so its unknown fields can be rejected as mistakes.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct SentDelivery {
+struct RawDelivery {
     attempts: Option<u32>,
     max_age_seconds: Option<u32>,
     retry_on: Option<Vec<u16>>,
@@ -80,11 +80,11 @@ impl Subscription {
     pub fn parse(space: &str, body: &[u8]) -> Result<Self, Invalid> {
         let sections = ["cors", "metadata", "filter", "delivery", "jwt"];
         let record = json::read_object(body, &sections).map_err(Invalid::Validation)?;
-        let sent: Sent =
+        let sent: RawSubscription =
             json::read_fields(json::LenientJson(&record)).map_err(Invalid::Validation)?;
         let subscription = match (&sent.event_type, &sent.mode, &sent.event) {
-            (Some(_), ..) | (None, Some(_), None) => Self::of_typed(space, sent),
-            _ => Self::of_named(space, sent),
+            (Some(_), ..) | (None, Some(_), None) => Self::parse_typed(space, sent),
+            _ => Self::parse_untyped(space, sent),
         }?;
         subscription.check_authorizer()?;
         subscription.check_jwt()?;
@@ -99,10 +99,11 @@ impl Subscription {
         let event = &self.event;
         let why = match self.mode {
             None => format!(
-                "authorizerId is set, expected none: authorizers apply only to the event http, and this is {event}"
+                "authorizerId is set, but authorizers apply only to the event http, not to {event}"
             ),
             Some(_) => format!(
-                "authorizerId is set, expected none: only subscriptions of the type sync to {HTTP_REQUEST} may have one; the event type {event} may name an authorizer for all of its subscriptions"
+                "authorizerId is set, but is supported only for sync subscriptions to {HTTP_REQUEST}; set it \
+                 on the event type {event} to cover all its subscriptions"
             ),
         };
         Err(Invalid::Validation(why))
@@ -113,7 +114,7 @@ impl Subscription {
             None => Ok(()),
             Some(jwt) if self.is_http() => jwt.check().map_err(|why| format!("jwt.{why}")),
             Some(_) => Err(format!(
-                "jwt is set, expected none: only subscriptions to http, and those of the type sync to {HTTP_REQUEST}, may have one"
+                "jwt is set, but is supported only for subscriptions to http and sync subscriptions to {HTTP_REQUEST}"
             )),
         };
         checked.map_err(Invalid::Validation)
@@ -125,12 +126,12 @@ impl Subscription {
         };
         let event = &self.event;
         if self.answers() || event.is_invoke() {
-            let why = "delivery is set, expected none: a client waits for the function's answer, so nothing is queued";
+            let why = "delivery is set, but this subscription is synchronous, so nothing is queued";
             return Err(Invalid::Validation(why.to_owned()));
         }
         if self.is_system() {
             let why = format!(
-                "delivery is set, expected none: events of {event} are the gateway's own, which are not retried"
+                "delivery is set, but {event} refers to system events, which are not retried"
             );
             return Err(Invalid::Validation(why));
         }
@@ -139,7 +140,7 @@ impl Subscription {
             .map_err(|error| Invalid::Validation(error.to_string()))
     }
 
-    fn of_named(space: &str, sent: Sent) -> Result<Self, Invalid> {
+    fn parse_untyped(space: &str, sent: RawSubscription) -> Result<Self, Invalid> {
         let mut lines = ValidationErrors::default();
         let name = sent.event.unwrap_or_default();
         let is_http = name == "http";
@@ -199,7 +200,7 @@ impl Subscription {
             jwt: sent.jwt,
             metadata: sent.metadata.filter(|metadata| !metadata.is_empty()),
             filter: sent.filter.filter(|filter| !filter.is_empty()),
-            delivery: sent.delivery.and_then(SentDelivery::spec),
+            delivery: sent.delivery.and_then(RawDelivery::spec),
         })
     }
 }
@@ -228,7 +229,7 @@ impl ValidationErrors {
         parsed.map_err(|error| self.add(field, error.tag)).ok()
     }
 
-    /// A path that begins with a slash.
+    /// Adds a missing leading slash, and checks the path's length.
     fn path(&mut self, path: Option<String>) -> String {
         let mut path = path.unwrap_or_default();
         if !path.starts_with('/') {
@@ -248,7 +249,7 @@ impl ValidationErrors {
         method
     }
 
-    /// Refuses filters that no event can pass.
+    /// Rejects filters that no event can match.
     fn filter(&mut self, filter: &BTreeMap<String, OneOrMany>) {
         let is_attribute =
             |name: &str| !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric());
@@ -263,7 +264,7 @@ impl ValidationErrors {
     }
 }
 
-impl SentCors {
+impl RawCors {
     /// The settings, with the defaults where they apply.
     fn filled(self, has_defaults: bool) -> Cors {
         let list_or = |list: Option<Vec<String>>, default: &[&str]| {
@@ -281,7 +282,7 @@ impl SentCors {
     }
 }
 
-impl SentDelivery {
+impl RawDelivery {
     /// The settings; `None` when all are absent.
     fn spec(self) -> Option<DeliverySpec> {
         let spec = DeliverySpec {

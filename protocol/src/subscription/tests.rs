@@ -6,7 +6,7 @@ fn parse(body: &str) -> Result<Subscription, Invalid> {
     Subscription::parse("default", body.as_bytes())
 }
 
-/// Section 4 of the reference: the record that a body becomes.
+/// Asserts the record that a body parses to.
 fn parses_to(body: &str, expected: &str) {
     let subscription = parse(body).unwrap_or_else(|error| panic!("{body}: {error}"));
     let record = serde_json::to_string(&subscription).unwrap();
@@ -17,7 +17,7 @@ fn parses_to(body: &str, expected: &str) {
     );
 }
 
-/// Section 4 of the reference, "Validation".
+/// Asserts the validation error for a body.
 fn refuses(body: &str, expected: &str) {
     let error = parse(body).expect_err(body);
     assert_eq!(error.to_string(), expected, "{body}");
@@ -213,7 +213,7 @@ fn typed(body: &str, id: &str, key: &str, rest: &str) {
     assert!(subscription.is_typed() && subscription.subscription_id.is_typed());
 }
 
-/// Section 12 of the reference: the record, its defaults, and ids as base64 of the comma form.
+/// A typed subscription's ID is the base64 of its comma-separated fields.
 #[test]
 fn record_with_event_type_is_typed() {
     typed(
@@ -279,7 +279,7 @@ fn http_subscription_accepts_authorizer() {
         refuses(
             &json!({"event": event, "functionId": "f", "authorizerId": "who"}).to_string(),
             &format!(
-                "authorizerId is set, expected none: authorizers apply only to the event http, and this is {event}"
+                "authorizerId is set, but authorizers apply only to the event http, not to {event}"
             ),
         );
     }
@@ -288,7 +288,7 @@ fn http_subscription_accepts_authorizer() {
             &json!({"type": mode, "eventType": event, "functionId": "f", "authorizerId": "who"})
                 .to_string(),
             &format!(
-                "authorizerId is set, expected none: only subscriptions of the type sync to http.request may have one; the event type {event} may name an authorizer for all of its subscriptions"
+                "authorizerId is set, but is supported only for sync subscriptions to http.request; set it on the event type {event} to cover all its subscriptions"
             ),
         );
     }
@@ -418,31 +418,27 @@ fn invalid_or_unused_delivery_is_refused() {
             expected,
         );
     }
-    let waits = "a client waits for the function's answer, so nothing is queued";
+    let waits = "this subscription is synchronous, so nothing is queued";
     for (record, why) in [
         (json!({"event": "http", "method": "GET"}), waits),
         (json!({"type": "sync", "eventType": "a"}), waits),
         (json!({"event": "invoke"}), waits),
         (
             json!({"event": "gateway.*"}),
-            "events of gateway.* are the gateway's own, which are not retried",
+            "gateway.* refers to system events, which are not retried",
         ),
         (
             json!({"type": "async", "eventType": "eventgateway.event.received"}),
-            "events of eventgateway.event.received are the gateway's own, which are not retried",
+            "eventgateway.event.received refers to system events, which are not retried",
         ),
     ] {
         let mut record = record;
         record["functionId"] = json!("f");
         record["delivery"] = json!({"attempts": 3});
-        refuses(
-            &record.to_string(),
-            &format!("delivery is set, expected none: {why}"),
-        );
+        refuses(&record.to_string(), &format!("delivery is set, but {why}"));
     }
 }
 
-/// Section 12 of the reference: what a record of the last versions must have.
 #[test]
 fn invalid_typed_record_gets_event_gateway_messages() {
     refuses(
@@ -469,11 +465,11 @@ fn invalid_typed_record_gets_event_gateway_messages() {
     );
     refuses(
         r#"{"type":"sync","eventType":"a","functionId":"f","filter":{"source":"x"}}"#,
-        "filter is set, expected none: a sync subscription answers all events of its type, path and method",
+        "filter is set, but a sync subscription must handle all events of its type, path and method",
     );
     refuses(
         r#"{"type":"sync","eventType":"a","functionId":"f","cors":{}}"#,
-        "cors is set, expected none: typed subscriptions use a separate CORS configuration",
+        "cors is set, but typed subscriptions use a separate CORS configuration",
     );
     refuses(
         r#"{"type":"sync","eventType":"a","functionId":"a b"}"#,
@@ -491,8 +487,7 @@ mod ids {
     }
 
     proptest! {
-        /// Section 12 of the reference: an id stays the same when its record is read again, its key is unique, and the keys that
-        /// an event looks up together are adjacent.
+        /// An ID survives a round trip, its key is unique, and the keys for one event are adjacent.
         #[test]
         fn of_typed_records_survive_and_name_one_key(
             is_sync: bool,

@@ -17,9 +17,9 @@ use super::disk::{Disk, Failures};
 use crate::store::records::{Commit, Records, Writer};
 use crate::store::{Change, Entry, Error, Listing, Revision};
 
-/// Key to the revision of its last change, and its value.
+/// Maps each key to its last revision and its value.
 const RECORDS: TableDefinition<&str, (u64, &[u8])> = TableDefinition::new("records");
-/// `format` and `revision`.
+/// Metadata, under the keys `format` and `revision`.
 const ABOUT: TableDefinition<&str, u64> = TableDefinition::new("about");
 /// The version of the format of these tables.
 const FORMAT: u64 = 1;
@@ -37,13 +37,13 @@ pub(super) struct File {
     in_doubt: Vec<Commit>,
     /// A sync failed, so data that is read from the file may not be on the disk: the file is replaced by the records in memory.
     must_replace: bool,
-    /// Whether the last line in the log says that changes are refused.
+    /// Whether a write failure was logged, and no write has succeeded since.
     is_refusing: bool,
 }
 
 /// Why commits were not written.
 #[derive(Debug, Clone)]
-pub(super) struct Refusal {
+pub(super) struct WriteError {
     why: String,
     effect: Effect,
 }
@@ -70,11 +70,16 @@ impl File {
         Ok((file, records))
     }
 
-    /// Writes commits, in their order, with one sync, then applies them in memory. Call [`File::reopen`] first.
+    /// Writes commits in order with one sync, then applies them in memory. Call [`File::reopen`] first.
     ///
     /// # Errors
-    /// When the disk fails. Either all of them were written or none; the effect is interrupted when that is not known.
-    pub(super) fn write(&mut self, commits: Vec<Commit>, memory: &Writer) -> Result<(), Refusal> {
+    /// Fails if the disk does. Either all commits were written or none; the effect is `Interrupted` if the outcome is
+    /// unknown.
+    pub(super) fn write(
+        &mut self,
+        commits: Vec<Commit>,
+        memory: &Writer,
+    ) -> Result<(), WriteError> {
         let Some(last) = commits.last().map(|commit| commit.revision) else {
             return Ok(());
         };
@@ -85,7 +90,7 @@ impl File {
             for commit in commits {
                 memory.apply(commit);
             }
-            // The database may have recovered from a failed write that was not urgent.
+            // The database may have recovered from a non-critical write failure.
             self.failures.take();
             if std::mem::take(&mut self.is_refusing) {
                 tracing::info!(file = %self.path.display(), "the config store is writable again");
@@ -99,7 +104,7 @@ impl File {
                 "the config store cannot be written: changes are refused"
             );
         }
-        // The database accepts no other write. Opening it again shows whether this one succeeded.
+        // The database now rejects all writes. Reopening it shows whether this one succeeded.
         (self.database, self.in_doubt) = (None, commits);
         match self.reopen(memory) {
             Ok(()) if memory.revision() >= last => Ok(()),
@@ -113,7 +118,7 @@ impl File {
     ///
     /// # Errors
     /// When the disk still fails.
-    pub(super) fn reopen(&mut self, memory: &Writer) -> Result<(), Refusal> {
+    pub(super) fn reopen(&mut self, memory: &Writer) -> Result<(), WriteError> {
         if self.database.is_some() {
             return Ok(());
         }
@@ -128,7 +133,7 @@ impl File {
             Ok((database, stored)) => {
                 self.database = Some(database);
                 let in_doubt = std::mem::take(&mut self.in_doubt);
-                // They were written together, so the last one represents all of them.
+                // The commits were written atomically, so checking the last one is enough.
                 let is_stored = |last: &Commit| stored.revision() >= last.revision;
                 if in_doubt.last().is_some_and(is_stored) {
                     for commit in in_doubt {
@@ -139,22 +144,23 @@ impl File {
             }
             Err(error) => Err(match (self.failure(), error) {
                 (Some(why), _) => self.refusal(&why, Effect::Refused),
-                (None, Error::Unavailable { why, effect }) => Refusal { why, effect },
+                (None, Error::Unavailable { why, effect }) => WriteError { why, effect },
                 (None, error) => self.refusal(&error.to_string(), Effect::Refused),
             }),
         }
     }
 
-    /// The error of the disk, which the database may report as another one. Records whether the file must be replaced.
+    /// Returns the underlying disk error, which the database may have masked. Also records whether the file must be
+    /// replaced.
     fn failure(&mut self) -> Option<String> {
         let failure = self.failures.take()?;
         self.must_replace |= failure.is_sync;
         Some(describe(&failure.error))
     }
 
-    fn refusal(&self, why: &str, effect: Effect) -> Refusal {
+    fn refusal(&self, why: &str, effect: Effect) -> WriteError {
         let why = format!("file {}: {why}", self.path.display());
-        Refusal { why, effect }
+        WriteError { why, effect }
     }
 
     #[cfg(test)]
@@ -163,8 +169,8 @@ impl File {
     }
 }
 
-impl From<Refusal> for Error {
-    fn from(Refusal { why, effect }: Refusal) -> Self {
+impl From<WriteError> for Error {
+    fn from(WriteError { why, effect }: WriteError) -> Self {
         Self::Unavailable { why, effect }
     }
 }
@@ -178,7 +184,7 @@ fn describe(error: &io::Error) -> String {
     }
 }
 
-/// Creates an empty store. It has another name first, so that a killed process leaves no incomplete store behind.
+/// Creates an empty store under a temporary name first, so that a killed process leaves no incomplete store behind.
 fn create(path: &Path) -> Result<(), String> {
     let empty = Listing {
         entries: Vec::new(),
@@ -197,7 +203,7 @@ pub(super) fn replace(path: &Path, records: &Listing) -> io::Result<()> {
     write_new(path, records)?.replace()
 }
 
-/// Writes records to a file that does not have the name `path` yet.
+/// Writes records to a temporary file that can then be renamed to `path`.
 fn write_new(path: &Path, records: &Listing) -> io::Result<NewFile> {
     let new = NewFile::begin(path)?;
     fill(new.temporary_path(), records).map_err(|error| match error {
@@ -224,7 +230,7 @@ fn fill(path: &Path, records: &Listing) -> Result<(), redb::Error> {
 }
 
 fn open(path: &Path, failures: &Arc<Failures>) -> Result<(Database, Records), Error> {
-    // The database may panic on a damaged file. That must become an error, not end the process.
+    // The database may panic on a damaged file. Report an error instead of crashing the process.
     let opened = catch_unwind(AssertUnwindSafe(|| open_and_read(path, failures)));
     opened.unwrap_or_else(|_| Err(damaged(path, "it is corrupt")))
 }

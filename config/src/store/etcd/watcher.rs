@@ -1,9 +1,9 @@
-//! The watch of an etcd cluster: one task that outlives servers, connections and compactions.
+//! An etcd watch that survives server failures, reconnects and compactions.
 //!
-//! It continues after the last revision that it reported. When etcd no longer has the changes after that one (it compacted them,
-//! or its history is another one), all records are read again and reported as a [`WatchEvent::Reset`]. A silent server is asked
-//! for a progress message; without an answer, the watch moves on to the next member. It also leaves a member whose client was
-//! replaced or removed.
+//! The watch resumes after the last revision that it reported. If etcd no longer has the following changes, because it
+//! compacted them or its history was replaced, all records are reread and reported as a [`WatchEvent::Reset`]. A silent
+//! server is asked for a progress message. The watch fails over to the next member if there is no response, or if the
+//! member's client was replaced or removed.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -20,42 +20,39 @@ use crate::store::{Change, Entry, Epoch, Error, Revision, WatchEvent};
 use support::Backoff;
 use support::failure_log::FailureSummary;
 
-/// The first pause after a failure; it doubles with each further one.
+/// Initial delay of the exponential backoff after a failure.
 const BACKOFF_MIN: Duration = Duration::from_millis(25);
 
-/// How long a watch waits.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct WatchTimeouts {
     /// How often a silent server is asked for a progress message.
     pub(super) progress_interval: Duration,
     /// After how long without any message a server counts as failed.
     pub(super) silence_max: Duration,
-    /// The longest pause between two attempts.
+    /// Maximum delay between attempts.
     pub(super) backoff_max: Duration,
 }
 
-/// When a watch last got an answer.
+/// When a watch last received a response.
 #[derive(Debug)]
-pub(super) struct LastAnswer(Mutex<Instant>);
+pub(super) struct LastResponse(Mutex<Instant>);
 
-impl Default for LastAnswer {
+impl Default for LastResponse {
     fn default() -> Self {
         Self(Mutex::new(Instant::now()))
     }
 }
 
-impl LastAnswer {
+impl LastResponse {
     fn renew(&self) {
         *self.0.lock() = Instant::now();
     }
 
-    /// How long ago that was.
     pub(super) fn elapsed(&self) -> Duration {
         self.0.lock().elapsed()
     }
 }
 
-/// One watch.
 pub(super) struct Watcher {
     cluster: Arc<Cluster>,
     timeouts: WatchTimeouts,
@@ -63,13 +60,13 @@ pub(super) struct Watcher {
     /// All changes up to this revision are reported.
     after: Revision,
     sender: mpsc::Sender<WatchEvent>,
-    last_answer: Arc<LastAnswer>,
+    last_response: Arc<LastResponse>,
     /// The epoch in which `after` was read.
     epoch: Epoch,
     /// A change that was reported at `after`.
     last_change: Option<Change>,
     backoff: Backoff,
-    /// Whether it has failed since its last answer.
+    /// Whether the watch has failed since its last response.
     is_failing: bool,
 }
 
@@ -81,7 +78,7 @@ enum StreamEnd {
     HistoryLost(String),
     /// The member's client was replaced or removed.
     Retired,
-    /// The server failed, went silent or refused.
+    /// The server failed, went silent or rejected the watch.
     Server(String),
 }
 
@@ -92,7 +89,7 @@ impl Watcher {
         prefix: String,
         after: Revision,
         sender: mpsc::Sender<WatchEvent>,
-        last_answer: Arc<LastAnswer>,
+        last_response: Arc<LastResponse>,
     ) -> Self {
         Self {
             epoch: cluster.history.epoch(),
@@ -101,7 +98,7 @@ impl Watcher {
             prefix,
             after,
             sender,
-            last_answer,
+            last_response,
             last_change: None,
             backoff: Backoff::capped(BACKOFF_MIN, timeouts.backoff_max),
             is_failing: false,
@@ -136,7 +133,7 @@ impl Watcher {
         }
     }
 
-    /// Follows one member as long as it answers.
+    /// Follows one member for as long as it responds.
     async fn follow(&mut self, member: &Member) -> StreamEnd {
         let silence_max = self.timeouts.silence_max;
         let mut retired = pin!(member.retired());
@@ -155,12 +152,12 @@ impl Watcher {
             }
             Err(_) => return StreamEnd::Server(format!("no answer within {silence_max:?}")),
         };
-        // Only now, since etcd cannot be replaced without ending the stream.
+        // Verify after opening the stream, because etcd cannot be replaced later without closing it.
         if let Err(error) = self.verify_history().await {
             return StreamEnd::Server(error.to_string());
         }
         let (mut requests, mut responses) = stream.split();
-        let mut assembly = Assembly::default();
+        let mut assembler = CommitAssembler::default();
         let mut deadline = Instant::now() + silence_max;
         let mut progress = interval_at(
             Instant::now() + self.timeouts.progress_interval,
@@ -185,19 +182,20 @@ impl Watcher {
                 }
                 () = sleep_until(deadline) => return StreamEnd::Server(format!("silent for {silence_max:?}")),
             };
-            self.last_answer.renew();
+            self.last_response.renew();
             self.cluster.members.record_answer();
             self.cluster.export_staleness();
-            if let Err(ended) = self.apply_response(member, response, &mut assembly).await {
+            if let Err(ended) = self.apply_response(member, response, &mut assembler).await {
                 return ended;
             }
-            // Restarted only now: the receiver may have been slow, which does not count as silence of the server.
+            // Reset the deadline after sending, so that a slow receiver does not count as a silent server.
             deadline = Instant::now() + silence_max;
         }
     }
 
     async fn open(&self, member: &Member) -> Result<WatchStream, etcd_client::Error> {
-        // Not the next revision: etcd 3.5 sends no progress while the start is in the future. 0 would mean the current one.
+        // Start at `after` instead of the next revision, because etcd 3.5 sends no progress messages for a start in
+        // the future. 0 would mean the current revision.
         let start = i64::try_from(self.after.0).unwrap_or(i64::MAX).max(1);
         let key = self.cluster.full_key(&self.prefix);
         let options = WatchOptions::new()
@@ -212,7 +210,7 @@ impl Watcher {
         &mut self,
         member: &Member,
         response: WatchResponse,
-        assembly: &mut Assembly,
+        assembler: &mut CommitAssembler,
     ) -> Result<(), StreamEnd> {
         if response.canceled() {
             if response.compact_revision() > 0 {
@@ -221,7 +219,7 @@ impl Watcher {
                     response.compact_revision()
                 )));
             }
-            // An expired token ends a watch in this way.
+            // An expired token also cancels a watch like this.
             member.forget_token().await;
             return Err(StreamEnd::Server(format!(
                 "the watch was refused: {}",
@@ -255,7 +253,7 @@ impl Watcher {
             };
             Some((revision, change))
         });
-        let commits = assembly.add(events, response.0.fragment);
+        let commits = assembler.add(events, response.0.fragment);
         for (revision, changes) in commits {
             // A commit is never reported twice, whatever the server sends.
             if revision > self.after {
@@ -294,7 +292,7 @@ impl Watcher {
             self.epoch = self.cluster.history.epoch();
             match self.cluster.list(&self.prefix, time).await {
                 Ok(listing) => {
-                    self.last_answer.renew();
+                    self.last_response.renew();
                     self.last_change = None;
                     self.after = listing.revision;
                     return self.send_event(WatchEvent::Reset(listing)).await;
@@ -348,12 +346,12 @@ async fn message(responses: &mut WatchResponseStream) -> Result<WatchResponse, S
 
 /// Groups events into commits. A message has whole commits, except that a fragment may end within one.
 #[derive(Debug, Default)]
-struct Assembly {
+struct CommitAssembler {
     /// The commit that the last fragment ended in.
     unfinished: Option<(Revision, Vec<Change>)>,
 }
 
-impl Assembly {
+impl CommitAssembler {
     fn add(
         &mut self,
         events: impl Iterator<Item = (Revision, Change)>,
@@ -393,30 +391,38 @@ mod tests {
 
     #[test]
     fn events_of_one_revision_form_one_commit() {
-        let mut assembly = Assembly::default();
-        let commits = assembly.add(
+        let mut assembler = CommitAssembler::default();
+        let commits = assembler.add(
             [deleted(3, "b"), deleted(3, "a"), deleted(4, "a")].into_iter(),
             false,
         );
         assert_eq!(keys(&commits), [(3, vec!["a", "b"]), (4, vec!["a"])]);
-        assert!(assembly.add(std::iter::empty(), false).is_empty());
+        assert!(assembler.add(std::iter::empty(), false).is_empty());
     }
 
     #[test]
     fn fragmented_commit_is_reported_whole() {
-        let mut assembly = Assembly::default();
-        let commits = assembly.add([deleted(3, "a"), deleted(4, "c")].into_iter(), true);
+        let mut assembler = CommitAssembler::default();
+        let commits = assembler.add([deleted(3, "a"), deleted(4, "c")].into_iter(), true);
         assert_eq!(keys(&commits), [(3, vec!["a"])]);
-        assert!(assembly.add([deleted(4, "b")].into_iter(), true).is_empty());
-        let commits = assembly.add([deleted(4, "a"), deleted(5, "a")].into_iter(), false);
+        assert!(
+            assembler
+                .add([deleted(4, "b")].into_iter(), true)
+                .is_empty()
+        );
+        let commits = assembler.add([deleted(4, "a"), deleted(5, "a")].into_iter(), false);
         assert_eq!(keys(&commits), [(4, vec!["a", "b", "c"]), (5, vec!["a"])]);
     }
 
     #[test]
     fn commit_ending_with_its_fragment_waits_for_next_message() {
-        let mut assembly = Assembly::default();
-        assert!(assembly.add([deleted(3, "a")].into_iter(), true).is_empty());
-        let commits = assembly.add([deleted(4, "a")].into_iter(), false);
+        let mut assembler = CommitAssembler::default();
+        assert!(
+            assembler
+                .add([deleted(3, "a")].into_iter(), true)
+                .is_empty()
+        );
+        let commits = assembler.add([deleted(4, "a")].into_iter(), false);
         assert_eq!(keys(&commits), [(3, vec!["a"]), (4, vec!["a"])]);
     }
 }

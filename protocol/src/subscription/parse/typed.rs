@@ -2,13 +2,13 @@
 
 use serde_json::Value;
 
-use super::{Invalid, Sent, SentDelivery, ValidationErrors, alias, authorizer};
+use super::{Invalid, RawDelivery, RawSubscription, ValidationErrors, alias, authorizer};
 use crate::id::{FunctionId, Space};
 use crate::subscription::{EventType, Method, Mode, Subscription, SubscriptionId};
 
 impl Subscription {
     /// Reads, normalises and checks a typed record.
-    pub(super) fn of_typed(space: &str, sent: Sent) -> Result<Self, Invalid> {
+    pub(super) fn parse_typed(space: &str, sent: RawSubscription) -> Result<Self, Invalid> {
         let mut lines = ValidationErrors::default();
         let space: Option<Space> = lines.parsed("Space", space.parse());
         let mode = mode(&mut lines, sent.mode.as_ref());
@@ -32,12 +32,11 @@ impl Subscription {
         };
         let filter = sent.filter.filter(|filter| !filter.is_empty());
         if mode == Mode::Sync && filter.is_some() {
-            let why = "filter is set, expected none: a sync subscription answers all events of its type, path and method";
+            let why = "filter is set, but a sync subscription must handle all events of its type, path and method";
             return Err(Invalid::Validation(why.to_owned()));
         }
         if sent.cors.is_some() {
-            let why =
-                "cors is set, expected none: typed subscriptions use a separate CORS configuration";
+            let why = "cors is set, but typed subscriptions use a separate CORS configuration";
             return Err(Invalid::Validation(why.to_owned()));
         }
         let function_id: FunctionId = function_id
@@ -58,7 +57,7 @@ impl Subscription {
             jwt: sent.jwt,
             metadata: sent.metadata.filter(|metadata| !metadata.is_empty()),
             filter,
-            delivery: sent.delivery.and_then(SentDelivery::spec),
+            delivery: sent.delivery.and_then(RawDelivery::spec),
         })
     }
 }

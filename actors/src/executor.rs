@@ -45,7 +45,7 @@ use crate::tasks::{AckGuard, Mailbox, MailboxDepth};
 use crate::volumes::LocalVolumes;
 use placement::Routes;
 use pool_checks::PoolChecks;
-use state::{Action, Dependencies, FreezerTask, State};
+use state::{Action, Dependencies, FreezerTask, Shutdown, StartId, State};
 
 /// The executor's dependencies; each incarnation gets a copy.
 #[derive(Debug, Clone)]
@@ -81,20 +81,20 @@ pub(crate) struct Args {
 pub(crate) enum Message {
     RegistryChanged(AckGuard),
     PoolChecksRequested(HashSet<InstanceKey>, AckGuard),
-    RoomFreed(AckGuard),
+    CapacityFreed(AckGuard),
     SweepDue(AckGuard),
     PeerLeaves(AckGuard),
     ReconcileDue(AckGuard),
     ProviderUpdated(Kind, ProviderEvent, AckGuard),
     /// It waits for its first health check to pass.
-    InstanceListens(InstanceKey),
+    InstanceListens(StartId),
     InstanceStarted(
-        InstanceKey,
+        StartId,
         Box<Result<LaunchedInstance, Failure>>,
         budget::Reservation,
     ),
     /// A worker that must run alone was not started, since a peer has a copy.
-    StartWithdrawn(InstanceKey, budget::Reservation),
+    StartWithdrawn(StartId, budget::Reservation),
     InstanceStopped(InstanceId),
     MemoryReclaimed,
     InstancesListed(
@@ -219,7 +219,7 @@ fn listen(mailbox: &Mailbox<Message>, args: &Args, token: &CancellationToken) {
             freed.as_mut().await;
             // Subscribe again before sending, so that room freed while the message is handled is noticed.
             freed.set(budget.freed());
-            is_alive = executor.send(Message::RoomFreed).await;
+            is_alive = executor.send(Message::CapacityFreed).await;
         }
     }));
     for (kind, launch) in args.launchers.iter() {
@@ -266,7 +266,7 @@ impl Incarnation {
                 self.state.on_registry(&registry, now, &placement)
             }
             Message::PoolChecksRequested(keys, _) => self.state.check_pools(keys, now, &placement),
-            Message::RoomFreed(_) | Message::MemoryReclaimed => {
+            Message::CapacityFreed(_) | Message::MemoryReclaimed => {
                 self.state.on_capacity_freed(now, &placement)
             }
             Message::SweepDue(_) => {
@@ -294,17 +294,17 @@ impl Incarnation {
                 tracing::debug!(?kind, "provider unreachable");
                 Vec::new()
             }
-            Message::InstanceListens(key) => {
-                self.state.on_listening(key);
+            Message::InstanceListens(id) => {
+                self.state.on_listening(id);
                 self.state.on_capacity_freed(now, &placement)
             }
-            Message::InstanceStarted(key, result, reservation) => {
+            Message::InstanceStarted(id, result, reservation) => {
                 self.state
-                    .on_started(key, *result, reservation, now, &placement)
+                    .on_started(id, *result, reservation, now, &placement)
             }
-            Message::StartWithdrawn(key, reservation) => {
+            Message::StartWithdrawn(id, reservation) => {
                 drop(reservation);
-                self.state.on_start_withdrawn(key, now);
+                self.state.on_start_withdrawn(id, now);
                 self.state.on_capacity_freed(now, &placement)
             }
             Message::InstanceStopped(id) => {
@@ -322,8 +322,12 @@ impl Incarnation {
                     .on_adopted(kind, &found, result, (now, SystemTime::now()), &placement)
             }
             Message::Drain => {
-                self.state.keeps_volumes = self.args.volumes.is_kept_running();
-                self.state.on_drain(now)
+                let shutdown = if self.args.volumes.is_kept_running() {
+                    Shutdown::KeepPinned
+                } else {
+                    Shutdown::StopAll
+                };
+                self.state.on_drain(shutdown, now)
             }
             Message::Remaining(reply) => {
                 // When the port is closed, the caller no longer waits.
@@ -370,12 +374,12 @@ impl Incarnation {
                 self.args.remotes.forget(&space, &id);
             }
             Action::Start {
-                key,
+                id,
                 registered,
                 reservation,
                 is_for_min,
                 cancel,
-            } => self.start(key, registered, reservation, is_for_min, cancel),
+            } => self.start(id, registered, reservation, is_for_min, cancel),
             Action::Stop {
                 kind,
                 id,

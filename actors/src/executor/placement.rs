@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use catalog::Reader;
 use catalog::registry::RegisteredFunction;
-use protocol::{Function, InstanceKey};
+use protocol::{Function, InstanceKey, Workload};
 
 use super::Message;
 use super::state::InstancePlacement;
@@ -32,7 +32,7 @@ impl InstancePlacement for Routes<'_> {
     fn plan(&self, registered: &RegisteredFunction, pool: &PoolKind, adopting: u32) -> Plan {
         let site_reader = self.site_reader;
         let function = &registered.function;
-        if function.has_volumes() {
+        if Workload::of(function).is_pinned() {
             let min = function.scaling().min.min(1);
             let status = pool.status();
             return Plan {
@@ -54,10 +54,10 @@ impl InstancePlacement for Routes<'_> {
     }
 
     fn allows(&self, registered: &RegisteredFunction) -> bool {
-        if registered.function.has_volumes() {
+        if Workload::of(&registered.function).is_pinned() {
             return registered
                 .placed_volume()
-                .is_some_and(|it| it.node_id == self.site_reader.node_id);
+                .is_some_and(|volume| volume.node_id == self.site_reader.node_id);
         }
         registered.function.may_run_on(&self.site_reader.labels)
     }

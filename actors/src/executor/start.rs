@@ -6,13 +6,13 @@ use std::time::Duration;
 use catalog::registry::RegisteredFunction;
 use cluster::PeerClient;
 use futures_util::future::join_all;
-use protocol::{Deadline, Failure, Function, InstanceId, InstanceKey};
+use protocol::{Deadline, Failure, Function, InstanceId, Workload};
 use providers::{Error as ProviderError, Launch, LaunchSpec};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
-use super::{Incarnation, Kind, Message, budget, state};
+use super::{Incarnation, Kind, Message, StartId, budget, state};
 use crate::function_log;
 use crate::health::{HealthRequest, start_healthy};
 use crate::router::RouteTable;
@@ -23,7 +23,7 @@ const COPIES_TIMEOUT: Duration = Duration::from_secs(10);
 impl Incarnation {
     pub(super) fn start(
         &self,
-        key: InstanceKey,
+        id: StartId,
         registered: Arc<RegisteredFunction>,
         reservation: budget::Reservation,
         is_for_min: bool,
@@ -46,9 +46,10 @@ impl Incarnation {
         let volumes = self.args.volumes.clone();
         let grace = state::short_grace(&self.args.settings);
         let task = async move {
-            if record.is_single_worker() && has_copy_on_peer(&*client, &routes, &record).await {
-                cancel.cancel();
-                actor.cast(Message::StartWithdrawn(key, reservation));
+            if Workload::of(&record).is_exclusive_worker()
+                && has_copy_on_peer(&*client, &routes, &record).await
+            {
+                actor.cast(Message::StartWithdrawn(id, reservation));
                 return;
             }
             let now = Instant::now();
@@ -61,7 +62,7 @@ impl Incarnation {
                 })?;
                 let spec = LaunchSpec {
                     function: Arc::clone(&record),
-                    key,
+                    key: id.key(),
                     secrets: secret_resolver.open(&registered).await?,
                     deadline,
                     is_for_min,
@@ -70,7 +71,7 @@ impl Incarnation {
                 };
                 let health = HealthRequest::of(&record, &registry.load());
                 let on_listening = || {
-                    actor.cast(Message::InstanceListens(key));
+                    actor.cast(Message::InstanceListens(id));
                 };
                 let started =
                     start_healthy(&*launch, spec, health, ready_by, &cancel, on_listening).await;
@@ -101,8 +102,7 @@ impl Incarnation {
             }
             condition.note_start(&record, result.as_ref().err());
             let result = result.map_err(|error| Failure::from(&error));
-            cancel.cancel();
-            actor.cast(Message::InstanceStarted(key, Box::new(result), reservation));
+            actor.cast(Message::InstanceStarted(id, Box::new(result), reservation));
         };
         self.spawn(task.instrument(span));
     }

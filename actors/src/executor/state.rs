@@ -1,48 +1,64 @@
-//! The executor's state and decisions, without a runtime: each `on_…` returns the actions to execute.
+//! The executor's state machine. Each event handler returns the actions to execute, and does no I/O.
+//!
+//! [`State`] only coordinates. Each of its parts owns its data: [`PoolTable`], [`Starts`], [`Stops`], [`Adoption`] and
+//! [`Capacity`]. The policies are pure functions in [`rollout`] and [`scale`].
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
-use catalog::registry::RegisteredFunction;
+use catalog::registry::{RegisteredFunction, Registry};
 use config::settings::ExecutorSettings;
-use protocol::{Failure, Function, FunctionId, Generation, InstanceId, InstanceKey, Space};
+use protocol::{
+    Component, Effect, ErrorCode, Failure, Function, FunctionId, Generation, InstanceId,
+    InstanceKey, Space,
+};
 use providers::{FoundInstance, LaunchedInstance};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::calls::FunctionKey;
 use crate::instances::budget::{Budget, Reservation};
-use crate::instances::history::{History, Step};
+use crate::instances::history::Step;
 use crate::instances::journal::Journal;
 use crate::instances::pool::{HealthCheck, Pool};
 use crate::instances::pool_checks::PoolChecks;
-use crate::instances::runs::Runs;
 use crate::instances::{Kind, PoolKind, Pools};
+use crate::router::plan::Plan;
 
-mod active;
 mod adoption;
+mod backoff;
+mod capacity;
 mod demand;
-mod evict;
 mod freeze;
-mod health;
+mod inventory;
 mod known;
 mod peers;
-mod records;
+mod pools;
 mod releases;
+mod rollout;
 mod scale;
 mod secrets;
 mod share;
 mod spread;
+mod starts;
 mod stops;
-mod volumes;
-mod workers;
+mod timers;
 
-use demand::{MemoryUse, PoolDemand};
+use adoption::Adoption;
+use capacity::Capacity;
 pub(super) use freeze::FreezerTask;
+use inventory::Inventory;
 use known::KnownFunctions;
 pub(super) use peers::InstancePlacement;
-use stops::PendingStop;
+use pools::{PoolEntry, PoolTable};
+use releases::SharedMax;
+use rollout::{PoolView, StartRule};
+use scale::ScaleUp;
+use share::Eviction;
+pub(super) use starts::StartId;
+use starts::Starts;
+use stops::Stops;
 pub(super) use stops::short_grace;
 
 /// An action for the actor to execute.
@@ -50,12 +66,12 @@ pub(super) use stops::short_grace;
 pub(super) enum Action {
     /// Start an instance.
     Start {
-        key: InstanceKey,
+        id: StartId,
         registered: Arc<RegisteredFunction>,
         reservation: Reservation,
         /// Whether the cluster has fewer instances than `scaling.min` without it.
         is_for_min: bool,
-        /// Cancelled when the start must give way, and by its task when it ends.
+        /// Cancelled when the start is evicted.
         cancel: CancellationToken,
     },
     /// Remove an instance; its share of the budget, if it had one, is returned when it is gone.
@@ -97,332 +113,346 @@ pub(super) struct Dependencies {
 pub(super) struct State {
     dependencies: Dependencies,
     known: KnownFunctions,
-    entries: BTreeMap<InstanceKey, PoolEntry>,
-    /// The entries as they are published, and whether they have changed since.
-    pools: Pools,
-    has_pool_changes: bool,
-    /// The pools that each sweep visits; see [`State::needs_sweeps`].
-    active: BTreeSet<InstanceKey>,
-    /// Pools with a record that no sweep has seen. The next one visits them too.
-    unswept: BTreeSet<InstanceKey>,
-    /// Pools that are removed once they are empty.
-    closed: BTreeSet<InstanceKey>,
-    /// The history of each function, and the number of pools that share it.
-    histories: HashMap<(Space, FunctionId), (History, usize)>,
-    /// Pools that wait for room, a start permit or the first listing.
-    blocked: BTreeSet<InstanceKey>,
-    /// Instances that are being removed: neither adopted nor removed twice.
-    stopping: HashMap<InstanceId, PendingStop>,
-    adopting: HashMap<InstanceId, InstanceKey>,
-    /// Kinds whose first listing is under way. None of their instances start before it ends, as some may be adopted.
-    first_listing: HashSet<Kind>,
-    listed: HashSet<Kind>,
-    /// The starts under way, each with its space.
-    starting: Vec<(InstanceKey, Space)>,
-    /// The starts that only wait for a health check, and so no longer count for `executor.starts_max`.
-    warming: Vec<InstanceKey>,
-    /// Pools that lacked room since the last sweep began. The claims of others end with that sweep.
-    short_of_room: HashSet<InstanceKey>,
-    is_draining: bool,
-    /// Whether instances with volumes outlive the drain.
-    pub(super) keeps_volumes: bool,
-    memory_use: MemoryUse,
+    pools: PoolTable,
+    starts: Starts,
+    stops: Stops,
+    adoption: Adoption,
+    capacity: Capacity,
+    /// Set once the node shuts down.
+    shutdown: Option<Shutdown>,
 }
 
-#[derive(Debug)]
-struct PoolEntry {
-    pool: PoolKind,
-    registered: Arc<RegisteredFunction>,
-    is_current: bool,
-    starting: u32,
-    /// When each of those starts began, and what cancels it.
-    starts: Vec<(Instant, CancellationToken)>,
-    failures: u32,
-    not_before: Option<Instant>,
-    last_failure: Option<Failure>,
-    /// When an instance was last lost. Instances for `min` are restarted only after a pause, so that one that dies at once is not
-    /// restarted in a tight loop.
-    lost_at: Option<Instant>,
-    /// How many copies of a worker, or unhealthy instances, were lost shortly after each other. The pause grows with them.
-    losses: u32,
-    /// Whether an instance starts without waiting for an invocation, since the function's earlier record had one here.
-    starts_ahead: bool,
-    retirement: releases::Retirement,
-    candidate_at: Option<Instant>,
-    demand: PoolDemand,
-    spread: spread::Spread,
-    volume_timers: volumes::Timers,
+/// Which instances stop with the node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Shutdown {
+    StopAll,
+    /// Instances with volumes keep running, and the node adopts them after its restart.
+    KeepPinned,
 }
 
 impl State {
-    /// Takes over the pools that are published already, so that a restarted executor interrupts no call.
+    /// Takes over the published pools, so that restarting the executor interrupts no call.
     pub(super) fn new(dependencies: Dependencies, published: &Pools) -> Self {
-        let entries = published.pools.iter().map(|(key, (pool, registered))| {
-            if let PoolKind::Pool(pool) = pool {
-                // The request for a check may have been lost with the last incarnation, and the demand is.
-                pool.clear_check_request();
-                pool.note_need(pool.status().up);
-            }
-            let entry = PoolEntry::new(pool.clone(), Arc::clone(registered));
-            (*key, entry)
-        });
-        let mut histories: HashMap<_, (History, usize)> = HashMap::new();
-        for (pool, registered) in published.pools.values() {
-            if let Some(pool) = pool.pool() {
-                let first = || (pool.history().clone(), 0);
-                histories.entry(name_of(registered)).or_insert_with(first).1 += 1;
-            }
-        }
-        let entries: BTreeMap<InstanceKey, PoolEntry> = entries.collect();
-        let closed = entries.iter().filter(|(_, entry)| !entry.is_current);
-        let closed = closed.map(|(key, _)| *key).collect();
-        let records = entries.values().map(|entry| Arc::clone(&entry.registered));
-        let known = KnownFunctions::new(records.collect());
+        let pools = PoolTable::new(published);
+        let records = pools
+            .iter()
+            .map(|(_, entry)| Arc::clone(entry.registered()));
         Self {
-            known,
-            pools: published.clone(),
-            has_pool_changes: false,
-            active: published.active.keys().copied().collect(),
-            unswept: entries.keys().copied().collect(),
-            closed,
-            entries,
-            histories,
-            blocked: BTreeSet::new(),
+            known: KnownFunctions::new(records.collect()),
+            pools,
+            starts: Starts::default(),
+            stops: Stops::new(&dependencies.settings),
+            adoption: Adoption::default(),
+            capacity: Capacity::new(dependencies.budget.clone()),
+            shutdown: None,
             dependencies,
-            stopping: HashMap::new(),
-            adopting: HashMap::new(),
-            first_listing: HashSet::new(),
-            listed: HashSet::new(),
-            starting: Vec::new(),
-            warming: Vec::new(),
-            short_of_room: HashSet::new(),
-            is_draining: false,
-            keeps_volumes: false,
-            memory_use: MemoryUse::new(),
         }
     }
 
     pub(super) fn pools(&self) -> Pools {
-        self.pools.clone()
+        self.pools.snapshot()
     }
 
-    /// Whether [`State::pools`] has changed since the last call of this.
+    /// Returns whether [`State::pools`] has changed since the last call.
     pub(super) fn take_pool_changes(&mut self) -> bool {
-        std::mem::take(&mut self.has_pool_changes)
+        self.pools.take_changed()
     }
 
-    /// Closes a pool, and stops its idle instances.
-    fn close(&mut self, key: InstanceKey, now: Instant) -> Vec<Action> {
-        if let Some(entry) = self.entries.get_mut(&key) {
-            entry.is_current = false;
-            entry.pool.close();
-            self.closed.insert(key);
+    /// Opens pools for new functions and versions, and closes those of replaced and deleted ones. A function that had instances
+    /// here starts one with its new record.
+    pub(super) fn on_registry(
+        &mut self,
+        registry: &Registry,
+        now: Instant,
+        placement: &dyn InstancePlacement,
+    ) -> Vec<Action> {
+        if self.shutdown.is_some() {
+            return Vec::new();
         }
-        self.stop_drained(key, now)
-    }
-
-    /// Returns whether the function of a record was deleted.
-    fn clear_history_if_deleted(&self, registered: &RegisteredFunction) -> bool {
-        let name = name_of(registered);
-        let is_deleted = !self.known.contains(&name.0, &name.1);
-        if is_deleted && let Some((history, _)) = self.histories.get(&name) {
-            history.clear();
+        let may_have_switched = self.known.has_other_releases_than(registry);
+        let (changes, mut actions) = self.known.on_registry(registry);
+        let mut outdated = BTreeSet::new();
+        for registered in &changes.removed {
+            outdated.insert(registered.key);
+            self.clear_history_if_deleted(&name_of(registered));
         }
-        is_deleted
+        let mut current = Vec::new();
+        let mut opened = Vec::new();
+        for registered in &changes.added {
+            if registered.function.contract().is_some() {
+                outdated.remove(&registered.key);
+                current.push(registered.key);
+                if self.pools.set_record(registered, &self.dependencies) {
+                    opened.push(registered.key);
+                }
+            }
+        }
+        self.pools.inherit_demand(&opened);
+        for new in &changes.added {
+            if let Some(old) = secrets::predecessor(new, &changes, registry) {
+                let until = now + new.function.start_timeout(self.dependencies.start_timeout);
+                self.pools.transfer(old, new.key, until, &self.starts);
+            }
+        }
+        for key in outdated {
+            actions.extend(self.close(key, now));
+        }
+        if may_have_switched {
+            let active: Vec<_> = self.pools.active().map(|(key, _)| key).collect();
+            for key in active {
+                actions.extend(self.retire(key, now));
+                // Calls wait while volumes change owner, so that happens at once. Displaced workers wait for the sweep.
+                if self.pools[key].is_pinned() {
+                    let view = PoolView {
+                        is_displaced: false,
+                        ..self.inventory().rollout_view(key, now, placement)
+                    };
+                    actions.extend(self.roll_out(key, view, now));
+                    opened.push(key);
+                }
+            }
+        }
+        for key in opened {
+            actions.extend(self.scale(key, now, placement));
+        }
+        for key in current {
+            if self.inventory().needs_sweeps(key) {
+                self.pools.activate(key);
+            }
+        }
+        actions
     }
 
-    /// Checks the pools that requested it, starting with the one whose invocations wait longest.
+    /// Runs the periodic maintenance of all active pools, and then of the node.
+    pub(super) fn on_sweep(
+        &mut self,
+        now: Instant,
+        placement: &dyn InstancePlacement,
+    ) -> Vec<Action> {
+        let mut actions = Vec::new();
+        self.capacity
+            .begin_sweep(now, self.dependencies.settings.memory_share);
+        for key in self.pools.begin_sweep() {
+            actions.extend(self.sweep_pool(key, now, placement));
+        }
+        // The stops that began above may already free enough for a waiting command.
+        let evictions = self.capacity.evictions_for_one_off(self.inventory(), now);
+        actions.extend(self.evict(evictions, now));
+        // Evictions shorten stops, which can make a kill due immediately.
+        actions.extend(self.stops.kill_overdue(now));
+        // Peers come after the local pools, which thus have the first pick of start permits and memory.
+        for key in placement.keys_waiting_on_peers() {
+            if let Some(other) = releases::evict_for_peer(self.inventory(), key, placement) {
+                actions.extend(self.stop_drained(other, now));
+            }
+        }
+        actions.extend(self.help_peers(now, placement));
+        // Only now has every pool had the chance to renew its claim.
+        self.capacity.finish_sweep();
+        actions.extend(self.remove_closed_pools());
+        actions
+    }
+
+    /// Sweeps one pool. Each step works with the instances that the previous steps left open.
+    fn sweep_pool(
+        &mut self,
+        key: InstanceKey,
+        now: Instant,
+        placement: &dyn InstancePlacement,
+    ) -> Vec<Action> {
+        // 1. Hand out slots that became free without an event, so that no instance looks idle while calls wait.
+        match self.pools.get(key).map(PoolEntry::pool_kind) {
+            Some(PoolKind::Pool(pool)) => pool.grant_waiters(),
+            Some(PoolKind::Runs(runs)) => runs.clear_check_request(),
+            None => return Vec::new(),
+        }
+
+        // 2. Drain what must go regardless of load: superseded, unhealthy and displaced instances, and those with an old
+        // secret. An instance keeps its first stop reason, so this order also decides what the history shows.
+        let mut actions = self.retire(key, now);
+        self.pools[key].apply_health(now, placement);
+        actions.extend(self.pools[key].begin_health_checks(now));
+        let view = self.inventory().rollout_view(key, now, placement);
+        actions.extend(self.roll_out(key, view, now));
+        if let Some(pool) = self.pools.pool(key) {
+            pool.drain_overdue(now);
+        }
+
+        // 3. Update the forecast, which steps 4 and 6 read.
+        let role = self.inventory().role(key);
+        let coming = self.inventory().coming(key);
+        let adopting = self.adoption.count(key);
+        let entry = &mut self.pools[key];
+        entry.forecast(coming, self.capacity.memory_use_mut());
+
+        // 4. Drain the surplus. Instances that move to peers go first, so that they do not count among those to keep.
+        entry.rebalance(adopting, now, placement);
+        entry.drain_idle(role, adopting, now, placement);
+
+        // 5. Stop drained instances before scaling, so that a start waits for their memory instead of evicting others.
+        actions.extend(self.stop_drained(key, now));
+
+        // 6. Start what is missing, including replacements for the instances drained above.
+        actions.extend(self.scale(key, now, placement));
+
+        // 7. Skip the pool in later sweeps if it has nothing left to do.
+        if self.inventory().needs_sweeps(key) {
+            self.pools.activate(key);
+        } else {
+            self.pools.deactivate(key);
+        }
+        actions
+    }
+
+    pub(super) fn freeze_idle(
+        &self,
+        now: Instant,
+        is_available: impl Fn(Kind) -> bool,
+    ) -> Vec<Action> {
+        freeze::freeze_idle(
+            &self.pools,
+            self.dependencies.settings.freeze_after,
+            now,
+            is_available,
+        )
+    }
+
+    /// Starts instances for the calls of peers that are leaving or short of CPU.
+    pub(super) fn help_peers(
+        &mut self,
+        now: Instant,
+        placement: &dyn InstancePlacement,
+    ) -> Vec<Action> {
+        let mut actions = Vec::new();
+        let mut helped = 0;
+        for key in placement.keys_of_peers_in_need() {
+            let Some(entry) = self
+                .pools
+                .get_mut(key)
+                .filter(|entry| entry.pool().is_some())
+            else {
+                continue;
+            };
+            let Some(for_peer) = entry.plan(self.adoption.count(key), placement).for_peer else {
+                continue;
+            };
+            entry.spread_mut().request_for_peer(for_peer);
+            self.pools.activate(key);
+            let started = self.scale(key, now, placement);
+            helped += usize::from(!started.is_empty());
+            actions.extend(started);
+            if helped == spread::HELPED_MAX {
+                break;
+            }
+        }
+        actions
+    }
+
+    /// Checks the pools that requested it, longest waiting call first.
     pub(super) fn check_pools(
         &mut self,
         keys: HashSet<InstanceKey>,
         now: Instant,
         placement: &dyn InstancePlacement,
     ) -> Vec<Action> {
-        self.longest_waiting_first(keys.into_iter().collect())
+        self.pools
+            .longest_waiting_first(keys)
             .into_iter()
             .flat_map(|key| self.check_pool(key, now, placement))
             .collect()
     }
 
-    /// Checks a pool: removes drained instances, and starts the instances that it needs.
-    pub(super) fn check_pool(
+    /// Stops the drained instances of a pool, and starts those that it needs.
+    fn check_pool(
         &mut self,
         key: InstanceKey,
         now: Instant,
         placement: &dyn InstancePlacement,
     ) -> Vec<Action> {
-        let Some(entry) = self.entries.get(&key) else {
+        let Some(entry) = self.pools.get_mut(key) else {
             return Vec::new();
         };
-        if let PoolKind::Pool(pool) = &entry.pool {
+        if let Some(pool) = entry.pool() {
             pool.clear_check_request();
         }
-        self.activate(key);
-        self.apply_health(key, now, placement);
+        entry.apply_health(now, placement);
+        self.pools.activate(key);
         let mut actions = self.stop_drained(key, now);
         actions.extend(self.scale(key, now, placement));
         actions
     }
 
-    /// Scales blocked pools after room or a start permit became free, starting with the one whose invocations wait longest.
+    /// Scales the blocked pools after capacity or a start permit became free, longest waiting call first.
     pub(super) fn on_capacity_freed(
         &mut self,
         now: Instant,
         placement: &dyn InstancePlacement,
     ) -> Vec<Action> {
-        let blocked = std::mem::take(&mut self.blocked);
-        self.longest_waiting_first(blocked.into_iter().collect())
+        self.pools
+            .longest_waiting_first(self.capacity.take_blocked())
             .into_iter()
             .flat_map(|key| self.scale(key, now, placement))
             .collect()
     }
 
-    /// Sorts pools by their longest waiting invocation; those without one come last.
-    fn longest_waiting_first(&self, mut keys: Vec<InstanceKey>) -> Vec<InstanceKey> {
-        let since = |key: &InstanceKey| self.entries.get(key)?.pool.pool()?.waited_since();
-        keys.sort_by_cached_key(|key| {
-            let since = since(key);
-            (since.is_none(), since)
-        });
-        keys
+    pub(super) fn on_listening(&mut self, id: StartId) {
+        self.starts.on_listening(id);
     }
 
     pub(super) fn on_started(
         &mut self,
-        key: InstanceKey,
+        id: StartId,
         result: Result<LaunchedInstance, Failure>,
         reservation: Reservation,
         now: Instant,
         placement: &dyn InstancePlacement,
     ) -> Vec<Action> {
-        self.on_start_ended(key);
+        let key = id.key();
+        self.starts.finish(id);
+        let starting = self.starts.count(key);
         let mut actions = Vec::new();
-        match self.entries.get_mut(&key) {
-            Some(entry) => {
-                entry.starting = entry.starting.saturating_sub(1);
-                match (result, &entry.pool) {
-                    (Ok(launched), PoolKind::Pool(pool))
-                        if entry.is_current && !self.is_draining =>
-                    {
-                        entry.failures = 0;
-                        entry.not_before = None;
-                        pool.add(
-                            launched.id,
-                            launched.invoke,
-                            Some(launched.phases),
-                            None,
-                            reservation,
-                        );
-                        pool.drain_replaced();
-                    }
-                    (Ok(launched), _) => {
-                        let kind = Kind::of(&entry.registered.function);
-                        actions.push(self.stop(kind, key, launched.id, Some(reservation), now));
-                    }
-                    (Err(failure), _) => {
-                        drop(reservation);
-                        entry.on_start_failed(
-                            failure,
-                            now,
-                            self.dependencies.settings.start_backoff,
-                        );
-                    }
+        if let Some(entry) = self.pools.get_mut(key) {
+            let is_wanted = entry.is_current() && entry.pool().is_some() && self.shutdown.is_none();
+            match result {
+                Ok(launched) if is_wanted => entry.on_started(launched, reservation),
+                Ok(launched) => actions.push(self.stops.begin(
+                    entry.provider(),
+                    Some(entry.function()),
+                    launched.id,
+                    Some(reservation),
+                    now,
+                )),
+                Err(failure) => {
+                    drop(reservation);
+                    entry.on_start_failed(failure, now, self.dependencies.settings.start_backoff);
+                    entry.reject_waiters(starting, now);
                 }
             }
-            None => drop(reservation),
+            entry.report_starting(starting);
+            // A new instance is healthy, so the unhealthy ones can now be suspended.
+            entry.apply_health(now, placement);
+        } else {
+            drop(reservation);
         }
-        if let Some(entry) = self.entries.get(&key) {
-            entry.report_starting();
-        }
-        self.activate(key);
-        // A new instance has passed its check, so those that fail make way.
-        self.apply_health(key, now, placement);
-        self.blocked.insert(key);
+        self.pools.activate(key);
+        self.capacity.block(key);
         actions.extend(self.on_capacity_freed(now, placement));
         actions
     }
 
+    /// Handles a start that found a replica on a peer. This is not a failure, so a release's check keeps waiting.
+    pub(super) fn on_start_withdrawn(&mut self, id: StartId, now: Instant) {
+        self.starts.finish(id);
+        if let Some(entry) = self.pools.get_mut(id.key()) {
+            entry.report_starting(self.starts.count(id.key()));
+            entry.on_start_withdrawn(now);
+        }
+    }
+
     pub(super) fn on_stopped(&mut self, id: &InstanceId) -> Vec<Action> {
-        self.stopping.remove(id);
+        self.stops.finish(id);
         self.dependencies.journal.forget(id);
-        self.drop_closed_pools()
-    }
-
-    /// Removes the closed pools that are empty.
-    fn drop_closed_pools(&mut self) -> Vec<Action> {
-        let mut actions = Vec::new();
-        let is_empty = |key: &InstanceKey| self.entries.get(key).is_none_or(PoolEntry::is_empty);
-        let empty: Vec<_> = self.closed.iter().copied().filter(is_empty).collect();
-        for key in empty {
-            self.closed.remove(&key);
-            self.deactivate(key);
-            self.pools.pools.remove(&key);
-            self.has_pool_changes = true;
-            let Some(entry) = self.entries.remove(&key) else {
-                continue;
-            };
-            let name = name_of(&entry.registered);
-            // A start that was under way when the function was deleted may have written output since.
-            if self.clear_history_if_deleted(&entry.registered) {
-                let name = name.clone();
-                let keeps_logs = true;
-                actions.push(Action::Forget { name, keeps_logs });
-            }
-            if entry.pool.pool().is_some()
-                && let Some((_, pools)) = self.histories.get_mut(&name)
-            {
-                *pools -= 1;
-                if *pools == 0 {
-                    self.histories.remove(&name);
-                }
-            }
-        }
-        actions
-    }
-
-    /// Stops instances that idled too long, keeps `min` up, and grants slots that were held for calls of an earlier generation.
-    pub(super) fn on_sweep(
-        &mut self,
-        now: Instant,
-        placement: &dyn InstancePlacement,
-    ) -> Vec<Action> {
-        let mut keys = std::mem::take(&mut self.unswept);
-        keys.extend(&self.active);
-        let mut actions = Vec::new();
-        let memory_share = self.dependencies.settings.memory_share;
-        self.memory_use.begin_sweep(now, memory_share);
-        self.short_of_room.clear();
-        for key in keys {
-            match self.entries.get(&key).map(|entry| &entry.pool) {
-                Some(PoolKind::Pool(pool)) => pool.grant_waiters(),
-                Some(PoolKind::Runs(runs)) => runs.clear_check_request(),
-                None => continue,
-            }
-            actions.extend(self.retire(key, now));
-            self.apply_health(key, now, placement);
-            actions.extend(self.begin_health_checks(key, now));
-            self.stop_displaced(key, placement);
-            actions.extend(self.free_volumes(key, now, placement));
-            self.drain_overdue(key, now);
-            self.plan(key);
-            self.spread(key, now, placement);
-            actions.extend(self.stop_idle(key, now, placement));
-            actions.extend(self.stop_drained(key, now));
-            actions.extend(self.scale(key, now, placement));
-            if self.needs_sweeps(key) {
-                self.activate(key);
-            } else {
-                self.deactivate(key);
-            }
-        }
-        actions.extend(self.make_room_for_one_off(now));
-        actions.extend(self.kill_overdue(now));
-        actions.extend(self.give_way_to_peers(now, placement));
-        actions.extend(self.help_peers(now, placement));
-        let budget = &self.dependencies.budget;
-        budget.retain_claims(|key| self.short_of_room.contains(key));
-        actions.extend(self.drop_closed_pools());
-        actions
+        self.remove_closed_pools()
     }
 
     /// Handles an instance that died, or that something else removed.
@@ -433,19 +463,7 @@ impl State {
         now: Instant,
         placement: &dyn InstancePlacement,
     ) -> Vec<Action> {
-        let removed = self.active.iter().find_map(|key| {
-            let entry = self.entries.get_mut(key)?;
-            let pool = entry.pool.pool()?;
-            let reservation = pool.remove(id)?;
-            pool.history().record(
-                Step::Stop,
-                Some(id),
-                "the instance died, or something else removed it",
-            );
-            entry.note_loss(now, entry.registered.function.worker);
-            Some((*key, reservation))
-        });
-        let Some((key, reservation)) = removed else {
+        let Some((key, reservation)) = self.pools.remove_lost(id, now) else {
             return Vec::new();
         };
         // It may only have stopped, so what is left of it is removed as usual.
@@ -454,81 +472,424 @@ impl State {
         actions
     }
 
-    /// Instances of a key that take work, start or are being adopted.
-    fn instances_here(&self, key: &InstanceKey) -> u32 {
-        let up = self
-            .entries
-            .get(key)
-            .and_then(|entry| entry.pool.pool())
-            .map_or(0, |pool| pool.status().open);
-        up.saturating_add(self.coming(key))
+    /// Begins a listing. Returns the provider's pooled instances, to be passed to [`State::on_listed`].
+    pub(super) fn on_listing(&mut self, kind: Kind) -> HashSet<InstanceId> {
+        self.adoption.begin_listing(kind);
+        self.pools
+            .instance_ids(|entry| entry.provider() == kind)
+            .collect()
     }
 
-    /// Instances of a key that start or are being adopted.
-    fn coming(&self, key: &InstanceKey) -> u32 {
-        let adopting = self
-            .adopting
-            .values()
-            .filter(|adopting| *adopting == key)
-            .count();
-        let starting = self.entries.get(key).map_or(0, |entry| entry.starting);
-        starting.saturating_add(u32::try_from(adopting).unwrap_or(u32::MAX))
+    /// Finishes a listing, whether or not it succeeded.
+    pub(super) fn on_listing_ended(&mut self, kind: Kind) {
+        self.adoption.finish_listing(kind);
     }
 
-    /// Closes all pools: the node shuts down with its instances.
-    pub(super) fn on_drain(&mut self, now: Instant) -> Vec<Action> {
-        self.is_draining = true;
+    /// Compares the provider's instances with the pools: adopts those of current functions, removes the others, and drops pooled
+    /// instances that are gone. Only instances that were in a pool `before` the listing can be missing from it.
+    pub(super) fn on_listed(
+        &mut self,
+        kind: Kind,
+        found: Vec<FoundInstance>,
+        before: &HashSet<InstanceId>,
+        now: Instant,
+        placement: &dyn InstancePlacement,
+    ) -> Vec<Action> {
+        let listed: HashSet<&InstanceId> = found.iter().map(|found| &found.id).collect();
+        let lost: Vec<&InstanceId> = before.iter().filter(|id| !listed.contains(id)).collect();
+        let mut actions: Vec<Action> = lost
+            .into_iter()
+            .flat_map(|id| self.on_instance_gone(kind, id, now, placement))
+            .collect();
+        let pooled: HashSet<InstanceId> = self.pools.instance_ids(|_| true).collect();
+        for found in found {
+            if pooled.contains(&found.id)
+                || self.stops.contains(&found.id)
+                || self.adoption.contains(&found.id)
+                || self.dependencies.budget.is_one_off(&found.key)
+            {
+                continue;
+            }
+            let is_older = found.generation < self.dependencies.generation;
+            if !is_older && self.inventory().has_unpooled_instances(found.key) {
+                // The instance most likely belongs to a start or a run in progress.
+                continue;
+            }
+            if let Some(entry) = self.pools.get(found.key)
+                && entry.is_current()
+                && self.shutdown.is_none()
+                && found.is_adoptable
+                && self.inventory().present(found.key) < entry.function().scaling().max
+            {
+                let registered = Arc::clone(entry.registered());
+                self.adoption.begin(found.id.clone(), found.key);
+                self.pools.activate(found.key);
+                actions.push(Action::Adopt {
+                    kind,
+                    found,
+                    registered,
+                });
+            } else {
+                actions.push(self.stop(kind, found.key, found.id, None, now));
+            }
+        }
+        actions
+    }
+
+    pub(super) fn on_adopted(
+        &mut self,
+        kind: Kind,
+        found: &FoundInstance,
+        result: Result<Arc<dyn providers::Invoke>, Failure>,
+        (now, wall_time): (Instant, SystemTime),
+        placement: &dyn InstancePlacement,
+    ) -> Vec<Action> {
+        self.adoption.finish(&found.id);
+        let entry = self
+            .pools
+            .get(found.key)
+            .filter(|entry| entry.is_current() && self.shutdown.is_none());
+        if let (Ok(invoke), Some(entry)) = (result, entry)
+            && let Some(pool) = entry.pool()
+        {
+            let limits = entry.function().limits();
+            let inherited = self
+                .dependencies
+                .journal
+                .inherited(&found.id)
+                .and_then(|inherited| {
+                    let age = wall_time
+                        .duration_since(inherited.handed_over_at)
+                        .unwrap_or_default();
+                    let remaining = limits.timeout.checked_sub(age)?;
+                    Some((inherited.busy, now + remaining))
+                });
+            let mut reservation = self.dependencies.budget.adopt(limits.memory_mb);
+            if entry.workload().is_resident() {
+                pool.count_copy(&mut reservation);
+            }
+            pool.add(found.id.clone(), invoke, None, inherited, reservation);
+            pool.history().record(
+                Step::Adopt,
+                Some(&found.id),
+                "found running after a restart",
+            );
+            pool.note_need(pool.status().up);
+            return Vec::new();
+        }
+        let mut actions = vec![self.stop(kind, found.key, found.id.clone(), None, now)];
+        // Waiting invocations may have counted on its slots.
+        actions.extend(self.scale(found.key, now, placement));
+        actions
+    }
+
+    /// Closes the pools because the node shuts down.
+    pub(super) fn on_drain(&mut self, shutdown: Shutdown, now: Instant) -> Vec<Action> {
+        self.shutdown = Some(shutdown);
         let stopping = self
-            .entries
+            .pools
             .iter()
-            .filter(|(_, entry)| !self.outlives_node(entry));
-        let keys: Vec<_> = stopping.map(|(key, _)| *key).collect();
+            .filter(|(_, entry)| self.stops_with_node(entry));
+        let keys: Vec<_> = stopping.map(|(key, _)| key).collect();
         keys.into_iter()
             .flat_map(|key| self.close(key, now))
             .collect()
     }
 
-    /// Instances and starts that are left; a drain waits until there are none.
+    /// Counts the instances, in any phase, that a shutdown still waits for.
     pub(super) fn remaining(&self) -> usize {
-        let up: usize = self
-            .active_entries()
-            .filter(|(_, entry)| !self.outlives_node(entry))
-            .filter_map(|(_, entry)| entry.pool.pool())
-            .map(|pool| pool.instance_ids().len())
-            .sum();
-        up + self.starting.len() + self.warming.len() + self.adopting.len() + self.stopping.len()
+        let up = self.pools.instance_ids(|entry| self.stops_with_node(entry));
+        up.count() + self.starts.len() + self.adoption.len() + self.stops.len()
     }
 
-    fn open(&mut self, registered: &RegisteredFunction) -> PoolKind {
-        let limits = registered.function.limits();
-        let key = registered.key;
-        let waiters_max = self.dependencies.settings.waiters_max;
-        let pool_checks = self.dependencies.pool_checks.clone();
-        if registered.function.is_pooled() {
-            let journal = self.dependencies.journal.clone();
-            let (history, pools) = self.histories.entry(name_of(registered)).or_default();
-            *pools += 1;
-            PoolKind::Pool(Pool::new(
-                key,
-                limits.concurrency,
-                waiters_max,
-                pool_checks,
-                journal,
-                history.of_version(registered.function.version),
-            ))
-        } else {
-            let max = registered.function.scaling().max;
-            let budget = self.dependencies.budget.clone();
-            PoolKind::Runs(Runs::new(
-                key,
-                limits.memory_mb,
-                max,
-                waiters_max,
-                budget,
-                pool_checks,
-            ))
+    fn stops_with_node(&self, entry: &PoolEntry) -> bool {
+        !(self.shutdown == Some(Shutdown::KeepPinned) && entry.is_current() && entry.is_pinned())
+    }
+
+    fn inventory(&self) -> Inventory<'_> {
+        Inventory {
+            registry: self.known.registry(),
+            pools: &self.pools,
+            starts: &self.starts,
+            stops: &self.stops,
+            adoption: &self.adoption,
         }
     }
+
+    /// Scales a pool up, unless it must wait for its rollout, the first listing or memory.
+    fn scale(
+        &mut self,
+        key: InstanceKey,
+        now: Instant,
+        placement: &dyn InstancePlacement,
+    ) -> Vec<Action> {
+        let view = self.inventory().rollout_view(key, now, placement);
+        let coming = self.inventory().coming(key);
+        let role = self.inventory().role(key);
+        let Some(entry) = self.pools.get_mut(key) else {
+            return Vec::new();
+        };
+        let rule = rollout::decide(entry.workload(), &view).start;
+        match rule {
+            StartRule::Allowed | StartRule::Forbidden => {}
+            StartRule::WaitForVolumes => self.capacity.block(key),
+            // Otherwise every node's turn would have come by the time the replica is gone, and all would start one.
+            StartRule::WaitForReplica => entry.spread_mut().restart_turns(),
+        }
+        if rule != StartRule::Allowed || !entry.is_current() {
+            return Vec::new();
+        }
+        let for_peer = entry.spread_mut().take_for_peer();
+        if self.shutdown.is_some() || self.adoption.blocks_starts(entry.provider()) {
+            self.capacity.block(key);
+            return Vec::new();
+        }
+        if entry.pool_kind().needs_room() {
+            return self.free_capacity(key, now);
+        }
+        let Some(pool) = entry.pool().cloned() else {
+            return Vec::new();
+        };
+        if pool.status().reclaimed > 0 {
+            pool.grant_waiters();
+            let status = pool.status();
+            let slots_coming = coming.saturating_mul(pool.concurrency()) as usize;
+            if status.reclaimed > 0 && status.waiters > slots_coming {
+                // There is no room to thaw an instance, and a new one would need more.
+                return self.free_capacity(key, now);
+            }
+        }
+        if !entry.check_placement(role, placement)
+            || (for_peer.is_none() && !entry.may_want_starts(&pool))
+        {
+            return Vec::new();
+        }
+        let plan = Plan {
+            for_peer,
+            ..entry.plan(self.adoption.count(key), placement)
+        };
+        let backoff = self.dependencies.settings.start_backoff;
+        let mut wanted = entry.wanted_starts(&pool, coming, now, backoff, &plan);
+        if wanted.count == 0 {
+            return Vec::new();
+        }
+        let memory_mb = entry.function().limits().memory_mb;
+        if !self.dependencies.budget.could_fit(memory_mb) {
+            pool.fail_waiters(&too_large(
+                memory_mb,
+                self.dependencies.budget.memory_max_mb(),
+            ));
+            return Vec::new();
+        }
+        let mut actions = self.limit_to_shared_max(key, &mut wanted, now, placement);
+        actions.extend(self.begin_starts(key, &pool, &wanted, &plan, now));
+        actions
+    }
+
+    /// Evicts instances of the function's other releases if possible, and reduces `wanted` to what `scaling.max` then allows.
+    fn limit_to_shared_max(
+        &mut self,
+        key: InstanceKey,
+        wanted: &mut ScaleUp,
+        now: Instant,
+        placement: &dyn InstancePlacement,
+    ) -> Vec<Action> {
+        let mut actions = Vec::new();
+        let Some(mut shared) = SharedMax::of(self.inventory(), key, now, placement) else {
+            return actions;
+        };
+        while shared.headroom() < wanted.count
+            && let Some((other, is_idle)) = shared.evict(self.inventory())
+        {
+            actions.extend(self.stop_drained(other, now));
+            if !is_idle {
+                break;
+            }
+            shared.recount(self.inventory(), placement);
+        }
+        if shared.headroom() < wanted.count {
+            wanted.count = shared.headroom();
+            self.capacity.block(key);
+        }
+        actions
+    }
+
+    /// Begins as many of the `wanted` starts as the backoff, the start permits and the budget allow.
+    fn begin_starts(
+        &mut self,
+        key: InstanceKey,
+        pool: &Pool,
+        wanted: &ScaleUp,
+        plan: &Plan,
+        now: Instant,
+    ) -> Vec<Action> {
+        let mut actions = Vec::new();
+        let present = self.inventory().present(key).saturating_add(plan.on_peers);
+        for started in 0..wanted.count {
+            let entry = &mut self.pools[key];
+            if entry.backoff().blocks_starts(now) {
+                entry.reject_waiters(self.starts.count(key), now);
+                break;
+            }
+            let registered = Arc::clone(entry.registered());
+            let function = &registered.function;
+            let starts_max = self.dependencies.settings.starts_max;
+            if !self.starts.has_permit_for(&function.space, starts_max) {
+                self.capacity.block(key);
+                break;
+            }
+            let memory_mb = function.limits().memory_mb;
+            let Some(mut reservation) = self.dependencies.budget.reserve_for(key, memory_mb) else {
+                actions.extend(self.free_capacity(key, now));
+                break;
+            };
+            if entry.workload().is_resident() {
+                pool.count_copy(&mut reservation);
+            }
+            pool.history()
+                .record(Step::Start, None, wanted.reason.clone());
+            let (id, cancel) = self.starts.begin(key, function.space.clone(), now);
+            let starting = self.starts.count(key);
+            entry.on_start_begun(starting);
+            if plan.for_peer.is_some() {
+                // Otherwise the instance would stop as unneeded before the peer's calls arrive.
+                pool.note_need(pool.status().open.saturating_add(starting));
+            }
+            let is_for_min = present.saturating_add(started) < function.scaling().min;
+            actions.push(Action::Start {
+                id,
+                registered,
+                reservation,
+                is_for_min,
+                cancel,
+            });
+        }
+        actions
+    }
+
+    fn free_capacity(&mut self, key: InstanceKey, now: Instant) -> Vec<Action> {
+        self.capacity.note_shortage(key);
+        let evictions = self.capacity.evictions_for(self.inventory(), key, now);
+        self.evict(evictions, now)
+    }
+
+    fn evict(&mut self, evictions: Vec<Eviction>, now: Instant) -> Vec<Action> {
+        let mut actions = Vec::new();
+        for eviction in evictions {
+            match eviction {
+                Eviction::Reclaim(kind, transition) => {
+                    let task = FreezerTask::Reclaim(transition);
+                    actions.push(Action::Freezer { kind, task });
+                }
+                Eviction::DrainIfIdle(key, id, reason) => {
+                    if let Some(pool) = self.pools.pool(key) {
+                        pool.drain_if_idle(&id, reason);
+                    }
+                    actions.extend(self.stop_drained(key, now));
+                    self.stops.shorten(&id, now);
+                }
+                Eviction::Drain(key, id, reason) => {
+                    if let Some(pool) = self.pools.pool(key) {
+                        pool.drain(&id, reason);
+                    }
+                    actions.extend(self.stop_drained(key, now));
+                    self.stops.shorten(&id, now);
+                }
+                Eviction::ShortenStop(id) => self.stops.shorten(&id, now),
+                Eviction::CancelStart(id) => self.starts.cancel(id),
+            }
+        }
+        actions
+    }
+
+    fn retire(&mut self, key: InstanceKey, now: Instant) -> Vec<Action> {
+        let role = self.inventory().role(key);
+        if self.pools[key].retire(role, now) {
+            self.stop_drained(key, now)
+        } else {
+            Vec::new()
+        }
+    }
+
+    /// Drains a pool if its rollout requires it, and frees the volumes of a draining instance.
+    fn roll_out(&mut self, key: InstanceKey, view: PoolView, now: Instant) -> Vec<Action> {
+        let entry = &mut self.pools[key];
+        entry.apply_rollout(view, now);
+        if !entry.is_pinned() {
+            return Vec::new();
+        }
+        match entry.remove_lingering(now) {
+            Some((id, reservation)) => vec![self.stop(Kind::Container, key, id, reservation, now)],
+            None => self.stop_drained(key, now),
+        }
+    }
+
+    /// Closes a pool and stops its idle instances.
+    fn close(&mut self, key: InstanceKey, now: Instant) -> Vec<Action> {
+        self.pools.close(key);
+        self.stop_drained(key, now)
+    }
+
+    /// Stops the draining instances that have finished their calls.
+    fn stop_drained(&mut self, key: InstanceKey, now: Instant) -> Vec<Action> {
+        let Some(entry) = self.pools.get(key) else {
+            return Vec::new();
+        };
+        let kind = entry.provider();
+        entry
+            .remove_drained(self.shutdown.is_some())
+            .into_iter()
+            .map(|(id, reservation)| self.stop(kind, key, id, Some(reservation), now))
+            .collect()
+    }
+
+    fn stop(
+        &mut self,
+        kind: Kind,
+        key: InstanceKey,
+        id: InstanceId,
+        reservation: Option<Reservation>,
+        now: Instant,
+    ) -> Action {
+        let function = self.pools.get(key).map(PoolEntry::function);
+        self.stops.begin(kind, function, id, reservation, now)
+    }
+
+    fn remove_closed_pools(&mut self) -> Vec<Action> {
+        let mut actions = Vec::new();
+        for name in self.pools.remove_closed(&self.starts) {
+            // A start that was in progress when the function was deleted may have written output since.
+            if self.clear_history_if_deleted(&name) {
+                actions.push(Action::Forget {
+                    name,
+                    keeps_logs: true,
+                });
+            }
+        }
+        actions
+    }
+
+    /// Returns whether the function was deleted.
+    fn clear_history_if_deleted(&self, name: &FunctionKey) -> bool {
+        let is_deleted = !self.known.contains(&name.0, &name.1);
+        if is_deleted {
+            self.pools.clear_history(name);
+        }
+        is_deleted
+    }
+}
+
+/// The error for an instance that would not fit even on an empty node.
+fn too_large(memory_mb: u32, max_mb: u64) -> Failure {
+    let message = format!(
+        "an instance needs {memory_mb} MiB, but all instances of this node may have only {max_mb} MiB together"
+    );
+    Failure::new(
+        ErrorCode::Overloaded,
+        Component::Provider,
+        Effect::Refused,
+        message,
+    )
 }
 
 fn name_of(registered: &RegisteredFunction) -> (Space, FunctionId) {

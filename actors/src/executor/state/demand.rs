@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use protocol::InstanceKey;
+use protocol::Function;
 use protocol::api::ScalingForecast;
 use protocol::time::unix_ms;
 use scaling::Seconds;
@@ -11,8 +11,7 @@ use scaling::policy::{Decision, Reason, call_rate, decide};
 use scaling::price::Price;
 use tokio::time::Instant;
 
-use super::State;
-use crate::instances::pool::Need;
+use crate::instances::pool::{Need, Pool};
 
 const MINUTE: Seconds = 60.0;
 
@@ -27,7 +26,9 @@ pub(super) struct PoolDemand {
     /// The most instances that were needed in the last ten minutes.
     recent_peak: u32,
     /// Instances to start before an invocation needs them.
-    pub(super) ahead: u32,
+    ahead: u32,
+    /// Whether to start an instance without waiting for a call, because the function's previous record had one here.
+    wants_replacement: bool,
 }
 
 /// The memory of functions without `scaling.idleSeconds` on this node, and its price.
@@ -79,7 +80,7 @@ impl PoolDemand {
     /// Whether sweeps must go on without another invocation: one is expected, or recent ones still count for the price of memory.
     pub(super) fn is_active(&self) -> bool {
         let expects = |decision: Decision| decision.instances > 0 || decision.next_call.is_some();
-        self.recent_peak > 0 || self.decision.is_some_and(expects)
+        self.wants_replacement || self.recent_peak > 0 || self.decision.is_some_and(expects)
     }
 
     /// Why that number of instances is wanted.
@@ -97,43 +98,56 @@ impl PoolDemand {
     pub(super) fn call_rate(&self, up: u32, memory_use: &MemoryUse) -> f64 {
         call_rate(&self.demand, up, memory_use.swept_at)
     }
-}
 
-impl State {
+    pub(super) fn ahead(&self) -> u32 {
+        self.ahead
+    }
+
+    pub(super) fn wants_replacement(&self) -> bool {
+        self.wants_replacement
+    }
+
+    /// Takes over the demand for the function's previous record, and asks for one instance right away.
+    pub(super) fn inherit(&mut self, previous: Self) {
+        *self = Self {
+            wants_replacement: true,
+            ..previous
+        };
+    }
+
+    pub(super) fn cancel_replacement(&mut self) {
+        self.wants_replacement = false;
+    }
+
+    pub(super) fn on_start(&mut self) {
+        self.wants_replacement = false;
+        self.ahead = self.ahead.saturating_sub(1);
+    }
+
     /// Notes what a pool was needed for since the last sweep, and decides how many instances it should have.
-    pub(super) fn plan(&mut self, key: InstanceKey) {
-        let coming = self.coming(&key);
-        let Some(entry) = self
-            .entries
-            .get_mut(&key)
-            .filter(|entry| entry.is_current && !entry.registered.function.worker)
-        else {
-            return;
-        };
-        let Some(pool) = entry.pool.pool() else {
-            return;
-        };
-        let function = &entry.registered.function;
-        let memory = &mut self.memory_use;
-        let planned = &mut entry.demand;
+    pub(super) fn forecast(
+        &mut self,
+        function: &Function,
+        pool: &Pool,
+        coming: u32,
+        memory: &mut MemoryUse,
+    ) {
         let now = memory.swept_at;
         let memory_mb = function.limits().memory_mb;
-        let watched_since = *planned.watched_since.get_or_insert(now);
+        let watched_since = *self.watched_since.get_or_insert(now);
         let need = pool.take_need();
         let up = pool.status().open.saturating_add(coming);
-        if need == Need::default() && up == 0 && planned.decision.is_none() {
+        if need == Need::default() && up == 0 && self.decision.is_none() {
             return;
         }
-        let is_same = need == planned.need && need.peak == need.now;
+        let is_same = need == self.need && need.peak == need.now;
         let is_due = |decision: &Decision| now >= decision.until || decision.instances != up;
-        if !is_same || planned.decision.as_ref().is_none_or(is_due) {
-            planned
-                .demand
-                .observe(now, watched_since, need.peak, need.now);
+        if !is_same || self.decision.as_ref().is_none_or(is_due) {
+            self.demand.observe(now, watched_since, need.peak, need.now);
             let cost = memory.price.of_instance(memory_mb);
-            let decision = decide(&planned.demand, up, cost, now);
-            planned.ahead = decision.instances.saturating_sub(up.max(need.now));
-            planned.decision = Some(decision);
+            let decision = decide(&self.demand, up, cost, now);
+            self.ahead = decision.instances.saturating_sub(up.max(need.now));
+            self.decision = Some(decision);
             let wall_ms = |due: Seconds| {
                 unix_ms(
                     support::clock::now()
@@ -143,18 +157,18 @@ impl State {
             pool.set_forecast(ScalingForecast {
                 version: function.version,
                 instances: decision.instances,
-                reason: planned.reason().into(),
+                reason: self.reason().into(),
                 next_call_at_ms: decision.next_call.map(wall_ms),
             });
         }
-        planned.need = need;
-        planned.recent_peak = planned.demand.recent_peak(now);
+        self.need = need;
+        self.recent_peak = self.demand.recent_peak(now);
         if function.scaling().idle.is_some() {
             // The demand only decides whose instance stops when memory is short.
-            planned.ahead = 0;
+            self.ahead = 0;
             return;
         }
         memory.used += f64::from(up) * f64::from(memory_mb) * memory.passed;
-        memory.usual += f64::from(planned.recent_peak) * f64::from(memory_mb) * memory.passed;
+        memory.usual += f64::from(self.recent_peak) * f64::from(memory_mb) * memory.passed;
     }
 }

@@ -1,8 +1,10 @@
 //! Decides which instances are frozen, and which are thawed without a call.
 
+use std::time::Duration;
+
 use tokio::time::Instant;
 
-use super::{Action, State};
+use super::{Action, PoolTable};
 use crate::instances::Kind;
 use crate::instances::pool::{Checkout, Transition};
 
@@ -18,44 +20,42 @@ pub(in crate::executor) enum FreezerTask {
     Thaw(Checkout, &'static str),
 }
 
-impl State {
-    /// Freezes instances that have been idle for `executor.freeze_after`, and thaws those that should run.
-    pub(in crate::executor) fn freeze_idle(
-        &self,
-        now: Instant,
-        is_available: impl Fn(Kind) -> bool,
-    ) -> Vec<Action> {
-        let idle_min = self.dependencies.settings.freeze_after;
-        let mut actions = Vec::new();
-        let mut frozen = 0;
-        for (_, entry) in self.active_entries() {
-            let Some(pool) = entry.pool.pool() else {
-                continue;
-            };
-            let status = pool.status();
-            frozen += status.frozen;
-            let kind = Kind::of(&entry.registered.function);
-            if status.open == 0 || !is_available(kind) {
-                continue;
-            }
-            let action = |task| Action::Freezer { kind, task };
-            let freezes = entry.registered.function.scaling().freeze;
-            let reason = if freezes {
-                "a call was cancelled during the thaw"
-            } else {
-                "scaling.freeze was turned off"
-            };
-            while actions.len() < TASKS_MAX
-                && let Some(checkout) = pool.take_to_thaw(freezes)
-            {
-                actions.push(action(FreezerTask::Thaw(checkout, reason)));
-            }
-            if freezes {
-                let due = pool.begin_freezes(idle_min, TASKS_MAX - actions.len(), now);
-                actions.extend(due.into_iter().map(FreezerTask::Freeze).map(action));
-            }
+/// Freezes instances that have been idle for `executor.freeze_after`, and thaws those that should run.
+pub(super) fn freeze_idle(
+    pools: &PoolTable,
+    idle_min: Duration,
+    now: Instant,
+    is_available: impl Fn(Kind) -> bool,
+) -> Vec<Action> {
+    let mut actions = Vec::new();
+    let mut frozen = 0;
+    for (_, entry) in pools.active() {
+        let Some(pool) = entry.pool() else {
+            continue;
+        };
+        let status = pool.status();
+        frozen += status.frozen;
+        let kind = Kind::of(entry.function());
+        if status.open == 0 || !is_available(kind) {
+            continue;
         }
-        metrics::gauge!("hearth_instances_frozen").set(frozen);
-        actions
+        let action = |task| Action::Freezer { kind, task };
+        let freezes = entry.function().scaling().freeze;
+        let reason = if freezes {
+            "a call was cancelled during the thaw"
+        } else {
+            "scaling.freeze was turned off"
+        };
+        while actions.len() < TASKS_MAX
+            && let Some(checkout) = pool.take_to_thaw(freezes)
+        {
+            actions.push(action(FreezerTask::Thaw(checkout, reason)));
+        }
+        if freezes {
+            let due = pool.begin_freezes(idle_min, TASKS_MAX - actions.len(), now);
+            actions.extend(due.into_iter().map(FreezerTask::Freeze).map(action));
+        }
     }
+    metrics::gauge!("hearth_instances_frozen").set(frozen);
+    actions
 }

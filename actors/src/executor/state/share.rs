@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use protocol::{InstanceId, InstanceKey, Space};
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 
-use super::{Action, PoolEntry, State};
-use crate::instances::PoolKind;
+use super::{Inventory, PoolEntry, StartId};
+use crate::instances::pool::Transition;
+use crate::instances::{Budget, Kind, PoolKind};
 
 const DISPLACED: &str = "the node is short of room, and this space has more than its share";
 
@@ -17,25 +17,29 @@ const START_PATIENCE: Duration = Duration::from_secs(10);
 
 /// Memory and a number of instances.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Room {
+pub(super) struct Resources {
     pub(super) memory_mb: u64,
     pub(super) instances: u64,
 }
 
 /// The room of one instance, stop, start or run.
 struct Holder {
-    removal: Removal,
-    room: Room,
+    /// `None` for a recent start or a run, which is allowed to finish.
+    eviction: Option<Eviction>,
+    size: Resources,
     disruption: Disruption,
 }
 
-/// How a holder gives its room up.
-enum Removal {
-    Drain(InstanceKey, InstanceId),
+/// One way to free capacity.
+pub(super) enum Eviction {
+    /// Reclaim the memory of a frozen instance.
+    Reclaim(Kind, Transition),
+    /// Stop an instance for the given reason, unless it has just received a call.
+    DrainIfIdle(InstanceKey, InstanceId, &'static str),
+    /// Stop an instance for the given reason, once its calls have finished.
+    Drain(InstanceKey, InstanceId, &'static str),
     ShortenStop(InstanceId),
-    CancelStart(CancellationToken),
-    /// A recent start or a run is left to end.
-    Wait,
+    CancelStart(StartId),
 }
 
 /// What giving way means for a holder, the least first.
@@ -50,7 +54,7 @@ enum Disruption {
     HasVolumes,
 }
 
-impl Room {
+impl Resources {
     pub(super) fn of_instance(memory_mb: u64) -> Self {
         Self {
             memory_mb,
@@ -73,86 +77,47 @@ impl Room {
     }
 }
 
-/// Whether a space may begin a start. One without any may exceed the limit, so that starts that hang delay only their own space.
-pub(super) fn may_start(
-    starting: &[(InstanceKey, Space)],
-    space: &Space,
-    starts_max: usize,
-) -> bool {
-    let is_first = || starting.iter().all(|(_, other)| other != space);
-    starting.len() < starts_max || (starting.len() < starts_max.saturating_mul(2) && is_first())
+/// Compares how much of the node each space uses.
+pub(super) struct FairShare<'a> {
+    inventory: Inventory<'a>,
+    budget: &'a Budget,
 }
 
-impl State {
-    /// Has other spaces give up what a pool is `lacking` even without the `idle` instances above `min`, if they have more than their
-    /// share. Their busy instances end their calls first. The room is kept for the pool.
-    pub(super) fn take_share(
-        &mut self,
-        key: InstanceKey,
-        lacking: Room,
-        idle: &HashSet<&InstanceId>,
-        now: Instant,
-    ) -> Vec<Action> {
-        let entry = &self.entries[&key];
-        let function = &entry.registered.function;
-        let is_needed = entry.has_waiters() || entry.pool.instances() < function.scaling().min;
-        let displaced = is_needed.then(|| self.displaced(entry, lacking, idle, now));
-        let budget = &self.dependencies.budget;
-        let Some(displaced) = displaced.flatten() else {
-            budget.retain_claims(|other| *other != key);
-            return Vec::new();
-        };
-        budget.claim(key, function.limits().memory_mb);
-        let mut actions = Vec::new();
-        for holder in displaced {
-            match holder.removal {
-                Removal::Drain(key, id) => {
-                    if let Some(pool) = self.entries[&key].pool.pool() {
-                        pool.drain(&id, DISPLACED);
-                    }
-                    actions.extend(self.stop_drained(key, now));
-                    self.shorten_stop(&id, now);
-                }
-                Removal::ShortenStop(id) => self.shorten_stop(&id, now),
-                Removal::CancelStart(start) => start.cancel(),
-                Removal::Wait => {}
-            }
-        }
-        actions
+impl<'a> FairShare<'a> {
+    pub(super) fn new(inventory: Inventory<'a>, budget: &'a Budget) -> Self {
+        Self { inventory, budget }
     }
 
-    /// The space of a pool for which no call waits, if one more instance would put it over an equal share. Such a pool takes no idle
-    /// instance from other spaces, or its `min` would take back the room that it has just given up.
-    pub(super) fn space_over_share_without_calls(
-        &self,
-        key: InstanceKey,
-        now: Instant,
-    ) -> Option<&Space> {
-        let entry = self.entries.get(&key).filter(|it| !it.has_waiters())?;
-        let space = &entry.registered.function.space;
+    /// Whether no call waits for a pool, and one more instance would put its space above an equal share. Such a pool must
+    /// not evict idle instances of other spaces, or its `scaling.min` would take back the capacity that it just gave up.
+    pub(super) fn is_exceeded_without_calls(&self, entry: &PoolEntry, now: Instant) -> bool {
+        if entry.has_waiters() {
+            return false;
+        }
+        let space = &entry.function().space;
         let mut spaces = self.holders(&HashSet::new(), now);
-        let wanted = total(&spaces.remove(space).unwrap_or_default()).plus(entry.instance_room());
-        let whole = Room {
-            memory_mb: self.dependencies.budget.memory_max_mb(),
+        let wanted = total(&spaces.remove(space).unwrap_or_default()).plus(instance_size(entry));
+        let whole = Resources {
+            memory_mb: self.budget.memory_max_mb(),
             instances: 0,
         };
         let equal_share = self.weight(whole) / (spaces.len() as u128 + 1);
-        (self.weight(wanted) > equal_share).then_some(space)
+        self.weight(wanted) > equal_share
     }
 
     /// The holders that must give way; `None` if those of larger spaces are too few.
-    fn displaced(
+    pub(super) fn evictions(
         &self,
         entry: &PoolEntry,
-        mut lacking: Room,
+        mut lacking: Resources,
         idle: &HashSet<&InstanceId>,
         now: Instant,
-    ) -> Option<Vec<Holder>> {
+    ) -> Option<Vec<Eviction>> {
         let mut spaces = self.holders(idle, now);
-        let own = spaces.remove(&entry.registered.function.space);
-        let wanted = self.weight(total(&own.unwrap_or_default()).plus(entry.instance_room()));
-        let mut displaced = Vec::new();
-        while lacking != Room::default() {
+        let own = spaces.remove(&entry.function().space);
+        let wanted = self.weight(total(&own.unwrap_or_default()).plus(instance_size(entry)));
+        let mut evictions = Vec::new();
+        while lacking != Resources::default() {
             let weighed = spaces
                 .values_mut()
                 .map(|holders| (self.weight(total(holders)), holders));
@@ -162,59 +127,57 @@ impl State {
                 (std::cmp::Reverse(least), *weight)
             })?;
             let holder = holders.pop()?;
-            lacking = lacking.minus(holder.room);
-            displaced.push(holder);
+            lacking = lacking.minus(holder.size);
+            evictions.extend(holder.eviction);
         }
-        Some(displaced)
+        Some(evictions)
     }
 
     /// What each space holds besides the `idle` instances. The last of each gives way first.
     fn holders(&self, idle: &HashSet<&InstanceId>, now: Instant) -> BTreeMap<&Space, Vec<Holder>> {
         let mut spaces: BTreeMap<&Space, Vec<Holder>> = BTreeMap::new();
-        for (key, entry) in self.active_entries() {
-            let (instances, passing) = match &entry.pool {
-                PoolKind::Pool(pool) => (pool.instances(), entry.starting),
+        for (key, entry) in self.inventory.pools.active() {
+            let (instances, runs) = match entry.pool_kind() {
+                PoolKind::Pool(pool) => (pool.instances(), 0),
                 PoolKind::Runs(runs) => (Vec::new(), runs.running()),
             };
-            let instances = instances.into_iter().filter(|it| !idle.contains(&it.id));
+            let instances = instances
+                .into_iter()
+                .filter(|instance| !idle.contains(&instance.id));
             let instances = instances.map(|instance| Holder {
-                room: Room::of_instance(instance.memory_mb),
+                size: Resources::of_instance(instance.memory_mb),
                 disruption: match (instance.is_open, instance.busy) {
                     (false, _) => Disruption::EndsAnyway,
-                    _ if entry.registered.function.has_volumes() => Disruption::HasVolumes,
+                    _ if entry.is_pinned() => Disruption::HasVolumes,
                     (true, 0) => Disruption::Idle,
                     (true, _) => Disruption::Busy,
                 },
-                removal: Removal::Drain(key, instance.id),
+                eviction: Some(Eviction::Drain(key, instance.id, DISPLACED)),
             });
-            let mut slow =
-                (entry.starts.iter()).filter(|(since, _)| now >= *since + START_PATIENCE);
-            let passing = (0..passing).map(|_| {
-                let (removal, disruption) = match slow.next() {
-                    Some((_, start)) => {
-                        (Removal::CancelStart(start.clone()), Disruption::SlowStart)
-                    }
-                    None => (Removal::Wait, Disruption::EndsAnyway),
-                };
-                Holder {
-                    removal,
-                    room: entry.instance_room(),
-                    disruption,
+            let transient = |eviction, disruption| Holder {
+                eviction,
+                size: instance_size(entry),
+                disruption,
+            };
+            let starts = self.inventory.starts.of_pool(key).map(|(id, since)| {
+                if now >= since + START_PATIENCE {
+                    transient(Some(Eviction::CancelStart(id)), Disruption::SlowStart)
+                } else {
+                    transient(None, Disruption::EndsAnyway)
                 }
             });
-            for holder in instances.chain(passing) {
-                let space = &entry.registered.function.space;
+            let runs = (0..runs).map(|_| transient(None, Disruption::EndsAnyway));
+            for holder in instances.chain(starts).chain(runs) {
+                let space = &entry.function().space;
                 spaces.entry(space).or_default().push(holder);
             }
         }
-        for (id, stop) in &self.stopping {
-            if let Some((space, room)) = &stop.held {
-                spaces.entry(space).or_default().push(Holder {
-                    removal: Removal::ShortenStop(id.clone()),
-                    room: *room,
-                    disruption: Disruption::Stopping,
-                });
-            }
+        for (id, space, size) in self.inventory.stops.holders() {
+            spaces.entry(space).or_default().push(Holder {
+                eviction: Some(Eviction::ShortenStop(id.clone())),
+                size,
+                disruption: Disruption::Stopping,
+            });
         }
         for holders in spaces.values_mut() {
             holders.sort_by_key(|holder| std::cmp::Reverse(holder.disruption));
@@ -223,27 +186,18 @@ impl State {
     }
 
     /// The larger of its parts of the node's memory and of the node's instances, multiplied by both limits.
-    fn weight(&self, room: Room) -> u128 {
-        let budget = &self.dependencies.budget;
-        let of_memory = u128::from(room.memory_mb) * u128::from(budget.instances_max());
-        of_memory.max(u128::from(room.instances) * u128::from(budget.memory_max_mb()))
+    fn weight(&self, size: Resources) -> u128 {
+        let budget = self.budget;
+        let of_memory = u128::from(size.memory_mb) * u128::from(budget.instances_max());
+        of_memory.max(u128::from(size.instances) * u128::from(budget.memory_max_mb()))
     }
 }
 
-impl PoolEntry {
-    pub(super) fn has_waiters(&self) -> bool {
-        match &self.pool {
-            PoolKind::Pool(pool) => pool.waited_since().is_some(),
-            PoolKind::Runs(runs) => runs.waiting() > 0,
-        }
-    }
-
-    fn instance_room(&self) -> Room {
-        Room::of_instance(self.registered.function.limits().memory_mb.into())
-    }
+fn instance_size(entry: &PoolEntry) -> Resources {
+    Resources::of_instance(entry.function().limits().memory_mb.into())
 }
 
-fn total(holders: &[Holder]) -> Room {
-    let rooms = holders.iter().map(|holder| holder.room);
-    rooms.fold(Room::default(), Room::plus)
+fn total(holders: &[Holder]) -> Resources {
+    let sizes = holders.iter().map(|holder| holder.size);
+    sizes.fold(Resources::default(), Resources::plus)
 }

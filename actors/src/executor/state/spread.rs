@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use protocol::InstanceKey;
+use catalog::registry::RegisteredFunction;
 use tokio::time::Instant;
 
-use super::{Action, InstancePlacement, PoolEntry, State};
+use super::InstancePlacement;
 use crate::instances::PoolKind;
 use crate::router::plan::Plan;
 
@@ -23,7 +23,7 @@ const MIN_TURN: Duration = Duration::from_secs(5);
 /// For how long a node that made up for another one keeps those instances out of the way of `scaling.min`.
 const MADE_UP_FOR: Duration = Duration::from_secs(600);
 /// The most functions for which a node begins to help its peers at once. Its load shows before it takes more.
-const HELPED_MAX: usize = 8;
+pub(super) const HELPED_MAX: usize = 8;
 
 /// How the instances of one pool move.
 #[derive(Debug, Default)]
@@ -35,72 +35,60 @@ pub(super) struct Spread {
     shortage: Option<(Instant, Instant)>,
     below_min_since: Option<Instant>,
     made_up_at: Option<Instant>,
-    /// Until when no copy of a worker starts, since a peer reported one.
-    pub(super) withdrawn_until: Option<Instant>,
     /// Instances to start for the calls of a peer, and why.
-    pub(super) for_peer: Option<(u32, &'static str)>,
+    for_peer: Option<(u32, &'static str)>,
 }
 
-impl State {
-    /// What this node should do about a pool, by what it knows of its peers.
-    pub(super) fn plan_of(&self, key: InstanceKey, placement: &dyn InstancePlacement) -> Plan {
-        self.entries.get(&key).map_or_else(Plan::default, |entry| {
-            let adopting = self.coming(&key).saturating_sub(entry.starting);
-            placement.plan(&entry.registered, &entry.pool, adopting)
-        })
-    }
-
-    /// Drains the instances of a pool that belong on other nodes, and decides about more for the calls of peers.
-    pub(super) fn spread(
+impl Spread {
+    /// Drains the instances that belong on other nodes, and notes how many to start for the calls of peers.
+    pub(super) fn rebalance(
         &mut self,
-        key: InstanceKey,
+        registered: &RegisteredFunction,
+        kind: &PoolKind,
+        adopting: u32,
         now: Instant,
         placement: &dyn InstancePlacement,
     ) {
-        let Some(entry) = self.entries.get(&key).filter(|entry| entry.is_current) else {
-            return;
-        };
-        let status = entry.pool.status();
-        let pool = match &entry.pool {
-            PoolKind::Pool(pool) if status.open > 0 => pool.clone(),
+        let status = kind.status();
+        let pool = match kind {
+            PoolKind::Pool(pool) if status.open > 0 => pool,
             // Nothing is known of runs before they are over, so each node keeps to its share until calls wait.
             PoolKind::Runs(runs) if status.calls() > 0 => {
-                let plan = self.plan_of(key, placement);
+                let plan = placement.plan(registered, kind, adopting);
                 let unused = match status.waiters {
                     0 => 0,
-                    _ => (entry.registered.function.scaling().max).saturating_sub(plan.on_peers),
+                    _ => registered
+                        .function
+                        .scaling()
+                        .max
+                        .saturating_sub(plan.on_peers),
                 };
                 return runs.set_max(plan.quota.max(unused).max(1));
             }
             _ => return,
         };
-        pool.set_spread(placement.instances(key) > 0);
-        let plan = self.plan_of(key, placement);
-        let surplus = match placement.allows(&entry.registered) {
-            _ if placement.is_drained() && status.waiters == 0 => {
-                Some((status.open, "the node is drained"))
-            }
-            true if plan.is_in_way_of_min
-                && !is_within(entry.spread.made_up_at, MADE_UP_FOR, now) =>
-            {
-                plan.surplus
-                    .or(Some((1, "scaling.min spreads to another node")))
-            }
-            true => plan.surplus,
-            false => Some((
+        pool.set_spread(placement.instances(registered.key) > 0);
+        let plan = placement.plan(registered, kind, adopting);
+        let surplus = if placement.is_drained() && status.waiters == 0 {
+            Some((status.open, "the node is drained"))
+        } else if !placement.allows(registered) {
+            Some((
                 status.open,
                 "the node lacks a label of the function's placement",
-            )),
+            ))
+        } else if plan.is_in_way_of_min && !is_within(self.made_up_at, MADE_UP_FOR, now) {
+            plan.surplus
+                .or(Some((1, "scaling.min spreads to another node")))
+        } else {
+            plan.surplus
         };
-        let Some(spread) = self.entries.get_mut(&key).map(|entry| &mut entry.spread) else {
-            return;
-        };
-        spread.for_peer = plan.for_peer;
-        let was_found = std::mem::replace(&mut spread.had_surplus, surplus.is_some());
+        self.for_peer = plan.for_peer;
+        let was_found = std::mem::replace(&mut self.had_surplus, surplus.is_some());
         let Some((count, reason)) = surplus.filter(|_| was_found) else {
             return;
         };
-        (spread.had_surplus, spread.gave_up_at) = (false, Some(now));
+        self.had_surplus = false;
+        self.gave_up_at = Some(now);
         let mut instances = pool.instances();
         instances.retain(|instance| instance.is_open);
         instances.sort_by_key(|instance| (instance.busy, !instance.freeze.is_frozen()));
@@ -109,45 +97,14 @@ impl State {
         }
     }
 
-    /// Starts instances for the calls of peers that leave or lack processor time.
-    pub(in crate::executor) fn help_peers(
-        &mut self,
-        now: Instant,
-        placement: &dyn InstancePlacement,
-    ) -> Vec<Action> {
-        let mut actions = Vec::new();
-        let mut helped = 0;
-        for key in placement.keys_of_peers_in_need() {
-            let Some(for_peer) = self.plan_of(key, placement).for_peer else {
-                continue;
-            };
-            let entry = self.entries.get_mut(&key);
-            let Some(entry) = entry.filter(|entry| entry.pool.pool().is_some()) else {
-                continue;
-            };
-            entry.spread.for_peer = Some(for_peer);
-            self.activate(key);
-            let started = self.scale(key, now, placement);
-            helped += usize::from(!started.is_empty());
-            actions.extend(started);
-            if helped == HELPED_MAX {
-                break;
-            }
-        }
-        actions
+    pub(super) fn request_for_peer(&mut self, starts: (u32, &'static str)) {
+        self.for_peer = Some(starts);
     }
-}
 
-impl PoolEntry {
-    /// Lets the router and the peers know how many instances start.
-    pub(super) fn report_starting(&self) {
-        if let Some(pool) = self.pool.pool() {
-            pool.set_starting(self.starting);
-        }
+    pub(super) fn take_for_peer(&mut self) -> Option<(u32, &'static str)> {
+        self.for_peer.take()
     }
-}
 
-impl Spread {
     /// How many of the instances that waiting calls need may start now, beside `local` ones.
     pub(super) fn within_quota(
         &mut self,

@@ -1,13 +1,14 @@
 //! The stops under way: how long their room is waited for, and when a slow one is ended by force.
 
+use std::collections::HashMap;
 use std::time::Duration;
 
 use config::settings::ExecutorSettings;
-use protocol::{InstanceId, InstanceKey, Space};
+use protocol::{Function, InstanceId, Space};
 use tokio::time::Instant;
 
-use super::share::Room;
-use super::{Action, State};
+use super::Action;
+use super::share::Resources;
 use crate::instances::Kind;
 use crate::instances::budget::Reservation;
 
@@ -17,15 +18,22 @@ pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The default stop time of a web server.
 const SHORT_GRACE: Duration = Duration::from_secs(10);
 
-/// An instance that is being removed.
+/// The instances that are stopping, which must not be adopted or stopped again.
 #[derive(Debug)]
-pub(super) struct PendingStop {
+pub(super) struct Stops {
+    pending: HashMap<InstanceId, PendingStop>,
+    default_grace: Duration,
+    short_grace: Duration,
+}
+
+#[derive(Debug)]
+struct PendingStop {
     kind: Kind,
     since: Instant,
     /// The time from its signal to its kill, by its record.
     grace: Duration,
     /// The room that it still holds, until another instance has been promised that.
-    pub(super) held: Option<(Space, Room)>,
+    held: Option<(Space, Resources)>,
     /// Until when no other room is made.
     awaited_until: Instant,
     kill_at: Option<Instant>,
@@ -36,19 +44,41 @@ pub(in crate::executor) fn short_grace(settings: &ExecutorSettings) -> Duration 
     settings.stop_grace.max(SHORT_GRACE)
 }
 
-impl State {
-    pub(super) fn stop(
+impl Stops {
+    pub(super) fn new(settings: &ExecutorSettings) -> Self {
+        Self {
+            pending: HashMap::new(),
+            default_grace: settings.stop_grace,
+            short_grace: short_grace(settings),
+        }
+    }
+
+    pub(super) fn contains(&self, id: &InstanceId) -> bool {
+        self.pending.contains_key(id)
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.pending.len()
+    }
+
+    /// The stopping instances whose capacity is not yet promised to another pool.
+    pub(super) fn holders(&self) -> impl Iterator<Item = (&InstanceId, &Space, Resources)> {
+        self.pending.iter().filter_map(|(id, stop)| {
+            let (space, held) = stop.held.as_ref()?;
+            Some((id, space, *held))
+        })
+    }
+
+    pub(super) fn begin(
         &mut self,
         kind: Kind,
-        key: InstanceKey,
+        function: Option<&Function>,
         id: InstanceId,
         reservation: Option<Reservation>,
         now: Instant,
     ) -> Action {
-        let settings = &self.dependencies.settings;
-        let function = self.entries.get(&key).map(|it| &it.registered.function);
         let grace = function.and_then(|function| function.stop_timeout());
-        let grace = grace.unwrap_or(settings.stop_grace);
+        let grace = grace.unwrap_or(self.default_grace);
         let held = function.zip(reservation.as_ref());
         let stop = PendingStop {
             kind,
@@ -57,18 +87,18 @@ impl State {
             held: held.map(|(function, reservation)| {
                 (
                     function.space.clone(),
-                    Room::of_instance(reservation.memory_mb()),
+                    Resources::of_instance(reservation.memory_mb()),
                 )
             }),
             // A series of slow stops would keep everybody from making room.
-            awaited_until: if grace > short_grace(settings) {
+            awaited_until: if grace > self.short_grace {
                 now
             } else {
                 now + STOP_TIMEOUT
             },
             kill_at: None,
         };
-        self.stopping.insert(id.clone(), stop);
+        self.pending.insert(id.clone(), stop);
         Action::Stop {
             kind,
             id,
@@ -76,10 +106,14 @@ impl State {
         }
     }
 
+    pub(super) fn finish(&mut self, id: &InstanceId) {
+        self.pending.remove(id);
+    }
+
     /// Limits the stop of an instance whose room is needed to [`short_grace`], and waits for that room.
-    pub(super) fn shorten_stop(&mut self, id: &InstanceId, now: Instant) {
-        let grace_max = short_grace(&self.dependencies.settings);
-        if let Some(stop) = self.stopping.get_mut(id) {
+    pub(super) fn shorten(&mut self, id: &InstanceId, now: Instant) {
+        let grace_max = self.short_grace;
+        if let Some(stop) = self.pending.get_mut(id) {
             let ends_at = now.max(stop.since + stop.grace.min(grace_max));
             stop.held = None;
             stop.awaited_until = ends_at + STOP_TIMEOUT;
@@ -88,14 +122,14 @@ impl State {
     }
 
     pub(super) fn kill_overdue(&mut self, now: Instant) -> Vec<Action> {
-        let overdue = self.stopping.iter_mut().filter_map(|(id, stop)| {
+        let overdue = self.pending.iter_mut().filter_map(|(id, stop)| {
             stop.kill_at.take_if(|time| *time <= now)?;
             Some(Action::Kill(stop.kind, id.clone()))
         });
         overdue.collect()
     }
 
-    pub(super) fn is_room_coming(&self, now: Instant) -> bool {
-        self.stopping.values().any(|stop| now < stop.awaited_until)
+    pub(super) fn frees_capacity_soon(&self, now: Instant) -> bool {
+        self.pending.values().any(|stop| now < stop.awaited_until)
     }
 }

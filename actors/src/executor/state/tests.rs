@@ -20,6 +20,7 @@ mod releases;
 mod replacement;
 mod secrets;
 mod share;
+mod volumes;
 mod workers;
 
 struct FakePlacement {
@@ -110,7 +111,7 @@ impl StateFixture {
     }
 
     fn pool(&self, record: &RegisteredFunction) -> Arc<Pool> {
-        Arc::clone(self.state.entries[&record.key].pool.pool().unwrap())
+        Arc::clone(self.state.pools.pool(record.key).unwrap())
     }
 
     async fn wait(&mut self, record: &RegisteredFunction, count: usize) {
@@ -140,7 +141,7 @@ impl StateFixture {
     /// Finishes a start.
     fn started(&mut self, action: Action, result: Result<(), Failure>) -> Vec<Action> {
         let Action::Start {
-            key, reservation, ..
+            id, reservation, ..
         } = action
         else {
             panic!("no start: {action:?}")
@@ -148,7 +149,7 @@ impl StateFixture {
         self.started += 1;
         let result = result.map(|()| launched(&format!("started-{}", self.started)));
         self.state
-            .on_started(key, result, reservation, self.now, &NOT_HOME)
+            .on_started(id, result, reservation, self.now, &NOT_HOME)
     }
 
     /// Starts the pool's first instance and returns its slot.
@@ -197,6 +198,13 @@ fn failure() -> Failure {
 fn only(mut actions: Vec<Action>) -> Action {
     assert_eq!(actions.len(), 1, "{actions:?}");
     actions.remove(0)
+}
+
+fn start_id(action: &Action) -> StartId {
+    let Action::Start { id, .. } = action else {
+        panic!("no start: {action:?}")
+    };
+    *id
 }
 
 fn starts(actions: &[Action]) -> usize {
@@ -438,7 +446,7 @@ async fn failing_starts_are_reported_and_back_off_exponentially() {
     }
     assert_eq!(fixture.budget.used().instances, 0);
     let checkout = fixture.start_instance(&record).await;
-    assert_eq!(fixture.state.entries[&record.key].failures, 0);
+    assert_eq!(fixture.state.pools[record.key].backoff().failures(), 0);
     checkout.finish(true);
 }
 
@@ -498,7 +506,12 @@ async fn drain_stops_idle_instances_and_waits_for_busy_ones() {
     let running = fixture.start_instance(&record).await;
     fixture.wait(&record, 1).await;
     let pending = only(fixture.check_pool(&record, &NOT_HOME));
-    assert!(fixture.state.on_drain(fixture.now).is_empty());
+    assert!(
+        fixture
+            .state
+            .on_drain(Shutdown::StopAll, fixture.now)
+            .is_empty()
+    );
     assert_eq!(fixture.state.remaining(), 2);
     assert_eq!(stopped(&fixture.started(pending, Ok(()))), ["started-2"]);
     running.finish(true);

@@ -6,7 +6,10 @@ impl StateFixture {
     fn active(&self) -> Vec<InstanceKey> {
         let pools = self.state.pools();
         let published: BTreeSet<_> = pools.active().map(|(key, ..)| key).collect();
-        assert_eq!(published, self.state.active);
+        assert_eq!(
+            published,
+            self.state.pools.active().map(|(key, _)| key).collect()
+        );
         published.into_iter().collect()
     }
 
@@ -28,7 +31,7 @@ async fn change_among_many_functions_touches_only_its_pools() {
     let mut fixture = StateFixture::new(&[]);
     fixture.state.on_registry(&all, fixture.now, &NOT_HOME);
     fixture.sweep_after(1);
-    assert!(fixture.active().is_empty() && fixture.state.unswept.is_empty());
+    assert!(fixture.active().is_empty() && fixture.state.pools.unswept().is_empty());
     assert!(fixture.state.take_pool_changes());
     fixture.sweep_after(1);
     assert!(!fixture.state.take_pool_changes());
@@ -37,12 +40,12 @@ async fn change_among_many_functions_touches_only_its_pools() {
     let new = registered("f7", &json!({"limits": {"memoryMb": 64}}));
     all.functions.insert(Arc::clone(&new));
     fixture.state.on_registry(&all, fixture.now, &NOT_HOME);
-    assert_eq!(fixture.state.unswept, BTreeSet::from([new.key]));
+    assert_eq!(fixture.state.pools.unswept(), &BTreeSet::from([new.key]));
     fixture.sweep_after(1);
     let after = fixture.state.pools();
     assert_eq!(after.pools.changes_since(&before.pools).len(), 2);
     assert!(after.get(records[7].key).is_none() && after.get(new.key).is_some());
-    assert_eq!(fixture.state.histories.len(), records.len());
+    assert_eq!(fixture.state.pools.history_count(), records.len());
 }
 
 #[tokio::test(start_paused = true)]
@@ -75,14 +78,15 @@ async fn pool_is_active_while_its_function_has_a_minimum() {
     assert!(fixture.active().is_empty());
     fixture.set_registry(&[]);
     fixture.sweep_after(1);
-    assert!(fixture.state.entries.is_empty() && fixture.state.histories.is_empty());
+    assert_eq!(fixture.state.pools.iter().count(), 0);
+    assert_eq!(fixture.state.pools.history_count(), 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn each_run_of_an_idle_function_activates_its_pool() {
     let record = function(json!({"provider": {"command": ["run"], "contract": "stdio"}}));
     let mut fixture = StateFixture::new(&[&record]);
-    let PoolKind::Runs(runs) = fixture.state.entries[&record.key].pool.clone() else {
+    let PoolKind::Runs(runs) = fixture.state.pools[record.key].pool_kind().clone() else {
         panic!("the function has no runs")
     };
     for _ in 0..2 {

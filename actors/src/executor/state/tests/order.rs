@@ -4,7 +4,7 @@ use super::*;
 
 fn started_key(actions: &[Action]) -> Vec<InstanceKey> {
     let keys = actions.iter().filter_map(|action| match action {
-        Action::Start { key, .. } => Some(*key),
+        Action::Start { id, .. } => Some(id.key()),
         _ => None,
     });
     keys.collect()
@@ -50,4 +50,21 @@ async fn longest_waiting_of_requested_pools_starts_first() {
         let actions = fixture.state.check_pools(keys, fixture.now, &NOT_HOME);
         assert_eq!(started_key(&actions), [records[early].key]);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn failed_start_frees_its_permit_while_another_awaits_its_health_check() {
+    let web = registered("web", &json!({"limits": {"concurrency": 1}}));
+    let other = registered("other", &json!({}));
+    let mut fixture = StateFixture::new(&[&web, &other]);
+    fixture.state.dependencies.settings.starts_max = 1;
+    fixture.wait(&web, 2).await;
+    let listening = only(fixture.check_pool(&web, &NOT_HOME));
+    fixture.state.on_listening(start_id(&listening));
+    let failing = only(fixture.check_pool(&web, &NOT_HOME));
+    fixture.wait(&other, 1).await;
+    assert!(fixture.check_pool(&other, &NOT_HOME).is_empty());
+
+    let actions = fixture.started(failing, Err(failure()));
+    assert_eq!(started_key(&actions), [other.key]);
 }

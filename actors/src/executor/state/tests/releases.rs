@@ -1,5 +1,7 @@
 //! Instances that wait for a check, or for a switch.
 
+use catalog::registry::Role;
+
 use super::*;
 
 #[tokio::test(start_paused = true)]
@@ -9,9 +11,9 @@ async fn checked_instance_stays_until_the_alias_of_its_release_can_have_arrived(
     fixture.start_instance(&record).await.finish(true);
     let state = &mut fixture.state;
     let now = fixture.now;
-    state.entries.get_mut(&record.key).unwrap().candidate_at = Some(now);
+    state.pools[record.key].drain_idle(Role::Candidate, 0, now, &NOT_HOME);
     for (seconds, expected) in [(5, 0), (11, 1)] {
-        let actions = state.stop_idle(record.key, now + Duration::from_secs(seconds), &NOT_HOME);
+        let actions = state.on_sweep(now + Duration::from_secs(seconds), &NOT_HOME);
         assert_eq!(stopped(&actions).len(), expected, "after {seconds} s");
     }
 }
@@ -26,11 +28,9 @@ async fn instance_that_waits_for_its_health_check_lets_others_start() {
     let warming = only(fixture.check_pool(&web, &NOT_HOME));
     fixture.wait(&other, 1).await;
     assert_eq!(starts(&fixture.check_pool(&other, &NOT_HOME)), 0);
-    fixture.state.on_listening(web.key);
+    fixture.state.on_listening(start_id(&warming));
     assert_eq!(starts(&fixture.check_pool(&other, &NOT_HOME)), 1);
     fixture.started(warming, Ok(()));
-    assert_eq!(
-        (fixture.state.starting.len(), fixture.state.warming.len()),
-        (1, 0)
-    );
+    let pending = [web.key, other.key].map(|key| fixture.state.starts.count(key));
+    assert_eq!(pending, [0, 1]);
 }

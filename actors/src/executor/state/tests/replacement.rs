@@ -6,7 +6,7 @@ use crate::instances::WaitError;
 /// The functions of which an instance starts.
 fn started_keys(actions: &[Action]) -> Vec<InstanceKey> {
     let keys = actions.iter().filter_map(|action| match action {
-        Action::Start { key, .. } => Some(*key),
+        Action::Start { id, .. } => Some(id.key()),
         _ => None,
     });
     keys.collect()
@@ -139,10 +139,11 @@ async fn change_of_all_versions_restarts_only_the_one_that_ran() {
     fixture.start_instance(&live).await.finish(true);
     let keys = [1, 3, 2].map(|number| {
         let changed = version(number, 64);
-        assert!(fixture.state.set_record(&changed));
+        let state = &mut fixture.state;
+        assert!(state.pools.set_record(&changed, &state.dependencies));
         changed.key
     });
-    fixture.state.start_ahead(&keys);
-    let starts_ahead = keys.map(|key| fixture.state.entries[&key].starts_ahead);
+    fixture.state.pools.inherit_demand(&keys);
+    let starts_ahead = keys.map(|key| fixture.state.pools[key].demand().wants_replacement());
     assert_eq!(starts_ahead, [false, false, true]);
 }

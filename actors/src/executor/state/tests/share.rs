@@ -154,8 +154,8 @@ async fn start_that_does_not_become_ready_gives_way_to_a_smaller_space() {
     let mut fixture = StateFixture::with_budget(&[&hog, &other], 3 * 128);
     let mut warming = fixture.check_pool(&hog, &HOME);
     assert_eq!(starts(&warming), 3);
-    for _ in 0..3 {
-        fixture.state.on_listening(hog.key);
+    for start in &warming {
+        fixture.state.on_listening(start_id(start));
     }
     let is_cancelled =
         |action: &Action| matches!(action, Action::Start { cancel, .. } if cancel.is_cancelled());
@@ -163,12 +163,12 @@ async fn start_that_does_not_become_ready_gives_way_to_a_smaller_space() {
     for expected in [0, 1, 1] {
         assert!(fixture.check_pool(&other, &HOME).is_empty());
         assert_eq!(
-            warming.iter().filter(|it| is_cancelled(it)).count(),
+            warming.iter().filter(|start| is_cancelled(start)).count(),
             expected
         );
         fixture.now += Duration::from_secs(10);
     }
     warming.sort_by_key(is_cancelled);
     let next = only(fixture.started(warming.pop().unwrap(), Err(failure())));
-    assert!(matches!(next, Action::Start { key, .. } if key == other.key));
+    assert!(matches!(next, Action::Start { id, .. } if id.key() == other.key));
 }

@@ -51,8 +51,8 @@ async fn withdrawn_start_fails_no_check_and_is_repeated_after_a_pause() {
     let record = single_worker();
     let mut fixture = StateFixture::new(&[&record]);
     fixture.wait(&record, 1).await;
-    drop(only(fixture.check_pool(&record, &HOME)));
-    fixture.state.on_start_withdrawn(record.key, fixture.now);
+    let id = start_id(&only(fixture.check_pool(&record, &HOME)));
+    fixture.state.on_start_withdrawn(id, fixture.now);
     assert!(fixture.check_pool(&record, &HOME).is_empty());
     assert_eq!(fixture.pool(&record).status().waiters, 1);
     fixture.now += Duration::from_secs(4);

@@ -1,0 +1,278 @@
+//! Tracks the pools that cannot start an instance yet, and chooses what to evict for them.
+//!
+//! Memory is first reclaimed from frozen instances. Then the least valuable idle instances stop, and finally those of spaces
+//! that exceed their fair share.
+
+use std::collections::{BTreeSet, HashSet};
+use std::sync::Arc;
+
+use catalog::registry::Role;
+use protocol::{InstanceId, InstanceKey};
+use tokio::time::Instant;
+
+use super::Inventory;
+use super::demand::MemoryUse;
+use super::share::{Eviction, FairShare, Resources};
+use crate::instances::pool::{FreezeState, InstanceStatus, Pool};
+use crate::instances::{Budget, Kind};
+
+/// A function that has the memory or the instances of this node divided by this number takes no room from others.
+const OWN_SHARE: u64 = 2;
+
+const EVICTED: &str = "the node is short of room, and this idle instance was the least valuable";
+
+#[derive(Debug)]
+pub(super) struct Capacity {
+    budget: Budget,
+    /// Pools that wait for capacity, a start permit, their volumes or the first listing.
+    blocked: BTreeSet<InstanceKey>,
+    /// Pools that lacked capacity since the last sweep began. Only their claims on the budget outlast that sweep.
+    starved: HashSet<InstanceKey>,
+    memory_use: MemoryUse,
+}
+
+/// An idle instance above its function's `min`.
+struct Candidate {
+    key: InstanceKey,
+    kind: Kind,
+    pool: Arc<Pool>,
+    instance: InstanceStatus,
+    /// Expected invocations a second, for each MiB that it holds.
+    value: f64,
+}
+
+impl Capacity {
+    pub(super) fn new(budget: Budget) -> Self {
+        Self {
+            budget,
+            blocked: BTreeSet::new(),
+            starved: HashSet::new(),
+            memory_use: MemoryUse::new(),
+        }
+    }
+
+    /// Queues a pool to be scaled again when capacity is freed.
+    pub(super) fn block(&mut self, key: InstanceKey) {
+        self.blocked.insert(key);
+    }
+
+    /// Blocks a pool that the budget cannot fit, and keeps its claim alive.
+    pub(super) fn note_shortage(&mut self, key: InstanceKey) {
+        self.block(key);
+        self.starved.insert(key);
+    }
+
+    pub(super) fn take_blocked(&mut self) -> BTreeSet<InstanceKey> {
+        std::mem::take(&mut self.blocked)
+    }
+
+    pub(super) fn memory_use_mut(&mut self) -> &mut MemoryUse {
+        &mut self.memory_use
+    }
+
+    pub(super) fn begin_sweep(&mut self, now: Instant, memory_share: f64) {
+        self.memory_use.begin_sweep(now, memory_share);
+        self.starved.clear();
+    }
+
+    /// Releases the claims of pools that did not ask for capacity during the sweep.
+    pub(super) fn finish_sweep(&self) {
+        self.budget.retain_claims(|key| self.starved.contains(key));
+    }
+
+    /// Chooses what to evict so that a pool can thaw a reclaimed instance or, if it has none, start a new one.
+    pub(super) fn evictions_for(
+        &self,
+        inventory: Inventory<'_>,
+        for_key: InstanceKey,
+        now: Instant,
+    ) -> Vec<Eviction> {
+        if inventory.stops.frees_capacity_soon(now) {
+            return Vec::new();
+        }
+        let Some(shortage) = self.shortage(inventory, for_key) else {
+            return Vec::new();
+        };
+        let mut candidates = self.candidates(inventory, for_key);
+        let entry = &inventory.pools[for_key];
+        if FairShare::new(inventory, &self.budget).is_exceeded_without_calls(entry, now) {
+            let space = &entry.function().space;
+            candidates.retain(|candidate| inventory.pools[it.key].function().space == *space);
+        }
+        let in_state =
+            |state| (candidates.iter()).find(move |candidate| candidate.instance.freeze == state);
+        if in_state(FreezeState::Reclaiming).is_some() {
+            return Vec::new();
+        }
+        if shortage.instances == 0
+            && shortage.memory_mb > 0
+            && let Some(frozen) = in_state(FreezeState::Frozen)
+            && let Some(transition) = frozen.pool.begin_reclaim(&frozen.instance.id)
+        {
+            return vec![Eviction::Reclaim(frozen.kind, transition)];
+        }
+        let idle = candidates
+            .iter()
+            .map(|candidate| Resources::of_instance(candidate.instance.memory_mb));
+        let lacking = idle.fold(shortage, Resources::minus);
+        if lacking != Resources::default() {
+            let idle = candidates
+                .iter()
+                .map(|candidate| &candidate.instance.id)
+                .collect();
+            return self.claim_share(inventory, for_key, lacking, &idle, now);
+        }
+        victims(candidates, shortage)
+    }
+
+    /// Stops idle instances for a command or a check of secrets that waits, if that makes enough room.
+    pub(super) fn evictions_for_one_off(
+        &self,
+        inventory: Inventory<'_>,
+        now: Instant,
+    ) -> Vec<Eviction> {
+        let budget = &self.budget;
+        let Some((key, needed)) = budget.waiting_one_off() else {
+            return Vec::new();
+        };
+        let shortage = Resources {
+            memory_mb: needed.memory_mb.saturating_sub(budget.memory_max_mb()),
+            instances: needed
+                .instances
+                .saturating_sub(budget.instances_max())
+                .into(),
+        };
+        let candidates = self.candidates(inventory, key);
+        let idle = (candidates.iter())
+            .map(|candidate| Resources::of_instance(candidate.instance.memory_mb));
+        if inventory.stops.frees_capacity_soon(now)
+            || idle.fold(shortage, Resources::minus) != Resources::default()
+        {
+            return Vec::new();
+        }
+        victims(candidates, shortage)
+    }
+
+    /// Takes what a pool is still `lacking` after evicting all `idle` instances from spaces above their share, and claims it.
+    fn claim_share(
+        &self,
+        inventory: Inventory<'_>,
+        key: InstanceKey,
+        lacking: Resources,
+        idle: &HashSet<&InstanceId>,
+        now: Instant,
+    ) -> Vec<Eviction> {
+        let entry = &inventory.pools[key];
+        let function = entry.function();
+        let is_needed =
+            entry.has_waiters() || entry.pool_kind().instances() < function.scaling().min;
+        let share = FairShare::new(inventory, &self.budget);
+        if is_needed && let Some(evictions) = share.evictions(entry, lacking, idle, now) {
+            self.budget.claim(key, function.limits().memory_mb);
+            return evictions;
+        }
+        self.budget.retain_claims(|other| *other != key);
+        Vec::new()
+    }
+
+    /// What a pool lacks for one more running instance; `None` if it has so much that it may take nothing from others.
+    fn shortage(&self, inventory: Inventory<'_>, key: InstanceKey) -> Option<Resources> {
+        let entry = inventory.pools.get(key)?;
+        let budget = &self.budget;
+        let memory_mb = u64::from(entry.function().limits().memory_mb);
+        let mut reclaimed = entry
+            .pool()
+            .map(|pool| pool.instances())
+            .unwrap_or_default();
+        reclaimed.retain(|instance| instance.is_open && instance.is_reclaimed);
+        let own = u64::from(entry.pool_kind().instances() + inventory.coming(key))
+            .saturating_sub(reclaimed.len() as u64);
+        if own * memory_mb * OWN_SHARE >= budget.memory_max_mb()
+            || own * OWN_SHARE >= u64::from(budget.instances_max())
+        {
+            return None;
+        }
+        let held_mb = reclaimed.iter().map(|instance| instance.memory_mb).max();
+        let used = budget.unavailable_to(key);
+        let instances = used.instances + u32::from(held_mb.is_none());
+        Some(Resources {
+            memory_mb: (used.memory_mb + memory_mb - held_mb.unwrap_or(0))
+                .saturating_sub(budget.memory_max_mb()),
+            instances: instances.saturating_sub(budget.instances_max()).into(),
+        })
+    }
+
+    /// The instances that may give way, in that order: frozen before running ones, then by value.
+    fn candidates(&self, inventory: Inventory<'_>, for_key: InstanceKey) -> Vec<Candidate> {
+        let mut candidates = Vec::new();
+        for (key, entry) in inventory.pools.active() {
+            let Some(pool) = entry
+                .pool()
+                .filter(|_| entry.workload().takes_calls())
+                // The instance that a release has started has no `min` yet.
+                .filter(|_| !(entry.is_pinned() && inventory.role(key) == Role::Candidate))
+            else {
+                continue;
+            };
+            let function = entry.function();
+            let mut idle = pool.instances();
+            idle.retain(|instance| instance.is_open);
+            let open = u32::try_from(idle.len()).unwrap_or(u32::MAX);
+            idle.retain(|instance| instance.busy == 0);
+            idle.sort_by_key(|instance| {
+                (
+                    !instance.freeze.is_frozen(),
+                    instance.memory_mb,
+                    instance.idle_since,
+                )
+            });
+            if key == for_key {
+                // The last one is the instance that the room is for.
+                idle.retain(|instance| instance.is_reclaimed);
+                idle.pop();
+            }
+            let above_min = (function.scaling().min + 1..=open).rev();
+            candidates.extend(above_min.zip(idle).map(|(up, instance)| {
+                let memory_mb = u32::try_from(instance.memory_mb).unwrap_or(u32::MAX);
+                let value = entry.demand().call_rate(up, &self.memory_use) / f64::from(memory_mb);
+                Candidate {
+                    key,
+                    kind: Kind::of(function),
+                    pool: Arc::clone(pool),
+                    instance,
+                    value,
+                }
+            }));
+        }
+        candidates.sort_by(|left, right| {
+            let runs = |candidate: &Candidate| !candidate.instance.freeze.is_frozen();
+            runs(left)
+                .cmp(&runs(right))
+                .then(left.value.total_cmp(&right.value))
+                .then(left.instance.idle_since.cmp(&right.instance.idle_since))
+        });
+        candidates
+    }
+}
+
+/// The candidates to stop: beginning with the last, each is spared if the remaining ones cover the shortage.
+fn victims(mut candidates: Vec<Candidate>, shortage: Resources) -> Vec<Eviction> {
+    let covers = |memory_mb, count: usize| {
+        memory_mb >= shortage.memory_mb && count as u64 >= shortage.instances
+    };
+    let mut total_mb: u64 = candidates
+        .iter()
+        .map(|candidate| candidate.instance.memory_mb)
+        .sum();
+    for index in (0..candidates.len()).rev() {
+        let without_mb = total_mb - candidates[index].instance.memory_mb;
+        if covers(without_mb, candidates.len() - 1) {
+            candidates.remove(index);
+            total_mb = without_mb;
+        }
+    }
+    candidates
+        .into_iter()
+        .map(|victim| Eviction::DrainIfIdle(victim.key, victim.instance.id, EVICTED))
+        .collect()
+}

@@ -1,0 +1,414 @@
+//! One pool with its record, and the decisions that need no other pool.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use catalog::registry::{RegisteredFunction, Role};
+use protocol::{Failure, Function, InstanceId, Workload};
+use providers::LaunchedInstance;
+use tokio::time::Instant;
+
+use crate::executor::state::backoff::StartBackoff;
+use crate::executor::state::demand::{MemoryUse, PoolDemand};
+use crate::executor::state::rollout::{self, PoolView};
+use crate::executor::state::scale::{self, Causes, IdlePolicy, ScaleUp};
+use crate::executor::state::spread::Spread;
+use crate::executor::state::timers::{ReleaseTimers, StopFirstTimers};
+use crate::executor::state::{Action, InstancePlacement};
+use crate::instances::budget::Reservation;
+use crate::instances::history::Step;
+use crate::instances::{Kind, Pool, PoolKind};
+use crate::router::plan::Plan;
+
+/// The executor's state for one pool. Only the pool table can change its pool or record, because it must publish them.
+#[derive(Debug)]
+pub(in crate::executor::state) struct PoolEntry {
+    pool: PoolKind,
+    registered: Arc<RegisteredFunction>,
+    /// False once the record was replaced or deleted, or the node shuts down.
+    is_current: bool,
+    backoff: StartBackoff,
+    demand: PoolDemand,
+    spread: Spread,
+    release: ReleaseTimers,
+    stop_first: StopFirstTimers,
+}
+
+impl PoolEntry {
+    pub(super) fn new(pool: PoolKind, registered: Arc<RegisteredFunction>) -> Self {
+        Self {
+            is_current: !pool.is_closed(),
+            pool,
+            registered,
+            backoff: StartBackoff::default(),
+            demand: PoolDemand::default(),
+            spread: Spread::default(),
+            release: ReleaseTimers::default(),
+            stop_first: StopFirstTimers::default(),
+        }
+    }
+
+    /// Updates the record and reopens the pool. Returns whether it was closed.
+    pub(super) fn reopen(&mut self, registered: &Arc<RegisteredFunction>) -> bool {
+        self.registered = Arc::clone(registered);
+        self.pool.reopen(registered.function.scaling().max);
+        !std::mem::replace(&mut self.is_current, true)
+    }
+
+    pub(super) fn close(&mut self) {
+        self.is_current = false;
+        self.pool.close();
+    }
+
+    pub(super) fn swap_pool_with(&mut self, old: &mut Self) {
+        std::mem::swap(&mut self.pool, &mut old.pool);
+        self.release = old.release;
+        self.demand.cancel_replacement();
+    }
+
+    pub(super) fn inherit_demand(&mut self, demand: PoolDemand, needed: u32) {
+        // A resident instance would take work or volumes before its release allows it.
+        if !self.workload().is_resident()
+            && let Some(pool) = self.pool.pool()
+        {
+            pool.note_need(needed);
+            self.demand.inherit(demand);
+        }
+    }
+
+    pub(crate) fn registered(&self) -> &Arc<RegisteredFunction> {
+        &self.registered
+    }
+
+    pub(crate) fn function(&self) -> &Function {
+        &self.registered.function
+    }
+
+    pub(crate) fn workload(&self) -> Workload {
+        Workload::of(self.function())
+    }
+
+    pub(crate) fn provider(&self) -> Kind {
+        Kind::of(self.function())
+    }
+
+    pub(crate) fn pool_kind(&self) -> &PoolKind {
+        &self.pool
+    }
+
+    /// The reusable instances; `None` if each call gets its own.
+    pub(crate) fn pool(&self) -> Option<&Arc<Pool>> {
+        self.pool.pool()
+    }
+
+    pub(crate) fn is_current(&self) -> bool {
+        self.is_current
+    }
+
+    /// Whether the pool keeps an instance running on volumes.
+    pub(crate) fn is_pinned(&self) -> bool {
+        self.workload().is_pinned() && self.pool().is_some()
+    }
+
+    pub(crate) fn is_retiring(&self) -> bool {
+        self.release.is_retiring()
+    }
+
+    pub(crate) fn is_withdrawn(&self, now: Instant) -> bool {
+        self.stop_first.is_withdrawn(now)
+    }
+
+    pub(crate) fn backoff(&self) -> &StartBackoff {
+        &self.backoff
+    }
+
+    pub(crate) fn demand(&self) -> &PoolDemand {
+        &self.demand
+    }
+
+    pub(crate) fn spread_mut(&mut self) -> &mut Spread {
+        &mut self.spread
+    }
+
+    pub(crate) fn has_waiters(&self) -> bool {
+        match &self.pool {
+            PoolKind::Pool(pool) => pool.waited_since().is_some(),
+            PoolKind::Runs(runs) => runs.waiting() > 0,
+        }
+    }
+
+    pub(crate) fn plan(&self, adopting: u32, placement: &dyn InstancePlacement) -> Plan {
+        placement.plan(&self.registered, &self.pool, adopting)
+    }
+
+    /// Publishes the number of starting instances to the router, and through it to the peers.
+    pub(crate) fn report_starting(&self, starting: u32) {
+        if let Some(pool) = self.pool() {
+            pool.set_starting(starting);
+        }
+    }
+
+    /// Returns whether this node may start instances for the pool. If not, the replacement of the previous record is dropped.
+    pub(crate) fn check_placement(
+        &mut self,
+        role: Role,
+        placement: &dyn InstancePlacement,
+    ) -> bool {
+        let is_winding_down = placement.is_drained() || role == Role::Superseded;
+        let is_allowed =
+            placement.allows(&self.registered) && (!is_winding_down || self.has_waiters());
+        if !is_allowed {
+            self.demand.cancel_replacement();
+        }
+        is_allowed
+    }
+
+    /// Whether the pool has any reason to start an instance. Checked first, because planning visits all nodes.
+    pub(crate) fn may_want_starts(&self, pool: &Pool) -> bool {
+        self.demand.wants_replacement()
+            || self.demand.ahead() > 0
+            || self.function().scaling().min > 0
+            || self.has_waiters()
+            || pool.status().failing > 0
+            || pool.outdated() > 0
+    }
+
+    pub(crate) fn wanted_starts(
+        &mut self,
+        pool: &Pool,
+        coming: u32,
+        now: Instant,
+        backoff: Duration,
+        plan: &Plan,
+    ) -> ScaleUp {
+        let status = pool.status();
+        if let Some(replacements) = scale::replacements(&status, pool.outdated(), coming) {
+            return replacements;
+        }
+        let local = status.open.saturating_add(coming);
+        let for_waiters = scale::for_waiters(status.waiters, coming, pool.concurrency());
+        let causes = Causes {
+            for_min: if self.backoff.delays_restart(now, backoff) {
+                0
+            } else {
+                self.spread.for_min(plan, now)
+            },
+            for_waiters: self.spread.within_quota(for_waiters, local, plan, now),
+            for_forecast: self.demand.ahead(),
+            forecast_reason: self.demand.reason(),
+            wants_replacement: self.demand.wants_replacement(),
+        };
+        scale::scale_up(&causes, local, self.function().scaling().max, plan)
+    }
+
+    pub(crate) fn on_start_begun(&mut self, starting: u32) {
+        self.report_starting(starting);
+        self.demand.on_start();
+    }
+
+    pub(crate) fn on_started(&mut self, launched: LaunchedInstance, reservation: Reservation) {
+        self.backoff.on_started();
+        if let Some(pool) = self.pool() {
+            pool.add(
+                launched.id,
+                launched.invoke,
+                Some(launched.phases),
+                None,
+                reservation,
+            );
+            pool.drain_replaced();
+        }
+    }
+
+    pub(crate) fn on_start_failed(&mut self, failure: Failure, now: Instant, backoff: Duration) {
+        self.backoff.on_start_failed(failure, now, backoff);
+        if let Some(pool) = self.pool() {
+            let failure = self.backoff.failure(now);
+            pool.history()
+                .record(Step::Fail, None, failure.message.clone());
+            pool.note_start_failure(failure);
+        }
+    }
+
+    pub(crate) fn on_start_withdrawn(&mut self, now: Instant) {
+        self.stop_first.on_start_withdrawn(now);
+        if let Some(pool) = self.pool() {
+            let reason = "the start is withdrawn, since another node has a copy of the worker";
+            pool.history().record(Step::Stop, None, reason);
+        }
+    }
+
+    /// Fails waiting calls with the last start failure, unless an open or `starting` instance can serve them.
+    pub(crate) fn reject_waiters(&self, starting: u32, now: Instant) {
+        if let Some(pool) = self.pool()
+            && starting == 0
+            && pool.status().open == 0
+        {
+            pool.fail_waiters(&self.backoff.failure(now));
+        }
+    }
+
+    /// Removes an instance that has died; `None` if it is not in this pool.
+    pub(super) fn remove_lost(&mut self, id: &InstanceId, now: Instant) -> Option<Reservation> {
+        let pool = self.pool()?;
+        let reservation = pool.remove(id)?;
+        let reason = "the instance died, or something else removed it";
+        pool.history().record(Step::Stop, Some(id), reason);
+        self.backoff.note_loss(now, !self.workload().takes_calls());
+        Some(reservation)
+    }
+
+    pub(crate) fn begin_health_checks(&self, now: Instant) -> Option<Action> {
+        let pool = self.pool()?;
+        if self.function().health.is_none() {
+            pool.clear_health();
+            return None;
+        }
+        let checks = pool.begin_health_checks(now);
+        (!checks.is_empty()).then(|| Action::CheckHealth(Arc::clone(&self.registered), checks))
+    }
+
+    /// Suspends unhealthy instances, or returns them to service.
+    pub(crate) fn apply_health(&mut self, now: Instant, placement: &dyn InstancePlacement) {
+        if let Some(pool) = self.pool()
+            && pool.apply_health(now, || placement.has_healthy_peer(self.registered.key))
+        {
+            self.backoff.note_loss(now, true);
+        }
+    }
+
+    /// Drains all instances once another release has replaced the pool. Returns whether it did so now.
+    pub(crate) fn retire(&mut self, role: Role, now: Instant) -> bool {
+        let Some(pool) = self.pool.pool() else {
+            return false;
+        };
+        let delay = rollout::retirement_delay(self.workload(), pool.concurrency());
+        let is_due = self.release.poll_retirement(role, delay, now);
+        if is_due {
+            drain_all(pool, scale::SUPERSEDED);
+        }
+        is_due
+    }
+
+    /// Drains all instances if the rollout requires it.
+    pub(crate) fn apply_rollout(&mut self, mut view: PoolView, now: Instant) {
+        let Some(pool) = self.pool.pool() else {
+            return;
+        };
+        view.is_hung =
+            self.is_pinned() && self.stop_first.poll_hung(pool.status().failing > 0, now);
+        if let Some(reason) = rollout::decide(self.workload(), &view).drain {
+            drain_all(pool, reason);
+        }
+    }
+
+    /// Removes a draining instance whose calls have blocked its volumes for too long.
+    pub(crate) fn remove_lingering(
+        &mut self,
+        now: Instant,
+    ) -> Option<(InstanceId, Option<Reservation>)> {
+        let pool = self.pool.pool()?;
+        let mut instances = pool.instances().into_iter();
+        let busy = instances.find(|instance| instance.is_draining && instance.busy > 0);
+        let is_due = self.stop_first.poll_drain_timeout(busy.is_some(), now);
+        let id = busy.filter(|_| is_due)?.id;
+        let reason = "its volumes are needed, and its calls have not ended";
+        pool.history().record(Step::Stop, Some(&id), reason);
+        let reservation = pool.remove(&id);
+        Some((id, reservation))
+    }
+
+    pub(crate) fn forecast(&mut self, coming: u32, memory_use: &mut MemoryUse) {
+        if self.is_current
+            && self.workload().takes_calls()
+            && let Some(pool) = self.pool.pool()
+        {
+            self.demand
+                .forecast(&self.registered.function, pool, coming, memory_use);
+        }
+    }
+
+    pub(crate) fn rebalance(
+        &mut self,
+        adopting: u32,
+        now: Instant,
+        placement: &dyn InstancePlacement,
+    ) {
+        if self.is_current {
+            self.spread
+                .rebalance(&self.registered, &self.pool, adopting, now, placement);
+        }
+    }
+
+    /// Drains the idle instances that the pool no longer needs.
+    pub(crate) fn drain_idle(
+        &mut self,
+        role: Role,
+        adopting: u32,
+        now: Instant,
+        placement: &dyn InstancePlacement,
+    ) {
+        let is_awaited = self.release.poll_awaited(role, now);
+        let Some(pool) = self.pool() else {
+            return;
+        };
+        let scaling = self.function().scaling();
+        let policy = IdlePolicy {
+            kept: if scaling.min > 0 {
+                self.plan(adopting, placement).kept
+            } else {
+                u32::from(is_awaited)
+            },
+            max: scaling.max,
+            timeout: scaling.idle,
+            forecast: self.demand.instances().unwrap_or(0),
+            is_superseded: role == Role::Superseded,
+        };
+        let mut instances = pool.instances();
+        instances.retain(|instance| instance.is_open);
+        // Reclaimed instances stop first, then frozen ones, then the youngest.
+        instances.sort_by_key(|instance| (instance.freeze.is_frozen(), instance.is_reclaimed));
+        let mut open = u32::try_from(instances.len()).unwrap_or(u32::MAX);
+        for instance in instances.iter().rev().filter(|instance| instance.busy == 0) {
+            if let Some(reason) = policy.stop_reason(open, now.duration_since(instance.idle_since))
+                && pool.drain_if_idle(&instance.id, reason)
+            {
+                open -= 1;
+            }
+        }
+    }
+
+    /// Removes the draining instances that have finished their calls.
+    pub(crate) fn remove_drained(&self, is_shutdown: bool) -> Vec<(InstanceId, Reservation)> {
+        let Some(pool) = self.pool() else {
+            return Vec::new();
+        };
+        let usual_reason = match (is_shutdown, self.is_current) {
+            (true, _) => "the node shuts down",
+            (false, false) => "the function was replaced or deleted",
+            (false, true) => "a call on the instance failed or was cancelled",
+        };
+        let mut removed = Vec::new();
+        for instance in pool
+            .instances()
+            .into_iter()
+            .filter(|instance| instance.is_draining && instance.busy == 0)
+            // A freeze that ends after the stop has begun would keep the instance from exiting.
+            .filter(|instance| !instance.freeze.is_in_transition())
+        {
+            if let Some(reservation) = pool.remove(&instance.id) {
+                let reason = instance.stop_reason.unwrap_or(usual_reason);
+                pool.history()
+                    .record(Step::Stop, Some(&instance.id), reason);
+                removed.push((instance.id, reservation));
+            }
+        }
+        removed
+    }
+}
+
+fn drain_all(pool: &Pool, reason: &'static str) {
+    for id in pool.instance_ids() {
+        pool.drain(&id, reason);
+    }
+}

@@ -16,7 +16,7 @@ use limits::{LimitExceeded, RateLimitStatus};
 use protocol::invocation::{Body, RequestStream, StartKind, TraceContext};
 use protocol::{
     Component, Deadline, Effect, ErrorCode, Failure, Function, FunctionId, InstanceId, Invocation,
-    InvocationId, NodeId, Reply, Space, Version,
+    InvocationId, NodeId, Reply, Space, Version, Workload,
 };
 use providers::Outputs;
 use tokio::time::Instant;
@@ -331,7 +331,7 @@ impl Invoker {
         invocation: &mut Invocation,
         attempt: &mut Attempt,
     ) -> AttemptOutcome {
-        if registered.function.has_volumes() {
+        if Workload::of(&registered.function).is_pinned() {
             Box::pin(self.route_to_volumes(registered, invocation, attempt)).await
         } else {
             self.route_by_load(registered, invocation, attempt).await
@@ -429,7 +429,7 @@ impl Invoker {
             request_stream::check_contract(&registered.function)?;
         }
         // A release calls a worker to learn whether it stays up.
-        if registered.function.worker
+        if !Workload::of(&registered.function).takes_calls()
             && !(invocation.trace.chain.as_ref()).is_some_and(|it| it.is_of_release)
         {
             let message = format!(

@@ -2,7 +2,7 @@
 //! would go on sending it their calls.
 
 use catalog::registry::RegisteredFunction;
-use protocol::{Component, ErrorCode, Failure, NodeId};
+use protocol::{Component, ErrorCode, Failure, NodeId, Workload};
 
 use super::{Attempt, Invoker, refusal};
 use crate::router::pick::is_overloaded;
@@ -28,7 +28,7 @@ impl Invoker {
         };
         routes.is_gossip_slow()
             && registered.function.affinity.is_none()
-            && !registered.function.has_volumes()
+            && !Workload::of(&registered.function).is_pinned()
             && attempt.declined_by.len() < DECLINES_MAX
             && !attempt.declined_by.contains(peer)
             && (routes.peers.values()).any(|route| !route.state.processors.is_saturated)

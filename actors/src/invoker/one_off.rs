@@ -10,7 +10,7 @@ use protocol::invocation::Body;
 use protocol::one_off::OneOff;
 use protocol::{
     Component, Deadline, Effect, ErrorCode, Failure, Feature, Function, InstanceKey, Invocation,
-    NodeId, Reply, SecretRecord,
+    NodeId, Reply, SecretRecord, Workload,
 };
 use providers::{Launch, LaunchSpec};
 use tokio::time::Instant;
@@ -94,7 +94,7 @@ impl Invoker {
         registered: &RegisteredFunction,
     ) -> Result<Option<NodeId>, Failure> {
         let function = &registered.function;
-        if !function.has_volumes() {
+        if !Workload::of(function).is_pinned() {
             let why = format!(
                 "volumes is true, expected false: function {} has no volume",
                 function.function_id
@@ -164,11 +164,12 @@ impl Invoker {
                     invalid("the function has no image and is no process, so it cannot run a command")
                 })?;
                 let mut hold = None;
-                if record.has_volumes() {
+                if Workload::of(&record).is_pinned() {
                     let until = invocation.deadline.instant().into();
                     hold = Some(self.hold_for_command(&record, until).await?);
                 }
-                let lacks_volumes = registered.function.has_volumes() && hold.is_none();
+                let lacks_volumes =
+                    Workload::of(&registered.function).is_pinned() && hold.is_none();
                 let mut prepared = self.prepare(registered, Arc::new(record), false).await?;
                 (prepared.spec.terminal, prepared.hold) = (command.terminal, hold);
                 let notice = lacks_volumes.then_some(NO_VOLUMES);

@@ -9,7 +9,9 @@ use catalog::registry::RegisteredFunction;
 use protocol::invocation::{Body, BodyStream, StartKind};
 use protocol::peer::{InvokeHead, ReplyHead, ReplyOutcome, StreamHead};
 use protocol::time::duration_ms;
-use protocol::{Component, Deadline, ErrorCode, Failure, Hop, Invocation, Reply, Version};
+use protocol::{
+    Component, Deadline, ErrorCode, Failure, Hop, Invocation, Reply, Version, Workload,
+};
 use tokio::time::Instant;
 use tracing::Instrument;
 
@@ -188,7 +190,7 @@ impl Invoker {
             };
             let step = match sticky.or_else(|| self.free_slot(registered)) {
                 Some(checkout) => self.run(checkout, registered, invocation, attempt).await,
-                None if registered.function.has_volumes() => {
+                None if Workload::of(&registered.function).is_pinned() => {
                     Box::pin(self.route_to_volumes(registered, invocation, attempt)).await
                 }
                 None => match self

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use catalog::registry::{RegisteredFunction, Registry};
 use protocol::invocation::RequestStream;
-use protocol::{Component, Effect, ErrorCode, Failure, Function, Hop, Invocation, Volume};
+use protocol::{
+    Component, Effect, ErrorCode, Failure, Function, Hop, Invocation, Volume, Workload,
+};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{Attempt, AttemptOutcome, Invoker, micros, refusal};
@@ -45,7 +47,9 @@ impl Invoker {
                     self.forward_to_volumes(&target, volume, invocation, attempt)
                         .await
                 }
-                None if target.function.has_volumes() => Err(unplaced(&target.function)),
+                None if Workload::of(&target.function).is_pinned() => {
+                    Err(unplaced(&target.function))
+                }
                 None => Ok(Box::pin(self.route_by_load(&target, invocation, attempt)).await),
             };
             match outcome {

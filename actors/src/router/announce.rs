@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use catalog::Reader;
 use cluster::hint::CapacityHint;
 use cluster::membership::{Load, LocalState, Membership};
+use protocol::Workload;
 
 use crate::condition::Condition;
 use crate::in_flight::InFlight;
@@ -138,7 +139,10 @@ impl Announcer {
 /// The copies of each worker, from their start to the end of their stop, as instances that take no work yet.
 fn worker_copies(pools: &Pools) -> Vec<CapacityHint> {
     let mut copies = BTreeMap::new();
-    for (_, pool, registered) in pools.active().filter(|(.., it)| it.function.worker) {
+    for (_, pool, registered) in pools
+        .active()
+        .filter(|(.., it)| !Workload::of(&it.function).takes_calls())
+    {
         let count: &mut u32 = copies.entry(registered.function.copies_key()).or_default();
         *count += pool.pool().map_or(0, |pool| pool.copies());
     }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use catalog::registry::RegisteredFunction;
 use cluster::LocalState;
 use cluster::membership::Processors;
-use protocol::{Function, InstanceKey, NodeId};
+use protocol::{Function, InstanceKey, NodeId, Workload};
 
 use super::site::{Needs, Site, rank};
 use super::{PeerRoute, RouteTable};
@@ -144,7 +144,7 @@ pub(crate) fn complete(site: Site, route: &PeerRoute, registered: &RegisteredFun
 /// The key by which nodes are ranked. A new value of a secret changes the instance key, but must not move a worker's shares in
 /// `scaling.min`: its copies are replaced in place, so a node with a new share would start one too many.
 fn ranking_key(function: &Function, key: InstanceKey) -> InstanceKey {
-    if function.worker && function.secret_names().next().is_some() {
+    if !Workload::of(function).takes_calls() && function.secret_names().next().is_some() {
         function.copies_key()
     } else {
         key

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use catalog::Reader;
+use protocol::Workload;
 use protocol::api::DrainProgress;
 use tokio::time::{Instant, sleep_until};
 
@@ -63,7 +64,7 @@ impl Handoff {
         let routes = self.routes.load();
         let waiting = pools.active().filter(|(_, pool, registered)| {
             pool.pool().is_some_and(|pool| pool.status().open > 0)
-                && !registered.function.has_volumes()
+                && !Workload::of(&registered.function).is_pinned()
                 && !is_replaced(
                     &self.site_reader.sites(registered, pool, &routes),
                     &self.site_reader.needs(&registered.function),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use protocol::{Component, Effect, ErrorCode, Failure, Function, FunctionId, Space};
+use protocol::{Component, Effect, ErrorCode, Failure, Function, FunctionId, Space, Workload};
 use providers::DiskStatus;
 
 use super::LocalVolumes;
@@ -66,7 +66,7 @@ impl VolumeHold {
         let (space, id) = &self.function;
         pools.active().any(|(_, pool, registered)| {
             let function = &registered.function;
-            function.has_volumes()
+            Workload::of(function).is_pinned()
                 && function.space == *space
                 && function.function_id == *id
                 && pool.pool().is_some_and(|pool| pool.copies() > 0)

@@ -30,6 +30,7 @@ mod detach;
 mod explain;
 mod forward;
 mod job;
+mod job_tracker;
 mod nested;
 mod one_off;
 mod open_pool;
@@ -44,8 +45,8 @@ mod workflow;
 
 use self::attempt::{Attempt, Mode};
 use self::detach::Detach;
-use self::job::{Job, Jobs};
 pub use self::job::{OpenGate, StartGate};
+use self::job_tracker::{Job, JobTracker};
 pub use self::request_stream::close_when_retired;
 pub use self::workflow::WorkflowRunner;
 use crate::function_log;
@@ -121,7 +122,7 @@ pub struct InvokerArgs {
 #[derive(Debug, Clone)]
 pub struct Invoker {
     parts: Arc<InvokerArgs>,
-    jobs: Arc<Jobs>,
+    jobs: Arc<JobTracker>,
     /// Weak, since it has the queue, which closes when it is dropped.
     workflows: Arc<OnceLock<Weak<dyn WorkflowRunner>>>,
 }
@@ -138,8 +139,11 @@ impl Invoker {
     /// Creates the invoker of a node.
     pub fn new(parts: InvokerArgs) -> Self {
         Self {
+            jobs: Arc::new(JobTracker::new(
+                parts.routes.clone(),
+                Arc::clone(&parts.client),
+            )),
             parts: Arc::new(parts),
-            jobs: Arc::default(),
             workflows: Arc::default(),
         }
     }

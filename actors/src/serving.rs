@@ -69,7 +69,7 @@ impl PeerHandler for Serving {
     }
 
     async fn query(&self, query: Bytes) -> Option<Bytes> {
-        if let Some(answer) = self.invoker.answer_start_query(&query).await {
+        if let Some(answer) = self.invoker.jobs().answer_start_query(&query).await {
             return Some(answer);
         }
         match self.images.answer(&query).await {

@@ -33,7 +33,7 @@ impl Invoker {
         let call = if attempt.job.is_some() {
             // The caller of a job replaces this error by the gate's.
             let start = async {
-                let started = self.start_job(sent, attempt).await;
+                let started = self.jobs.start(sent, attempt).await;
                 started.map_err(|failure| providers::Error::Unreachable {
                     why: failure.message,
                     retry_after_ms: None,

@@ -82,7 +82,7 @@ impl Invoker {
             return AttemptOutcome::Retry(Failure::from(&error));
         }
         if attempt.job.is_some()
-            && let Err(failure) = Box::pin(self.start_job(invocation, attempt)).await
+            && let Err(failure) = Box::pin(self.jobs.start(invocation, attempt)).await
         {
             return AttemptOutcome::Failed(failure);
         }
@@ -212,7 +212,7 @@ impl Invoker {
             Err(error) => return attempt.on_wait_error(error, registered, micros(begun.elapsed())),
         };
         attempt.phases.queue = Some(micros(begun.elapsed()));
-        if let Err(failure) = self.start_job(invocation, attempt).await {
+        if let Err(failure) = self.jobs.start(invocation, attempt).await {
             return AttemptOutcome::Failed(failure);
         }
         let Some(launch) = self.parts.launchers.get(Kind::of(&registered.function)) else {

@@ -75,7 +75,9 @@ impl Invoker {
             hop: Hop::Forwarded(head.from),
             trace,
         };
-        let is_taken = head.job.map_or(Ok(()), |_| self.check_takes_jobs());
+        let is_taken = head
+            .job
+            .map_or(Ok(()), |_| self.jobs.check_accepts_forwarded());
         let registered = is_taken.and_then(|()| self.forwarded(&invocation, version, key));
         let declinable = registered.as_ref().ok().filter(|_| head.may_decline);
         let declined = declinable.and_then(|registered| self.decline(registered));

@@ -1,0 +1,256 @@
+//! Tracks running jobs, and the tickets with which a peer asks this node's queue to start one. See docs/adr/0061.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use catalog::Reader;
+use cluster::PeerClient;
+use parking_lot::Mutex;
+use protocol::peer::JobHead;
+use protocol::{
+    Component, Deadline, ErrorCode, Failure, Feature, FunctionId, Invocation, NodeId, Space,
+};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::Instant;
+
+use super::{Attempt, refusal};
+use crate::router::{PeerRoute, RouteTable};
+
+/// Begins the query by which a peer asks to start a job. The ticket follows, and the answer is `true` or `false`.
+const START_QUERY: &str = "start-job ";
+
+/// How long the sender of a job may take to record its start.
+const START_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The jobs of a node: its own, wherever they run, and those that peers forwarded.
+#[derive(Debug)]
+pub(crate) struct JobTracker {
+    table: Arc<Mutex<JobTable>>,
+    routes: Reader<RouteTable>,
+    client: Arc<dyn PeerClient>,
+}
+
+#[derive(Debug, Default)]
+struct JobTable {
+    next: u64,
+    running: HashMap<u64, (Space, FunctionId)>,
+    /// Own jobs that wait for a slot on a peer, by ticket.
+    tickets: HashMap<u64, StartSender>,
+    refuses_forwarded: bool,
+}
+
+/// Asks for the start of a job, and gets the gate's answer.
+type StartSender = mpsc::Sender<oneshot::Sender<Result<(), Failure>>>;
+
+/// The state of an invocation that is a job.
+#[derive(Debug)]
+pub(super) enum Job {
+    /// From this node's queue.
+    Own {
+        start: StartSender,
+        is_stored: bool,
+        /// False once a peer could not reach this node.
+        peers_may_ask: bool,
+    },
+    /// From a peer's.
+    Forwarded {
+        from: NodeId,
+        ticket: Option<u64>,
+        running: Option<Registration>,
+    },
+}
+
+/// Lists a job as running, or keeps its ticket valid, until it is dropped.
+#[derive(Debug)]
+pub(super) struct Registration {
+    table: Arc<Mutex<JobTable>>,
+    pub(super) number: u64,
+}
+
+impl JobTracker {
+    pub(super) fn new(routes: Reader<RouteTable>, client: Arc<dyn PeerClient>) -> Self {
+        Self {
+            table: Arc::default(),
+            routes,
+            client,
+        }
+    }
+
+    pub(super) fn reject_forwarded(&self) {
+        self.table.lock().refuses_forwarded = true;
+    }
+
+    pub(super) fn running(&self) -> Vec<(Space, FunctionId)> {
+        self.table.lock().running.values().cloned().collect()
+    }
+
+    pub(super) fn last_number(&self) -> u64 {
+        self.table.lock().next
+    }
+
+    pub(super) fn running_up_to(&self, last: u64) -> usize {
+        let table = self.table.lock();
+        table
+            .running
+            .keys()
+            .filter(|number| **number <= last)
+            .count()
+    }
+
+    /// Answers a peer that has a slot for a job of this node; `None` for another query.
+    pub(crate) async fn answer_start_query(&self, query: &[u8]) -> Option<Bytes> {
+        let ticket = std::str::from_utf8(query.strip_prefix(START_QUERY.as_bytes())?).ok()?;
+        let start = self
+            .table
+            .lock()
+            .tickets
+            .get(&ticket.parse::<u64>().ok()?)
+            .cloned();
+        let is_started = match start {
+            Some(start) => request_start(start).await.is_ok(),
+            None => false,
+        };
+        Some(is_started.to_string().into())
+    }
+
+    /// Starts an invocation that has its slot, if it is a job.
+    pub(super) async fn start(
+        &self,
+        invocation: &Invocation,
+        attempt: &mut Attempt,
+    ) -> Result<(), Failure> {
+        match attempt.job.as_deref_mut() {
+            None
+            | Some(Job::Forwarded {
+                running: Some(_), ..
+            }) => Ok(()),
+            Some(Job::Own { start, .. }) => request_start(start.clone()).await,
+            Some(Job::Forwarded {
+                from,
+                ticket,
+                running,
+            }) => {
+                *running =
+                    Some(self.register((invocation.space.clone(), invocation.function_id.clone())));
+                self.check_accepts_forwarded()?;
+                match ticket {
+                    Some(ticket) => self.request_start_from(from, *ticket).await,
+                    None => Ok(()),
+                }
+            }
+        }
+    }
+
+    /// Prepares a job for a peer. If the peer may make it wait, or its start is stored, the peer gets a ticket to start it with.
+    /// Otherwise it starts now.
+    pub(super) async fn prepare_forward(
+        &self,
+        job: &Job,
+        route: &PeerRoute,
+        may_wait: bool,
+    ) -> Result<(JobHead, Option<Registration>), Failure> {
+        let Job::Own {
+            start,
+            is_stored,
+            peers_may_ask,
+        } = job
+        else {
+            return Ok((JobHead { ticket: None }, None));
+        };
+        let can_ask = || {
+            route
+                .state
+                .features
+                .iter()
+                .any(|name| name == Feature::JobStart.name())
+        };
+        let ticket = if (may_wait || *is_stored) && *peers_may_ask && can_ask() {
+            Some(self.issue_ticket(start.clone()))
+        } else {
+            request_start(start.clone()).await?;
+            None
+        };
+        let number = ticket.as_ref().map(|ticket| ticket.number);
+        Ok((JobHead { ticket: number }, ticket))
+    }
+
+    /// Refuses a peer's job while this node drains.
+    pub(super) fn check_accepts_forwarded(&self) -> Result<(), Failure> {
+        if self.table.lock().refuses_forwarded {
+            let message = "the node is draining, and starts no jobs";
+            return Err(refusal(ErrorCode::Draining, Component::Peer, message));
+        }
+        Ok(())
+    }
+
+    async fn request_start_from(&self, sender: &NodeId, ticket: u64) -> Result<(), Failure> {
+        let unreachable = |why: String| refusal(ErrorCode::Unreachable, Component::Peer, why);
+        let route = self.routes.load().peers.get(sender).cloned();
+        let route =
+            route.ok_or_else(|| unreachable("the sender of the job is not known here".into()))?;
+        let deadline = Deadline::at((Instant::now() + START_TIMEOUT).into_std());
+        let query = Bytes::from(format!("{START_QUERY}{ticket}"));
+        match self.client.query(&route.peer, query, deadline).await {
+            Ok(answer) if answer == "true" => Ok(()),
+            Ok(_) => Err(not_started()),
+            Err(error) => Err(unreachable(error.to_string())),
+        }
+    }
+
+    pub(super) fn register(&self, function: (Space, FunctionId)) -> Registration {
+        let mut table = self.table.lock();
+        table.next += 1;
+        let number = table.next;
+        table.running.insert(number, function);
+        Registration {
+            table: Arc::clone(&self.table),
+            number,
+        }
+    }
+
+    fn issue_ticket(&self, start: StartSender) -> Registration {
+        // Random, so that a ticket from before a restart starts nothing; the high bit tells it from the numbers of running jobs.
+        let number = rand::random::<u64>() | 1 << 63;
+        self.table.lock().tickets.insert(number, start);
+        Registration {
+            table: Arc::clone(&self.table),
+            number,
+        }
+    }
+}
+
+impl Job {
+    /// Whether a peer's failure means that it could not ask this node. From then on, the job starts before it is forwarded.
+    pub(super) fn stop_asking_after(&mut self, failure: &Failure) -> bool {
+        let Self::Own { peers_may_ask, .. } = self else {
+            return false;
+        };
+        failure.code == ErrorCode::Unreachable
+            && failure.component == Component::Peer
+            && std::mem::take(peers_may_ask)
+    }
+}
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        let mut table = self.table.lock();
+        table.running.remove(&self.number);
+        table.tickets.remove(&self.number);
+    }
+}
+
+async fn request_start(start: StartSender) -> Result<(), Failure> {
+    let (reply, answer) = oneshot::channel();
+    start.send(reply).await.map_err(|_| not_started())?;
+    answer.await.unwrap_or_else(|_| Err(not_started()))
+}
+
+fn not_started() -> Failure {
+    refusal(
+        ErrorCode::Overloaded,
+        Component::Queue,
+        "the queue of the job did not let it start",
+    )
+}

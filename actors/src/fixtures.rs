@@ -274,6 +274,7 @@ impl TestNode {
             call: None,
             trace: TraceContext::default(),
             begun: None,
+            is_from_release: false,
         }
     }
 }

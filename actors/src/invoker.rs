@@ -163,7 +163,7 @@ impl Invoker {
         mut request: Request,
     ) -> impl Future<Output = Result<CompletedInvocation, Box<FailedInvocation>>> {
         let chain = request.trace.chain.as_deref();
-        let is_admitted = chain.is_some_and(|chain| chain.is_of_release);
+        let is_admitted = request.is_from_release;
         if let (None, Some(release)) = (request.version, chain.and_then(|it| it.release.as_ref())) {
             let registry = self.parts.registry.load();
             request.version = registry.version_in(release, &request.space, &request.function_id);
@@ -212,12 +212,15 @@ impl Invoker {
         };
         let rate_limit_status = admitted.rate_limit_status;
         attempt.holds_permit = admitted.holds_permit();
+        attempt.is_from_release = request.is_from_release;
         let version = request.version;
         let begun = request.begun.unwrap_or(attempt.begun);
         let mut invocation = request.into_invocation(begun);
         attempt.has_request_stream = invocation.request_stream().is_some();
         let outcome = loop {
-            if let Err(failure) = self.apply_limits(&registered, &mut invocation, begun) {
+            if let Err(failure) =
+                self.apply_limits(&registered, &mut invocation, begun, attempt.is_from_release)
+            {
                 break Err(failure);
             }
             let invocation = &mut invocation;
@@ -428,14 +431,13 @@ impl Invoker {
         registered: &RegisteredFunction,
         invocation: &mut Invocation,
         begun: Instant,
+        is_from_release: bool,
     ) -> Result<(), Failure> {
         if invocation.request_stream().is_some() {
             request_stream::check_contract(&registered.function)?;
         }
         // A release calls a worker to learn whether it stays up.
-        if !Workload::of(&registered.function).takes_calls()
-            && !(invocation.trace.chain.as_ref()).is_some_and(|it| it.is_of_release)
-        {
+        if !Workload::of(&registered.function).takes_calls() && !is_from_release {
             let message = format!(
                 "function {} is a worker, which takes no calls",
                 invocation.function_id

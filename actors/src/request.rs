@@ -31,6 +31,9 @@ pub struct Request {
     pub trace: TraceContext,
     /// When the client's request began, if authorizers were called before; the deadline counts from then.
     pub begun: Option<Instant>,
+    /// Whether this is a release's own check or command. Such a call bypasses rate and concurrency limits, and may reach a
+    /// worker or a version that does not own its volumes yet. Nested calls do not inherit this.
+    pub is_from_release: bool,
 }
 
 /// An invocation that the function answered. A streaming body may still be under way.

@@ -134,6 +134,7 @@ pub(crate) fn request(function_id: FunctionId, work: Work) -> Request {
         call: None,
         trace: TraceContext::default(),
         begun: None,
+        is_from_release: false,
     }
 }
 

@@ -51,6 +51,8 @@ pub(super) struct Attempt {
     detach: Option<Detach>,
     /// Whether it counts towards a concurrency limit on this node.
     pub(super) holds_permit: bool,
+    /// See [`super::Request::is_from_release`].
+    pub(super) is_from_release: bool,
 }
 
 impl Attempt {
@@ -79,6 +81,7 @@ impl Attempt {
             job,
             detach,
             holds_permit: false,
+            is_from_release: false,
         }
     }
 

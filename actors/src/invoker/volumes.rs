@@ -28,13 +28,17 @@ impl Invoker {
     ) -> AttemptOutcome {
         let is_forwarded = matches!(invocation.hop, Hop::Forwarded(_));
         if is_forwarded {
-            mark_call_of_release(&self.parts.registry.load(), &called.function, invocation);
+            attempt.is_from_release |=
+                is_forwarded_by_release(&self.parts.registry.load(), &called.function, invocation);
         }
         attempt.routed();
         let mut last = outdated(&called.function);
         for _ in 0..LOOKUPS_MAX {
-            let Some(target) = target_of(&self.parts.registry.load(), &called.function, invocation)
-            else {
+            let Some(target) = target_of(
+                &self.parts.registry.load(),
+                &called.function,
+                attempt.is_from_release,
+            ) else {
                 break;
             };
             let outcome = match target.placed_volume() {
@@ -194,8 +198,12 @@ impl Invoker {
         let replaced = async {
             let mut changes = self.parts.registry.changes();
             let is_target = || {
-                target_of(&self.parts.registry.load(), function, invocation)
-                    .is_some_and(|it| it.key == target.key)
+                target_of(
+                    &self.parts.registry.load(),
+                    function,
+                    attempt.is_from_release,
+                )
+                .is_some_and(|it| it.key == target.key)
             };
             while is_target() && changes.changed().await.is_ok() {}
         };
@@ -231,37 +239,33 @@ impl Invoker {
     }
 }
 
-/// Restores `is_of_release`, which peers do not send. They forward all other calls to the record in service.
-fn mark_call_of_release(registry: &Registry, called: &Function, invocation: &mut Invocation) {
+/// Infers whether a release made a forwarded call, since the peer protocol does not say. Peers forward all other calls to
+/// the record in service.
+fn is_forwarded_by_release(
+    registry: &Registry,
+    called: &Function,
+    invocation: &Invocation,
+) -> bool {
     let in_service = registry.in_service(&called.space, &called.function_id);
     // This node may not have seen the release begin.
     let application = registry.application_of(&called.space, &called.function_id);
     let last_known = application.map_or(0, |it| it.last_release);
-    if in_service.is_none_or(|it| it.function.version != called.version)
-        && let Some(chain) = &mut invocation.trace.chain
-        && chain
-            .release
-            .as_ref()
-            .is_some_and(|it| registry.is_checking(it) || it.number > last_known)
-    {
-        Arc::make_mut(chain).is_of_release = true;
-    }
+    let chain = invocation.trace.chain.as_deref();
+    let release = chain.and_then(|chain| chain.release.as_ref());
+    in_service.is_none_or(|record| record.function.version != called.version)
+        && release
+            .is_some_and(|release| registry.is_checking(release) || release.number > last_known)
 }
 
 /// Only a release calls another record than the one in service.
 fn target_of(
     registry: &Registry,
     called: &Function,
-    invocation: &Invocation,
+    is_from_release: bool,
 ) -> Option<Arc<RegisteredFunction>> {
     let space = &called.space;
     let id = &called.function_id;
-    if invocation
-        .trace
-        .chain
-        .as_ref()
-        .is_some_and(|it| it.is_of_release)
-    {
+    if is_from_release {
         registry.at(space, id, called.version).cloned()
     } else {
         registry.in_service(space, id).cloned()

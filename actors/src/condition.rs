@@ -133,7 +133,7 @@ impl Condition {
                 let earlier = state.fault.take();
                 state.fault = Some(Fault {
                     is_confirmed: earlier
-                        .is_some_and(|it| it.is_confirmed || it.function != function),
+                        .is_some_and(|fault| fault.is_confirmed || fault.function != function),
                     function,
                     message: error.to_string(),
                     at: Instant::now(),

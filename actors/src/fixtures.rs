@@ -280,10 +280,6 @@ impl TestNode {
 }
 
 /// Waits until a condition holds; fails after [`BOUND`].
-pub(crate) async fn until(what: &str, mut is_done: impl FnMut() -> bool) {
-    let bound = Instant::now() + BOUND;
-    while !is_done() {
-        assert!(Instant::now() < bound, "timed out waiting until {what}");
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
+pub(crate) async fn until(what: &str, is_done: impl FnMut() -> bool) {
+    support::testing::until_within(what, BOUND, is_done).await;
 }

@@ -41,8 +41,8 @@ impl HealthRequest {
         let path = function.health.as_deref()?;
         let of_domain = || {
             let domains = registry.table::<Domain>().of_space(function.space.as_str());
-            let own = domains.filter(|it| it.record.function_id == function.function_id);
-            own.map(|it| it.record.name.host()).min()
+            let own = domains.filter(|domain| domain.record.function_id == function.function_id);
+            own.map(|domain| domain.record.name.host()).min()
         };
         let host = function.health_host.as_deref().or_else(of_domain);
         Some(Self {

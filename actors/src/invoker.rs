@@ -164,12 +164,18 @@ impl Invoker {
     ) -> impl Future<Output = Result<CompletedInvocation, Box<FailedInvocation>>> {
         let chain = request.trace.chain.as_deref();
         let is_admitted = request.is_from_release;
-        if let (None, Some(release)) = (request.version, chain.and_then(|it| it.release.as_ref())) {
+        if let (None, Some(release)) = (
+            request.version,
+            chain.and_then(|chain| chain.release.as_ref()),
+        ) {
             let registry = self.parts.registry.load();
             request.version = registry.version_in(release, &request.space, &request.function_id);
         }
         let registered = self.registered(&request.space, &request.function_id, request.version);
-        if registered.as_ref().is_ok_and(|it| it.function.is_durable()) {
+        if registered
+            .as_ref()
+            .is_ok_and(|record| record.function.is_durable())
+        {
             return Either::Right(Either::Left(Box::pin(self.run_workflow(request))));
         }
         let detach = registered.as_ref().ok().and_then(|registered| {

@@ -101,7 +101,10 @@ impl Relay {
             let request = Request {
                 space: space.clone(),
                 function_id: id.clone(),
-                versions: records.iter().map(|it| it.function.version).collect(),
+                versions: records
+                    .iter()
+                    .map(|record| record.function.version)
+                    .collect(),
                 port,
             };
             let volume = records[0].placed_volume();
@@ -189,8 +192,11 @@ impl Relay {
         let registry = self.registry.get();
         for version in &request.versions {
             let record = registry.at(&request.space, &request.function_id, *version);
-            let record = record.filter(|it| it.function.private_port() == Some(request.port));
-            let mut addresses = record.map(|it| self.addresses(it)).unwrap_or_default();
+            let record =
+                record.filter(|record| record.function.private_port() == Some(request.port));
+            let mut addresses = record
+                .map(|record| self.addresses(record))
+                .unwrap_or_default();
             addresses.shuffle(&mut rand::rng());
             for address in addresses {
                 if let Ok(Ok(stream)) = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await
@@ -204,8 +210,9 @@ impl Relay {
 
     fn addresses(&self, record: &RegisteredFunction) -> Vec<SocketAddr> {
         let pools = self.pools.load();
-        let pool = pools.get(record.key).and_then(|it| it.pool());
-        pool.map(|it| it.private_addresses()).unwrap_or_default()
+        let pool = pools.get(record.key).and_then(|pool| pool.pool());
+        pool.map(|pool| pool.private_addresses())
+            .unwrap_or_default()
     }
 }
 

@@ -158,7 +158,11 @@ impl Replay {
             cold_starts: outcomes.cold_starts,
             starts: nodes.iter().map(|node| node.instances.starts()).sum(),
             failed_calls: outcomes.failed,
-            spread_functions: outcomes.nodes.iter().filter(|it| it.len() > 1).count(),
+            spread_functions: outcomes
+                .nodes
+                .iter()
+                .filter(|nodes| nodes.len() > 1)
+                .count(),
             utilization: utilization(used / NODES, self.length),
         })
     }

@@ -284,8 +284,9 @@ impl Pool {
         let open = slots
             .instances
             .iter()
-            .filter(|it| it.state == PooledInstanceState::Open);
-        open.filter_map(|it| it.invoke.private_address()).collect()
+            .filter(|instance| instance.state == PooledInstanceState::Open);
+        open.filter_map(|instance| instance.invoke.private_address())
+            .collect()
     }
 
     /// The ids of the instances that are up.

@@ -107,8 +107,9 @@ fn place_of(function: &Function, invocation: &Invocation) -> Option<Place> {
     let name = cookie_name(function);
     let lines = headers.iter().filter(|(header, _)| *header == "cookie");
     let mut cookies = lines.flat_map(|(_, line)| line.split(|byte| *byte == b';'));
-    let value = cookies.find_map(|it| {
-        it.trim_ascii()
+    let value = cookies.find_map(|cookie| {
+        cookie
+            .trim_ascii()
             .strip_prefix(name.as_bytes())?
             .strip_prefix(b"=")
     })?;

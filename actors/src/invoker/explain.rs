@@ -102,7 +102,7 @@ impl Invoker {
             let in_flight = routes
                 .peers
                 .get(&peer.id)
-                .map_or(0, |it| it.health.in_flight());
+                .map_or(0, |route| route.health.in_flight());
             inputs.insert(
                 format!("peer {}", name(&peer.id).unwrap_or_default()),
                 remote_json(peer, in_flight),

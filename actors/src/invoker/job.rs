@@ -73,7 +73,11 @@ impl Invoker {
         gate: &dyn StartGate,
     ) -> Result<CompletedInvocation, Box<FailedInvocation>> {
         let registered = self.registered(&request.space, &request.function_id, request.version);
-        if !gate.is_of_workflow() && registered.as_ref().is_ok_and(|it| it.function.is_durable()) {
+        if !gate.is_of_workflow()
+            && registered
+                .as_ref()
+                .is_ok_and(|record| record.function.is_durable())
+        {
             let started = match gate.trigger() {
                 // Each attempt would start a workflow. Its next lease starts the only one.
                 Trigger::Execution | Trigger::Event(_) | Trigger::Schedule => Err(refusal(

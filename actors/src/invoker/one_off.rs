@@ -79,7 +79,9 @@ impl Invoker {
                     AttemptOutcome::Failed(failure) | AttemptOutcome::Retry(failure) => failure,
                 },
             };
-            let has_started = invocation.request_stream().is_some_and(|it| it.is_taken());
+            let has_started = invocation
+                .request_stream()
+                .is_some_and(|stream| stream.is_taken());
             if has_started || last.effect != Effect::Refused || last.code == ErrorCode::StartFailed
             {
                 break;
@@ -129,7 +131,7 @@ impl Invoker {
                 .peers
                 .get(id)
                 .into_iter()
-                .flat_map(|it| &it.state.features);
+                .flat_map(|route| &route.state.features);
             features.any(|name| name == Feature::OneOffInstances.name())
         };
         let peers = peers.into_iter().filter(|peer| is_supported(&peer.id));
@@ -208,7 +210,10 @@ impl Invoker {
         let started = start_healthy(&*launch, spec, health, until, &never, || ()).await;
         let (launched, outcome) = match started {
             Ok(launched) => (Some(launched.id), Ok(())),
-            Err((error, launched)) => (launched.map(|it| it.id), Err(Failure::from(&error))),
+            Err((error, launched)) => (
+                launched.map(|instance| instance.id),
+                Err(Failure::from(&error)),
+            ),
         };
         if let Some(id) = launched {
             // If this fails, or the future was dropped before, the executor's next listing finds the instance.

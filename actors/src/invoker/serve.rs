@@ -154,7 +154,10 @@ impl Invoker {
         let space = &invocation.space;
         let id = &invocation.function_id;
         let registry = self.parts.registry.load();
-        if let Some(named) = registry.at(space, id, version).filter(|it| it.key == key) {
+        if let Some(named) = registry
+            .at(space, id, version)
+            .filter(|record| record.key == key)
+        {
             return Ok(Arc::clone(named));
         }
         let registered = self.registered(space, id, version)?;

@@ -98,7 +98,7 @@ impl Invoker {
             let route = routes
                 .peers
                 .get(&volume.node_id)
-                .filter(|it| !it.health.is_unreachable());
+                .filter(|route| !route.health.is_unreachable());
             route
                 .ok_or_else(|| away(function, volume, "does not answer"))?
                 .state
@@ -127,7 +127,7 @@ impl Invoker {
                 .load()
                 .peers
                 .get(&volume.node_id)
-                .is_some_and(|it| it.state.drain.is_some());
+                .is_some_and(|route| route.state.drain.is_some());
             return if is_drained {
                 Ok(AttemptOutcome::Failed(failure))
             } else {
@@ -203,7 +203,7 @@ impl Invoker {
                     function,
                     attempt.is_from_release,
                 )
-                .is_some_and(|it| it.key == target.key)
+                .is_some_and(|record| record.key == target.key)
             };
             while is_target() && changes.changed().await.is_ok() {}
         };
@@ -232,7 +232,7 @@ impl Invoker {
         let registry = self.parts.registry.load();
         let function = &target.function;
         let active = registry.active_record(&function.space, &function.function_id);
-        if active.is_some_and(|it| it.key != target.key) {
+        if active.is_some_and(|record| record.key != target.key) {
             return Some("a release has its volumes");
         }
         self.parts.volumes.hold_reason(function)
@@ -249,7 +249,7 @@ fn is_forwarded_by_release(
     let in_service = registry.in_service(&called.space, &called.function_id);
     // This node may not have seen the release begin.
     let application = registry.application_of(&called.space, &called.function_id);
-    let last_known = application.map_or(0, |it| it.last_release);
+    let last_known = application.map_or(0, |application| application.last_release);
     let chain = invocation.trace.chain.as_deref();
     let release = chain.and_then(|chain| chain.release.as_ref());
     in_service.is_none_or(|record| record.function.version != called.version)

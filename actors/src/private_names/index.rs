@@ -36,12 +36,12 @@ impl WorkerIndex {
             .added
             .iter()
             .chain(&changes.removed)
-            .map(|it| &it.function);
-        for worker in changed.filter(|it| it.private_port().is_some()) {
+            .map(|record| &record.function);
+        for worker in changed.filter(|function| function.private_port().is_some()) {
             let of_space = self.workers.entry(worker.space.clone()).or_default();
             if registry
                 .records_of(worker)
-                .any(|it| it.function.private_port().is_some())
+                .any(|record| record.function.private_port().is_some())
             {
                 of_space.insert(worker.function_id.clone());
             } else if of_space.remove(&worker.function_id) && of_space.is_empty() {

@@ -27,11 +27,13 @@ pub(super) fn records<'a>(
         .ok_or_else(|| format!("the function {id} was deleted"))?;
     let active = registry
         .active_record(space, id)
-        .map(|it| it.function.version);
-    let in_service = registry.in_service(space, id).map(|it| it.function.version);
+        .map(|record| record.function.version);
+    let in_service = registry
+        .in_service(space, id)
+        .map(|record| record.function.version);
     let mut records: Vec<_> = registry.records_of(&current.function).collect();
-    records.sort_by_key(|it| {
-        let version = it.function.version;
+    records.sort_by_key(|record| {
+        let version = record.function.version;
         (
             Some(version) == active,
             Some(version) == in_service,
@@ -39,8 +41,10 @@ pub(super) fn records<'a>(
         )
     });
     records.reverse();
-    let expected = records.iter().find_map(|it| it.function.private_port());
-    records.retain(|it| it.function.private_port() == Some(port));
+    let expected = records
+        .iter()
+        .find_map(|record| record.function.private_port());
+    records.retain(|record| record.function.private_port() == Some(port));
     match expected {
         None => Err(format!("{id} is no longer a worker with a port")),
         Some(expected) if records.is_empty() => Err(format!("the port of {id} is {expected}")),
@@ -55,12 +59,12 @@ pub(super) fn known_nodes<'a>(
     instances_here: usize,
 ) -> Vec<Option<&'a PeerRoute>> {
     let mut copies = vec![None; instances_here];
-    for route in routes.peers.values().filter(|it| it.is_usable()) {
+    for route in routes.peers.values().filter(|route| route.is_usable()) {
         copies.extend((0..instances(route, record)).map(|_| Some(&**route)));
     }
     copies.shuffle(&mut rand::rng());
     let mut seen = std::collections::HashSet::new();
-    copies.retain(|node| seen.insert(node.map(|it| &it.peer.id)));
+    copies.retain(|node| seen.insert(node.map(|route| &route.peer.id)));
     copies
 }
 
@@ -69,12 +73,14 @@ pub(super) fn guessed_nodes<'a>(
     routes: &'a RouteTable,
     record: &RegisteredFunction,
 ) -> Vec<&'a PeerRoute> {
-    let peers = routes.peers.values().map(|it| &**it);
+    let peers = routes.peers.values().map(|route| &**route);
     let mut able: Vec<_> = peers
-        .filter(|it| it.is_usable() && it.can_run(&record.function) && instances(it, record) == 0)
+        .filter(|route| {
+            route.is_usable() && route.can_run(&record.function) && instances(route, record) == 0
+        })
         .collect();
     able.shuffle(&mut rand::rng());
-    able.sort_by_cached_key(|it| it.slots(record.key).is_none());
+    able.sort_by_cached_key(|route| route.slots(record.key).is_none());
     able.truncate(GUESSES_MAX);
     able
 }
@@ -83,6 +89,6 @@ pub(super) fn guessed_nodes<'a>(
 fn instances(route: &PeerRoute, record: &RegisteredFunction) -> u8 {
     let count = route
         .slots(record.key)
-        .map_or(0, |it| it.counts().instances);
+        .map_or(0, |slots| slots.counts().instances);
     count.try_into().unwrap_or(u8::MAX)
 }

@@ -141,7 +141,7 @@ fn worker_copies(pools: &Pools) -> Vec<CapacityHint> {
     let mut copies = BTreeMap::new();
     for (_, pool, registered) in pools
         .active()
-        .filter(|(.., it)| !Workload::of(&it.function).takes_calls())
+        .filter(|(.., record)| !Workload::of(&record.function).takes_calls())
     {
         let count: &mut u32 = copies.entry(registered.function.copies_key()).or_default();
         *count += pool.pool().map_or(0, |pool| pool.copies());

@@ -47,7 +47,8 @@ impl Latency {
 
 /// Marks the slow ones of the peers that were probed just now.
 pub(super) fn compare<'a>(peers: impl Iterator<Item = &'a Latency> + Clone) {
-    let measured = (peers.clone()).filter(|it| it.samples.load(Ordering::Relaxed) >= SAMPLES_MIN);
+    let measured =
+        (peers.clone()).filter(|latency| latency.samples.load(Ordering::Relaxed) >= SAMPLES_MIN);
     let fastest = measured.map(Latency::mean).min().unwrap_or(SAMPLE_MAX);
     for peer in peers {
         let limit = if peer.is_slow() {

@@ -140,8 +140,9 @@ fn pick_slot(
     };
     let has_running = peers
         .iter()
-        .any(|it| is_free(&it.site) && !it.site.is_frozen);
-    let free = (peers.iter()).filter(|it| is_free(&it.site) && !(has_running && it.site.is_frozen));
+        .any(|peer| is_free(&peer.site) && !peer.site.is_frozen);
+    let free =
+        (peers.iter()).filter(|peer| is_free(&peer.site) && !(has_running && peer.site.is_frozen));
     let count = free.clone().count();
     let compared = free.cycle().skip(request.dice as usize % count.max(1));
     let best = (compared.take(count.min(COMPARED_MAX)))

@@ -286,7 +286,7 @@ impl Cluster<'_> {
                 let places = site.present().saturating_add(1)..=self.quotas[at];
                 let fitting = places
                     .take(*count as usize)
-                    .take_while(|it| site.per_processor(*it) <= level);
+                    .take_while(|count| site.per_processor(*count) <= level);
                 sum(fitting.map(|_| 1))
             });
             sum(room) >= *count

@@ -130,7 +130,11 @@ impl RouteTable {
 
     /// The names of the nodes that are down and not yet forgotten, unless a peer has the name now.
     pub(crate) fn dead_names(&self) -> Vec<String> {
-        let mut names: Vec<_> = self.dead.iter().map(|it| it.state.name.clone()).collect();
+        let mut names: Vec<_> = self
+            .dead
+            .iter()
+            .map(|member| member.state.name.clone())
+            .collect();
         names.retain(|name| self.peers.values().all(|route| route.peer.name != *name));
         names
     }
@@ -251,7 +255,7 @@ impl PeerRoute {
         let slots = self.slots.read();
         let count = |symptom| {
             let symptoms = slots.values().map(|slots| slots.stats().symptom());
-            symptoms.filter(|it| *it == Some(symptom)).count()
+            symptoms.filter(|other| *other == Some(symptom)).count()
         };
         let outlier = match (count(Symptom::Failing), count(Symptom::Slow)) {
             (0, 0) => None,

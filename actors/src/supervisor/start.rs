@@ -157,7 +157,11 @@ impl Startup {
                 node_name: settings.node.name.as_str().into(),
                 labels: parts.base.labels.clone(),
                 condition: condition.clone(),
-                disks: parts.launchers.container.as_ref().and_then(|it| it.disks()),
+                disks: parts
+                    .launchers
+                    .container
+                    .as_ref()
+                    .and_then(|launcher| launcher.disks()),
                 store: Arc::clone(&parts.store),
                 confirmations_dir: parts.snapshot_path.with_file_name("confirmed-disks"),
                 pools: pools.reader(),

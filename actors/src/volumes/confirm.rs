@@ -33,7 +33,10 @@ impl LocalVolumes {
             if let Some(reason) = self.hold_reason(function).filter(|_| function.is_pooled()) {
                 return Err(failed(reason));
             }
-            let known = registered.volumes.iter().find(|it| it.record.name == *name);
+            let known = registered
+                .volumes
+                .iter()
+                .find(|volume| volume.record.name == *name);
             let known =
                 known.ok_or_else(|| failed("it has no record, or belongs to another function"))?;
             let mount = Box::pin(self.mount(&known.record, &spec.path, function));
@@ -84,12 +87,12 @@ impl LocalVolumes {
         };
         let stored = entry
             .and_then(|entry| Some((serde_json::from_slice::<Volume>(&entry.value).ok()?, entry)));
-        let is_own = |it: &Volume| {
-            it.node_id == self.parts.node_id
-                && it.disk == known.disk
-                && it.function_id == known.function_id
+        let is_own = |volume: &Volume| {
+            volume.node_id == self.parts.node_id
+                && volume.disk == known.disk
+                && volume.function_id == known.function_id
         };
-        let Some((stored, entry)) = stored.filter(|(it, _)| is_own(it)) else {
+        let Some((stored, entry)) = stored.filter(|(volume, _)| is_own(volume)) else {
             self.revoke(&known.disk)
                 .await
                 .map_err(|error| error.to_string())?;

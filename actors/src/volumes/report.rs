@@ -91,7 +91,7 @@ impl From<DiskReport> for VolumeNode {
             disks: report
                 .disks
                 .into_iter()
-                .map(|it| (it.volume, it.used_bytes))
+                .map(|disk| (disk.volume, disk.used_bytes))
                 .collect(),
         }
     }

@@ -34,7 +34,12 @@ impl KnownFunctions {
 
     /// Whether an application or an alias has changed.
     pub(super) fn has_other_releases_than(&self, registry: &Registry) -> bool {
-        let revisions = |it: &Registry| (it.table::<Application>().revision(), it.aliases_revision);
+        let revisions = |registry: &Registry| {
+            (
+                registry.table::<Application>().revision(),
+                registry.aliases_revision,
+            )
+        };
         revisions(&self.registry) != revisions(registry)
     }
 

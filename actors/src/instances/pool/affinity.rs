@@ -23,8 +23,9 @@ impl Pool {
             let returned = {
                 let mut slots = self.slots.lock();
                 let mut instances = slots.instances.iter_mut().enumerate();
-                let (index, instance) = instances
-                    .find(|(_, it)| it.state == PooledInstanceState::Open && is_match(&it.id))?;
+                let (index, instance) = instances.find(|(_, instance)| {
+                    instance.state == PooledInstanceState::Open && is_match(&instance.id)
+                })?;
                 if instance.free(self.concurrency, Instant::now()) > 0 {
                     if instance.frozen.is_some() && !instance.claim() {
                         return None;
@@ -50,10 +51,10 @@ impl Pool {
         let mut slots = self.slots.lock();
         let now = Instant::now();
         let instances = slots.instances.iter().enumerate();
-        let free = instances.filter(|(_, it)| {
-            it.state == PooledInstanceState::Open
-                && it.frozen.is_none()
-                && it.free(self.concurrency, now) > 0
+        let free = instances.filter(|(_, instance)| {
+            instance.state == PooledInstanceState::Open
+                && instance.frozen.is_none()
+                && instance.free(self.concurrency, now) > 0
         });
         let chosen = free.map(|(index, _)| index).choose(&mut rand::rng());
         let Some(index) = chosen.filter(|_| slots.waiters.is_empty()) else {

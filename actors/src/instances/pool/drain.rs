@@ -32,7 +32,7 @@ impl Pool {
             .lock()
             .instances
             .iter_mut()
-            .find(|it| it.id == *id)
+            .find(|instance| instance.id == *id)
         {
             instance.drain(reason);
         }

@@ -58,10 +58,10 @@ impl Pool {
     /// it is checked only after a timeout: otherwise waiting visitors would keep a hung server full for ever.
     pub(crate) fn begin_health_checks(self: &Arc<Self>, now: Instant) -> Vec<HealthCheck> {
         let mut slots = self.slots.lock();
-        let able = slots.instances.iter_mut().filter(|it| {
-            it.state != PooledInstanceState::Draining
-                && it.frozen.is_none()
-                && (it.busy < self.concurrency || it.health.has_timed_out)
+        let able = slots.instances.iter_mut().filter(|instance| {
+            instance.state != PooledInstanceState::Draining
+                && instance.frozen.is_none()
+                && (instance.busy < self.concurrency || instance.health.has_timed_out)
         });
         let due = able.filter_map(|instance| {
             instance.health.due.take_if(|due| *due <= now)?;
@@ -100,12 +100,14 @@ impl Pool {
             slots
                 .instances
                 .iter()
-                .filter(|it| it.state != PooledInstanceState::Draining)
+                .filter(|instance| instance.state != PooledInstanceState::Draining)
         };
-        if staying().all(|it| it.state == PooledInstanceState::Open && !it.health.is_failing()) {
+        if staying().all(|instance| {
+            instance.state == PooledInstanceState::Open && !instance.health.is_failing()
+        }) {
             return false;
         }
-        let other_passes = staying().any(|it| !it.health.is_failing()) || peer_passes();
+        let other_passes = staying().any(|instance| !instance.health.is_failing()) || peer_passes();
         let mut has_suspended = false;
         for instance in &mut slots.instances {
             match (instance.state, other_passes && instance.health.is_failing()) {

@@ -19,14 +19,21 @@ impl Pool {
     /// How many instances wait for a replacement.
     pub(crate) fn outdated(&self) -> u32 {
         let slots = self.slots.lock();
-        let outdated = slots.instances.iter().filter(|it| it.is_outdated());
+        let outdated = slots
+            .instances
+            .iter()
+            .filter(|instance| instance.is_outdated());
         u32::try_from(outdated.count()).unwrap_or(u32::MAX)
     }
 
     /// Drains one outdated instance, since a new one is ready.
     pub(crate) fn drain_replaced(&self) {
         let mut slots = self.slots.lock();
-        if let Some(instance) = slots.instances.iter_mut().find(|it| it.is_outdated()) {
+        if let Some(instance) = slots
+            .instances
+            .iter_mut()
+            .find(|instance| instance.is_outdated())
+        {
             instance.drain("an instance with the new value of a secret is ready");
             drop(slots);
             self.request_check();

@@ -157,7 +157,7 @@ async fn forwarded_call_without_version_is_served_although_an_equal_version_is_l
     let invoker = &node.running.control.invoker;
     until("calls share the instances of the version", || {
         let callee = invoker.registered(&function.space, &function.function_id, None);
-        callee.is_ok_and(|it| it.key != key)
+        callee.is_ok_and(|record| record.key != key)
     })
     .await;
     let (reply, _) = invoker.serve(head(&node, key, true), Bytes::new()).await;

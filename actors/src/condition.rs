@@ -38,13 +38,13 @@ struct Shared {
 struct State {
     pressure: Pressure,
     processors: Processors,
-    fault: Option<Fault>,
+    fault: Option<StartFailures>,
     drain: Option<DrainProgress>,
 }
 
 /// The starts that failed for a reason of the node, since the last one that succeeded.
 #[derive(Debug)]
-struct Fault {
+struct StartFailures {
     function: (Space, FunctionId),
     /// Whether another function failed too. One alone may be the cause, with an image that no disk holds.
     is_confirmed: bool,
@@ -131,7 +131,7 @@ impl Condition {
             Some(error @ Error::NodeFault { .. }) => {
                 let function = (function.space.clone(), function.function_id.clone());
                 let earlier = state.fault.take();
-                state.fault = Some(Fault {
+                state.fault = Some(StartFailures {
                     is_confirmed: earlier
                         .is_some_and(|fault| fault.is_confirmed || fault.function != function),
                     function,

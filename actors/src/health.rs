@@ -19,7 +19,7 @@ const WRONG_STATUS_PATIENCE: Duration = Duration::from_secs(2);
 
 const PAUSES: Backoff = Backoff::capped(Duration::from_millis(20), Duration::from_millis(500));
 
-const GAVE_WAY: &str = "it was not ready when another space needed its room on the node";
+const EVICTED: &str = "it was not ready when another space needed its room on the node";
 
 /// The health check of a function.
 #[derive(Debug, Clone)]
@@ -135,7 +135,7 @@ pub(crate) async fn start_healthy(
     on_listening: impl FnOnce(),
 ) -> Result<LaunchedInstance, (Error, Option<Box<LaunchedInstance>>)> {
     let Some(started) = cancel.run_until_cancelled(launch.start(spec)).await else {
-        let why = GAVE_WAY.to_owned();
+        let why = EVICTED.to_owned();
         return Err((Error::StartFailed { why }, None));
     };
     let mut launched = started.map_err(|error| (error, None))?;
@@ -147,7 +147,7 @@ pub(crate) async fn start_healthy(
     let passed = cancel
         .run_until_cancelled(health.wait_until_passed(&*launched.invoke, until))
         .await;
-    if let Err(why) = passed.unwrap_or_else(|| Err(GAVE_WAY.to_owned())) {
+    if let Err(why) = passed.unwrap_or_else(|| Err(EVICTED.to_owned())) {
         return Err((
             Error::NotReady {
                 cause: why.clone(),

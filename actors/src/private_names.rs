@@ -31,7 +31,7 @@ const PAUSES: Backoff = Backoff::capped(Duration::from_millis(20), Duration::fro
 /// How long connecting to a container on this machine may take. The kernel repeats a dropped SYN after a second.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
 /// How long a connection waits for the node of a volume, which may only be paused or restarting.
-const AWAY_TIMEOUT: Duration = Duration::from_secs(5);
+const VOLUME_NODE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Relays connections to workers.
 #[derive(Debug)]
@@ -109,8 +109,8 @@ impl Relay {
             };
             let volume = records[0].placed_volume();
             let outcome = match volume {
-                Some(volume) => self.ask_node_of(volume, &routes, &request).await,
-                None => self.ask_any_node(&records, &routes, request).await,
+                Some(volume) => self.connect_to_volume_node(volume, &routes, &request).await,
+                None => self.connect_to_any_node(&records, &routes, request).await,
             };
             let (refusal, node) = match outcome {
                 Ok(upstream) => return Ok(upstream),
@@ -118,7 +118,7 @@ impl Relay {
             };
             let patience = match refusal {
                 RelayRejection::Full(_) => Duration::ZERO,
-                RelayRejection::Unreachable(_) if volume.is_some() => AWAY_TIMEOUT,
+                RelayRejection::Unreachable(_) if volume.is_some() => VOLUME_NODE_TIMEOUT,
                 _ => records[0].function.start_timeout(self.start_timeout),
             };
             if began.elapsed() >= patience {
@@ -128,24 +128,24 @@ impl Relay {
         }
     }
 
-    async fn ask_node_of<'a>(
+    async fn connect_to_volume_node<'a>(
         &self,
         volume: &'a Volume,
         routes: &RouteTable,
         request: &Request,
     ) -> Result<Upstream, (RelayRejection, &'a str)> {
-        let away = |state| {
+        let unavailable = |state| {
             RelayRejection::Unreachable(format!(
                 "it has the volume {}, and is {state}",
                 volume.name
             ))
         };
         let outcome = match routes.peers.get(&volume.node_id) {
-            _ if volume.node_id == self.node_id => self.ask(None, request).await,
-            None => Err(away("down")),
-            Some(route) => match self.ask(Some(route), request).await {
+            _ if volume.node_id == self.node_id => self.connect_to(None, request).await,
+            None => Err(unavailable("down")),
+            Some(route) => match self.connect_to(Some(route), request).await {
                 Err(RelayRejection::NotReady) if route.state.drain.is_some() => {
-                    Err(away("drained"))
+                    Err(unavailable("drained"))
                 }
                 outcome => outcome,
             },
@@ -153,7 +153,7 @@ impl Relay {
         outcome.map_err(|refusal| (refusal, &*volume.node_name))
     }
 
-    async fn ask_any_node<'a>(
+    async fn connect_to_any_node<'a>(
         &self,
         records: &[&Arc<RegisteredFunction>],
         routes: &'a RouteTable,
@@ -167,7 +167,7 @@ impl Relay {
                 nodes.extend(targets::guessed_nodes(routes, record).into_iter().map(Some));
             }
             for node in nodes {
-                match (self.ask(node, &request).await, node) {
+                match (self.connect_to(node, &request).await, node) {
                     (Ok(upstream), _) => return Ok(upstream),
                     (Err(RelayRejection::NotReady), _) | (_, None) => {}
                     (Err(refusal), Some(route)) => failure = (refusal, &route.peer.name),
@@ -177,7 +177,7 @@ impl Relay {
         Err(failure)
     }
 
-    async fn ask(
+    async fn connect_to(
         &self,
         node: Option<&PeerRoute>,
         request: &Request,

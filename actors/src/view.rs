@@ -218,7 +218,7 @@ impl NodeView {
             peer_address: self.parts.peer_address.to_string(),
             state: live_state(&state).into(),
             hints: hints.collect(),
-            ..loaded(&state)
+            ..gossiped_fields(&state)
         }
     }
 }
@@ -250,12 +250,12 @@ fn node(member: &Member, state: &str, names: &BTreeMap<InstanceKey, String>) -> 
             .iter()
             .map(|hint| cluster_hint(hint, names))
             .collect(),
-        ..loaded(&member.state)
+        ..gossiped_fields(&member.state)
     }
 }
 
 /// The part of a node's entry that comes from its gossiped state.
-fn loaded(state: &cluster::LocalState) -> api::ClusterNode {
+fn gossiped_fields(state: &cluster::LocalState) -> api::ClusterNode {
     api::ClusterNode {
         name: String::new(),
         id: String::new(),

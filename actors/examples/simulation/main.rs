@@ -46,8 +46,8 @@ fn main() -> anyhow::Result<()> {
         return Ok(());
     }
     for scenario in scenarios(&arguments)? {
-        let figures = scenario.run()?;
-        writeln!(std::io::stdout(), "{}", serde_json::to_string(&figures)?)?;
+        let results = scenario.run()?;
+        writeln!(std::io::stdout(), "{}", serde_json::to_string(&results)?)?;
     }
     Ok(())
 }
@@ -98,15 +98,15 @@ mod tests {
             seed: 1,
             length: Duration::from_secs(5),
         };
-        let figures = scenario.run().unwrap();
-        assert!((0.5..3.0).contains(&figures.death_known_s), "{figures:?}");
-        assert_eq!(figures.false_deaths, 0, "{figures:?}");
-        assert!(figures.idle_gossip_kb_s > 1.0, "{figures:?}");
-        assert!(figures.gossip_kb_s < 60.0, "{figures:?}");
-        assert!((0.55..0.85).contains(&figures.utilization), "{figures:?}");
-        assert!(figures.busiest_over_mean < 1.4, "{figures:?}");
-        assert!(figures.failed_calls * 100 < figures.calls, "{figures:?}");
-        assert!(figures.routing_us > 0.0, "{figures:?}");
+        let results = scenario.run().unwrap();
+        assert!((0.5..3.0).contains(&results.death_known_s), "{results:?}");
+        assert_eq!(results.false_deaths, 0, "{results:?}");
+        assert!(results.idle_gossip_kb_s > 1.0, "{results:?}");
+        assert!(results.gossip_kb_s < 60.0, "{results:?}");
+        assert!((0.55..0.85).contains(&results.utilization), "{results:?}");
+        assert!(results.busiest_over_mean < 1.4, "{results:?}");
+        assert!(results.failed_calls * 100 < results.calls, "{results:?}");
+        assert!(results.routing_us > 0.0, "{results:?}");
     }
 
     #[test]

@@ -47,7 +47,7 @@ pub(crate) struct Scenario {
 
 /// The results of a run. Only `routing_us` and `real_s` are real time.
 #[derive(Debug, Serialize)]
-pub(crate) struct Figures {
+pub(crate) struct Results {
     pub(crate) nodes: u32,
     pub(crate) seed: u32,
     /// From the death of a node until the last of the others reports it.
@@ -81,13 +81,13 @@ struct Window {
 
 impl Scenario {
     /// Runs on a runtime of its own.
-    pub(crate) fn run(self) -> anyhow::Result<Figures> {
+    pub(crate) fn run(self) -> anyhow::Result<Results> {
         let dir = tempfile::tempdir().context("create a directory for the nodes")?;
         let runtime = paused_runtime()?;
         runtime.block_on(Box::pin(self.simulate(dir.path())))
     }
 
-    async fn simulate(self, dir: &Path) -> anyhow::Result<Figures> {
+    async fn simulate(self, dir: &Path) -> anyhow::Result<Results> {
         let stopwatch = Stopwatch::start();
         let progress = |step: &str| {
             let nodes = self.nodes;
@@ -133,7 +133,7 @@ impl Scenario {
 
         let utilizations = &window.utilizations;
         let mean = utilizations.iter().sum::<f64>() / f64::from(self.nodes);
-        Ok(Figures {
+        Ok(Results {
             nodes: self.nodes,
             seed: self.seed,
             death_known_s: killed.elapsed().as_secs_f64(),

@@ -20,10 +20,10 @@ const FAILURE_PAUSE: Duration = Duration::from_secs(60);
 pub(super) struct BaseDigests(parking_lot::Mutex<HashMap<String, Slot>>);
 
 /// Locked during a lookup, so that concurrent deployments share it.
-type Slot = Arc<Mutex<Option<Known>>>;
+type Slot = Arc<Mutex<Option<CachedDigest>>>;
 
 #[derive(Debug)]
-struct Known {
+struct CachedDigest {
     digest: String,
     resolved_at: Instant,
     next_lookup: Instant,
@@ -46,7 +46,7 @@ impl BaseDigests {
         let resolved = lookup.await;
         let now = Instant::now();
         let known = match (resolved, slot.take()) {
-            (Ok(digest), _) => Known {
+            (Ok(digest), _) => CachedDigest {
                 digest,
                 resolved_at: now,
                 next_lookup: now + FRESH_TTL,
@@ -56,7 +56,7 @@ impl BaseDigests {
                     && now < known.resolved_at + STALE_TTL =>
             {
                 tracing::warn!(image, error = %failure.message, "base image lookup failed, using its last digest");
-                Known {
+                CachedDigest {
                     next_lookup: now + FAILURE_PAUSE,
                     ..known
                 }

@@ -137,7 +137,7 @@ pub enum WaitError {
 
 /// The instances that invocations need, or wait for.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Need {
+pub(crate) struct InstanceDemand {
     /// Now.
     pub(crate) now: u32,
     /// At most since the last look.
@@ -244,12 +244,12 @@ impl Pool {
     }
 
     /// How many instances invocations need, and needed at most since the last call of this.
-    pub(crate) fn take_need(&self) -> Need {
+    pub(crate) fn take_need(&self) -> InstanceDemand {
         let mut slots = self.slots.lock();
         slots.drop_abandoned_waiters();
         let now = slots.need();
         let peak = std::mem::replace(&mut slots.needed, now).max(now);
-        Need {
+        InstanceDemand {
             now: now.div_ceil(self.concurrency),
             peak: peak.div_ceil(self.concurrency),
         }

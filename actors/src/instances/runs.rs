@@ -41,9 +41,9 @@ pub struct RunPermit {
 }
 
 /// Counts one waiting invocation until it is dropped.
-struct Waiting<'a>(&'a AtomicUsize);
+struct WaiterGuard<'a>(&'a AtomicUsize);
 
-impl<'a> Waiting<'a> {
+impl<'a> WaiterGuard<'a> {
     fn count(count: &'a AtomicUsize) -> Self {
         count.fetch_add(1, Ordering::AcqRel);
         Self(count)
@@ -84,7 +84,7 @@ impl Runs {
     /// # Cancel safety
     /// Dropping the future gives up the place in the queue.
     pub async fn permit(self: &Arc<Self>, until: Instant) -> Result<RunPermit, WaitError> {
-        let _waiting = Waiting::count(&self.waiting);
+        let _waiting = WaiterGuard::count(&self.waiting);
         if self.waiting() > self.waiters_max {
             return Err(WaitError::Full);
         }
@@ -117,7 +117,7 @@ impl Runs {
         if let Some(reservation) = self.budget.reserve_for(self.key, self.memory_mb) {
             return (permit, reservation);
         }
-        let _without_budget = Waiting::count(&self.without_budget);
+        let _without_budget = WaiterGuard::count(&self.without_budget);
         loop {
             let freed = self.budget.freed();
             if let Some(reservation) = self.budget.reserve_for(self.key, self.memory_mb) {
@@ -227,7 +227,7 @@ impl Drop for RunPermit {
     }
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for WaiterGuard<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::AcqRel);
     }

@@ -16,7 +16,7 @@ const WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// The value of a cookie.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Place {
+struct AffinityCookie {
     node: u64,
     instance: u64,
 }
@@ -38,11 +38,11 @@ impl Invoker {
             attempt.routed();
             return self.run(checkout, registered, invocation, attempt).await;
         }
-        let peer = place_of(&registered.function, invocation).and_then(|place| {
+        let peer = read_cookie(&registered.function, invocation).and_then(|cookie| {
             let routes = self.parts.routes.load();
             let mut peers = routes.peers.iter().filter(|(_, route)| route.is_usable());
             let (id, _) =
-                peers.find(|(id, _)| node_hash(&registered.function, id) == place.node)?;
+                peers.find(|(id, _)| node_hash(&registered.function, id) == cookie.node)?;
             (!attempt.refused_by.contains(id) && !attempt.without_slot.contains(id))
                 .then(|| id.clone())
         });
@@ -60,10 +60,10 @@ impl Invoker {
         registered: &RegisteredFunction,
         invocation: &Invocation,
     ) -> Option<Checkout> {
-        let place = place_of(&registered.function, invocation)?;
+        let cookie = read_cookie(&registered.function, invocation)?;
         let pool = Arc::clone(self.parts.pools.load().get(registered.key)?.pool()?);
-        let is_here = place.node == node_hash(&registered.function, &self.parts.node_id);
-        let is_match = |id: &InstanceId| is_here && instance_hash(id) == place.instance;
+        let is_here = cookie.node == node_hash(&registered.function, &self.parts.node_id);
+        let is_match = |id: &InstanceId| is_here && instance_hash(id) == cookie.instance;
         pool.checkout_matching(is_match, Instant::now() + WAIT_MAX)
             .await
     }
@@ -78,7 +78,7 @@ impl Invoker {
     ) {
         let node = node_hash(function, &self.parts.node_id);
         let instance = instance_hash(id);
-        if place_of(function, invocation) == Some(Place { node, instance }) {
+        if read_cookie(function, invocation) == Some(AffinityCookie { node, instance }) {
             return;
         }
         let scheme = invocation
@@ -102,7 +102,7 @@ fn cookie_name(function: &Function) -> String {
     format!("hearth-{:.8}", function.copies_key().to_string())
 }
 
-fn place_of(function: &Function, invocation: &Invocation) -> Option<Place> {
+fn read_cookie(function: &Function, invocation: &Invocation) -> Option<AffinityCookie> {
     let headers = &invocation.call.as_ref()?.headers;
     let name = cookie_name(function);
     let lines = headers.iter().filter(|(header, _)| *header == "cookie");
@@ -114,7 +114,7 @@ fn place_of(function: &Function, invocation: &Invocation) -> Option<Place> {
             .strip_prefix(b"=")
     })?;
     let (node, instance) = std::str::from_utf8(value).ok()?.split_once('.')?;
-    Some(Place {
+    Some(AffinityCookie {
         node: u64::from_str_radix(node, 16).ok()?,
         instance: u64::from_str_radix(instance, 16).ok()?,
     })

@@ -94,7 +94,7 @@ impl Invoker {
                 {
                     route.health.note_draining();
                 }
-                self.learn(&route, &head, registered.key, invocation);
+                self.update_route(&route, &head, registered.key, invocation);
                 self.on_reply(
                     &route.peer.name,
                     (id, may_start),
@@ -132,7 +132,7 @@ impl Invoker {
     }
 
     /// Corrects what is known of a peer by its reply.
-    fn learn(
+    fn update_route(
         &self,
         route: &PeerRoute,
         head: &ReplyHead,

@@ -32,7 +32,7 @@ const REPLY_MARGIN: Duration = Duration::from_secs(5);
 const NO_VOLUMES: &str = "note: the function's volumes are not mounted; `hearth run --volumes` stops its instance and mounts them";
 
 /// All that a start needs.
-pub(super) struct Prepared {
+pub(super) struct OneOffLaunch {
     pub(super) launch: Arc<dyn Launch>,
     pub(super) spec: LaunchSpec,
     pub(super) reservation: OneOffReservation,
@@ -198,7 +198,7 @@ impl Invoker {
         // The first of a name counts.
         candidate.secrets.splice(..0, new);
         let function = &registered.function;
-        let Prepared {
+        let OneOffLaunch {
             launch,
             spec,
             reservation,
@@ -230,7 +230,7 @@ impl Invoker {
         registered: &RegisteredFunction,
         function: Arc<Function>,
         is_check: bool,
-    ) -> Result<Prepared, Failure> {
+    ) -> Result<OneOffLaunch, Failure> {
         let launch = self.parts.launchers.get(Kind::of(&function)).cloned();
         let launch = launch.ok_or_else(|| shed(ShedReason::NoSite, registered))?;
         let key = InstanceKey::hash([rand::random::<[u8; 16]>().as_slice()]);
@@ -268,7 +268,7 @@ impl Invoker {
             terminal: None,
             volumes: volumes.map_err(|error| Failure::from(&error))?,
         };
-        Ok(Prepared {
+        Ok(OneOffLaunch {
             launch,
             spec,
             reservation,

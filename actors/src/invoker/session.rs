@@ -12,7 +12,7 @@ use providers::Session;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::one_off::Prepared;
+use super::one_off::OneOffLaunch;
 
 /// How long a command may run.
 const DURATION_MAX: Duration = Duration::from_secs(86_400);
@@ -25,7 +25,7 @@ const LINGER: Duration = Duration::from_secs(10);
 
 /// The command runs while the stream is read. The `notice` is its first line on standard error.
 pub(super) fn start(
-    prepared: Prepared,
+    prepared: OneOffLaunch,
     mut invocation: Invocation,
     notice: Option<&str>,
 ) -> BodyStream {
@@ -49,8 +49,8 @@ pub(super) fn start(
     BodyStream::new(None, deadline, stream::select(lines, running))
 }
 
-async fn run(prepared: Prepared, invocation: Invocation, output: mpsc::Sender<RunOutput>) {
-    let Prepared {
+async fn run(prepared: OneOffLaunch, invocation: Invocation, output: mpsc::Sender<RunOutput>) {
+    let OneOffLaunch {
         launch,
         spec,
         reservation,

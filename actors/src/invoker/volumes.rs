@@ -100,13 +100,13 @@ impl Invoker {
                 .get(&volume.node_id)
                 .filter(|route| !route.health.is_unreachable());
             route
-                .ok_or_else(|| away(function, volume, "does not answer"))?
+                .ok_or_else(|| node_unavailable(function, volume, "does not answer"))?
                 .state
                 .drain
                 .is_some()
         };
         if is_drained {
-            return Err(away(function, volume, "is drained"));
+            return Err(node_unavailable(function, volume, "is drained"));
         }
         Ok(())
     }
@@ -152,9 +152,9 @@ impl Invoker {
             .is_some_and(RequestStream::is_taken);
         let (failure, is_final) = match (failure.code, failure.component) {
             (ErrorCode::Unreachable, Component::Peer) => {
-                (away(function, volume, "does not answer"), false)
+                (node_unavailable(function, volume, "does not answer"), false)
             }
-            (ErrorCode::Draining, _) => (away(function, volume, "is draining"), false),
+            (ErrorCode::Draining, _) => (node_unavailable(function, volume, "is draining"), false),
             (ErrorCode::FunctionBusy, _) | (ErrorCode::Overloaded, Component::Provider) => {
                 (failure, true)
             }
@@ -272,7 +272,7 @@ fn target_of(
     }
 }
 
-fn away(function: &Function, volume: &Volume, state: &str) -> Failure {
+fn node_unavailable(function: &Function, volume: &Volume, state: &str) -> Failure {
     let id = &function.function_id;
     let space = &function.space;
     let name = &volume.name;

@@ -286,7 +286,7 @@ impl Cluster<'_> {
                 let places = site.present().saturating_add(1)..=self.quotas[at];
                 let fitting = places
                     .take(*count as usize)
-                    .take_while(|count| site.per_processor(*count) <= level);
+                    .take_while(|instances| site.per_processor(*instances) <= level);
                 sum(fitting.map(|_| 1))
             });
             sum(room) >= *count

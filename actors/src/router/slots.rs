@@ -31,12 +31,12 @@ pub struct Slots {
     starting: u32,
     is_frozen: bool,
     /// Kept from table to table.
-    learned: Arc<Learned>,
+    learned: Arc<ObservedCounts>,
 }
 
 /// What this node's own calls have shown.
 #[derive(Debug)]
-struct Learned {
+struct ObservedCounts {
     epoch: Instant,
     free: AtomicU32,
     instances: AtomicU32,
@@ -50,9 +50,9 @@ struct Learned {
 
 /// Counts a call as unanswered until it is dropped.
 #[derive(Debug)]
-pub(crate) struct Sent(Arc<Learned>);
+pub(crate) struct PendingCallGuard(Arc<ObservedCounts>);
 
-impl Drop for Sent {
+impl Drop for PendingCallGuard {
     fn drop(&mut self) {
         self.0.unanswered.fetch_sub(1, Ordering::AcqRel);
     }
@@ -62,7 +62,7 @@ impl Slots {
     /// Combines a hint, if there is one, with what was known before.
     pub(super) fn new(known: Option<Self>, hint: Option<&CapacityHint>) -> Self {
         let learned = known.map(|known| known.learned).unwrap_or_else(|| {
-            Arc::new(Learned {
+            Arc::new(ObservedCounts {
                 epoch: Instant::now(),
                 free: AtomicU32::new(0),
                 instances: AtomicU32::new(0),
@@ -117,7 +117,7 @@ impl Slots {
     }
 
     /// Notes that a call was sent.
-    pub(crate) fn note_sent(&self) -> Sent {
+    pub(crate) fn note_sent(&self) -> PendingCallGuard {
         let learned = &self.learned;
         let now_ms = self.now_ms();
         if !self.is_corrected_at(now_ms) {
@@ -131,7 +131,7 @@ impl Slots {
         update(&learned.free, |free| free.checked_sub(1));
         update(&learned.busy, |busy| busy.checked_add(1));
         learned.unanswered.fetch_add(1, Ordering::AcqRel);
-        Sent(Arc::clone(learned))
+        PendingCallGuard(Arc::clone(learned))
     }
 
     /// Takes over the counts in a peer's reply.

@@ -85,8 +85,7 @@ impl LocalVolumes {
                 ));
             }
         };
-        let stored = entry
-            .and_then(|entry| Some((serde_json::from_slice::<Volume>(&entry.value).ok()?, entry)));
+        let stored = entry.and_then(|entry| Some((entry.decode::<Volume>().ok()?, entry)));
         let is_own = |volume: &Volume| {
             volume.node_id == self.parts.node_id
                 && volume.disk == known.disk

@@ -97,7 +97,8 @@ impl Capacity {
         let entry = &inventory.pools[for_key];
         if FairShare::new(inventory, &self.budget).is_exceeded_without_calls(entry, now) {
             let space = &entry.function().space;
-            candidates.retain(|candidate| inventory.pools[candidate.key].function().space == *space);
+            candidates
+                .retain(|candidate| inventory.pools[candidate.key].function().space == *space);
         }
         let in_state =
             |state| (candidates.iter()).find(move |candidate| candidate.instance.freeze == state);

@@ -11,7 +11,7 @@ use scaling::policy::{Decision, Reason, call_rate, decide};
 use scaling::price::Price;
 use tokio::time::Instant;
 
-use crate::instances::pool::{Need, Pool};
+use crate::instances::pool::{InstanceDemand, Pool};
 
 const MINUTE: Seconds = 60.0;
 
@@ -21,7 +21,7 @@ pub(super) struct PoolDemand {
     demand: Demand,
     /// When the first sweep saw the pool.
     watched_since: Option<Seconds>,
-    need: Need,
+    need: InstanceDemand,
     decision: Option<Decision>,
     /// The most instances that were needed in the last ten minutes.
     recent_peak: u32,
@@ -137,7 +137,7 @@ impl PoolDemand {
         let watched_since = *self.watched_since.get_or_insert(now);
         let need = pool.take_need();
         let up = pool.status().open.saturating_add(coming);
-        if need == Need::default() && up == 0 && self.decision.is_none() {
+        if need == InstanceDemand::default() && up == 0 && self.decision.is_none() {
             return;
         }
         let is_same = need == self.need && need.peak == need.now;

@@ -15,13 +15,13 @@ const BEYOND_QUOTA_AFTER: Duration = Duration::from_millis(500);
 /// The same on a saturated node, which leaves the others time to take their shares.
 const SATURATED_BEYOND_QUOTA_AFTER: Duration = Duration::from_secs(3);
 /// For how long a node that gave up instances leaves their room to the others.
-const ROOM_LEFT_FOR: Duration = Duration::from_secs(5);
+const REBALANCE_COOLDOWN: Duration = Duration::from_secs(5);
 /// Calls that wait again within this time count as having waited all along.
 const SHORTAGE_GAP_MAX: Duration = Duration::from_secs(2);
 /// How long each node has to start what is missing of `scaling.min`, before the next one does.
 const MIN_TURN: Duration = Duration::from_secs(5);
 /// For how long a node that made up for another one keeps those instances out of the way of `scaling.min`.
-const MADE_UP_FOR: Duration = Duration::from_secs(600);
+const SUBSTITUTE_GRACE: Duration = Duration::from_secs(600);
 /// The most functions for which a node begins to help its peers at once. Its load shows before it takes more.
 pub(super) const HELPED_MAX: usize = 8;
 
@@ -34,7 +34,7 @@ pub(super) struct Spread {
     /// From when to when calls have waited for instances beyond this node's share.
     shortage: Option<(Instant, Instant)>,
     below_min_since: Option<Instant>,
-    made_up_at: Option<Instant>,
+    substituted_at: Option<Instant>,
     /// Instances to start for the calls of a peer, and why.
     for_peer: Option<(u32, &'static str)>,
 }
@@ -76,7 +76,7 @@ impl Spread {
                 status.open,
                 "the node lacks a label of the function's placement",
             ))
-        } else if plan.is_in_way_of_min && !is_within(self.made_up_at, MADE_UP_FOR, now) {
+        } else if plan.is_in_way_of_min && !is_within(self.substituted_at, SUBSTITUTE_GRACE, now) {
             plan.surplus
                 .or(Some((1, "scaling.min spreads to another node")))
         } else {
@@ -113,7 +113,7 @@ impl Spread {
         plan: &Plan,
         now: Instant,
     ) -> u32 {
-        if is_within(self.gave_up_at, ROOM_LEFT_FOR, now) {
+        if is_within(self.gave_up_at, REBALANCE_COOLDOWN, now) {
             return wanted.min(u32::from(local == 0));
         }
         let allowed = plan.quota.max(1).saturating_sub(local);
@@ -145,7 +145,7 @@ impl Spread {
         if now < since + MIN_TURN * (earlier_nodes + 1) {
             return plan.for_min;
         }
-        self.made_up_at = Some(now);
+        self.substituted_at = Some(now);
         missing.max(plan.for_min)
     }
 

@@ -59,7 +59,7 @@ impl Name {
 }
 
 impl ActorTable {
-    /// Notes an actor's newest incarnation.
+    /// Registers an actor after its start or restart.
     pub(crate) fn set(&self, name: Name, cell: ActorCell) {
         let mut entries = self.shared.entries.lock();
         let restarts = entries
@@ -90,7 +90,7 @@ impl ActorTable {
         self.shared.entries.lock().actors.clone()
     }
 
-    /// The actor whose current incarnation this is.
+    /// Looks up the name of a running actor.
     pub(crate) fn name_of(&self, cell: &ActorCell) -> Option<Name> {
         let entries = self.shared.entries.lock();
         let actor = entries
@@ -105,7 +105,7 @@ impl ActorTable {
         &self.shared.draining
     }
 
-    /// Notes that the node stops its actors, so that they are not restarted.
+    /// Marks the node as shutting down, so that stopped actors are not restarted.
     pub(crate) fn stop(&self) {
         self.shared.is_stopping.store(true, Ordering::Release);
     }

@@ -20,17 +20,17 @@ mod list;
 pub(crate) use list::RegisteredFunctions;
 pub use list::{CallLogGuard, HttpRequest, Trigger};
 
-/// The most functions that are counted one by one. Further ones share a meter.
+/// The maximum number of functions with their own meter. Any others share one.
 pub const FUNCTIONS_MAX: usize = 1_000;
-/// The most failures that are kept of a function.
+/// How many failures are kept per function.
 pub const FAILURES_MAX: usize = 20;
-/// The most characters that are kept of a failure's message.
+/// Longer failure messages are truncated.
 const MESSAGE_CHARS_MAX: usize = 600;
 
 /// The full name of a function.
 pub type FunctionKey = (Space, FunctionId);
 
-/// The meters of all functions that were called lately.
+/// The meters of all recently called functions.
 #[derive(Debug)]
 pub struct CallMeters {
     registry: Reader<Registry>,
@@ -46,12 +46,12 @@ pub struct CallMeter {
     details: Mutex<CallDetails>,
 }
 
-/// What is counted of failed and of forwarded calls.
+/// Statistics about failed and forwarded calls.
 #[derive(Debug, Default)]
 pub struct CallDetails {
     /// Failed calls.
     pub errors: u64,
-    /// The last of them, oldest first.
+    /// The most recent failures, oldest first.
     pub failures: VecDeque<FailedCall>,
     /// Forwarded calls, by the name of the peer.
     pub forwards: BTreeMap<Arc<str>, u64>,
@@ -60,7 +60,7 @@ pub struct CallDetails {
 /// The calls of a function since the previous sample.
 #[derive(Debug, Default)]
 pub struct Sample {
-    /// The number of calls in each of the [`buckets`] that has some.
+    /// The number of calls in each of the non-empty [`buckets`].
     pub durations: Vec<(u8, u64)>,
     /// Calls that waited for a new instance.
     pub cold_starts: u64,
@@ -71,15 +71,13 @@ pub struct Sample {
 /// A call that failed.
 #[derive(Debug, Clone)]
 pub struct FailedCall {
-    /// When it ended, in milliseconds since 1970.
+    /// When the call failed, in Unix milliseconds.
     pub at_ms: u64,
-    /// Its id.
     pub invocation: InvocationId,
     /// The version that was called.
     pub version: Option<Version>,
-    /// The node where it failed.
+    /// The node where the call failed.
     pub node: String,
-    /// The error's code.
     pub code: ErrorCode,
     /// The error's message. The middle of a long message is omitted.
     pub message: String,
@@ -111,7 +109,8 @@ impl CallMeters {
         Some(Arc::clone(meters.entry(key).or_default()))
     }
 
-    /// Takes the counts of all functions that were called since the last time. Those over [`FUNCTIONS_MAX`] have no key.
+    /// Returns and resets the counts of all called functions. Functions beyond [`FUNCTIONS_MAX`] share a sample without
+    /// a key.
     pub fn take(&self) -> Vec<(Option<FunctionKey>, Sample)> {
         let meters = self.meters.read();
         let named = meters.iter().map(|(key, meter)| (Some(key), meter));
@@ -131,7 +130,7 @@ impl CallMeters {
 }
 
 impl CallMeter {
-    /// Counts a call that has ended, or whose response has begun to stream.
+    /// Counts a call that has finished, or whose response has begun to stream.
     pub fn record(
         &self,
         invocation: InvocationId,

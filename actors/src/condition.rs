@@ -1,4 +1,4 @@
-//! What a node knows of its own fitness for more work: its processors, its failed starts, and whether it is about to leave.
+//! Tracks whether this node can accept more work: its CPU load, its failed starts and its drain state.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use crate::processors::{CpuMeter, Pressure};
 
-/// For how long after a failed start other nodes are preferred. Then this one is tried again.
+/// How long other nodes are preferred after a failed start, before this one is tried again.
 const PROBLEM_LASTS: Duration = Duration::from_secs(30);
 
 /// The condition of this node; cheap to clone.
@@ -23,7 +23,7 @@ pub(crate) struct Condition(Arc<Shared>);
 #[derive(Debug)]
 struct Shared {
     meter: Arc<dyn CpuMeter>,
-    /// A copy for the warm path.
+    /// A lock-free copy for the warm path.
     is_saturated: AtomicBool,
     /// Whether the node shuts down. Never reset.
     is_leaving: AtomicBool,
@@ -42,11 +42,12 @@ struct State {
     drain: Option<DrainProgress>,
 }
 
-/// The starts that failed for a reason of the node, since the last one that succeeded.
+/// The starts that failed because of the node since the last successful one.
 #[derive(Debug)]
 struct StartFailures {
     function: (Space, FunctionId),
-    /// Whether another function failed too. One alone may be the cause, with an image that no disk holds.
+    /// Whether a second function failed too. A single one may itself be at fault, for example with an image too large
+    /// for any disk.
     is_confirmed: bool,
     message: String,
     at: Instant,
@@ -66,7 +67,7 @@ impl Condition {
         condition
     }
 
-    /// Takes a sample, and notes the cores that busy and starting instances ask for.
+    /// Samples the CPU load, and records the cores that busy and starting instances request.
     #[expect(
         clippy::cast_possible_truncation,
         reason = "the casts saturate, and gossip needs no fractions"
@@ -79,7 +80,7 @@ impl Condition {
         state.processors = Processors {
             total_millis: ((sample.processors * 1000.0).round() as u32).max(1),
             asked_millis: (asked * 1000.0).round() as u32,
-            // In steps of ten, so that noise causes no gossip.
+            // Rounded to steps of ten, so that noise causes no gossip.
             pressure_percent: (mean * 10.0).round() as u8 * 10,
             is_saturated,
         };
@@ -123,7 +124,7 @@ impl Condition {
         self.0.is_drained.load(Ordering::Relaxed)
     }
 
-    /// Notes how the start of an instance ended.
+    /// Records the outcome of an instance start.
     pub(crate) fn note_start(&self, function: &Function, error: Option<&Error>) {
         let mut state = self.0.state.lock();
         match error {

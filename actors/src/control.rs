@@ -15,7 +15,6 @@ use crate::volumes::LocalVolumes;
 /// The services of a node that the HTTP edge uses; cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Control {
-    /// The `--name` of the node.
     pub node_name: Arc<str>,
     /// Runs functions.
     pub invoker: Invoker,
@@ -35,7 +34,6 @@ pub struct Control {
     pub calls: Arc<CallMeters>,
     /// Connects the monitors of the nodes.
     pub queries: PeerQueries,
-    /// The volumes of this node.
     pub volumes: LocalVolumes,
     /// Status and diagnostics.
     pub view: NodeView,

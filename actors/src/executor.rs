@@ -1,8 +1,8 @@
 //! The executor owns this node's instances and publishes [`Pools`].
 //!
-//! It reacts to changes of the registry, providers' events, pools that request a check, and timers. Tracked tasks start, adopt
-//! and stop instances and send their outcome back. What is kept of functions that are gone is deleted. Taking a slot never
-//! involves the executor.
+//! It reacts to registry changes, provider events, check requests from pools, and timers. Tracked tasks start, adopt
+//! and stop instances, and report back. The executor also deletes the local state of deleted functions. Taking a slot
+//! never involves it.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -54,7 +54,7 @@ pub(crate) struct Args {
     pub(crate) generation: Generation,
     pub(crate) settings: ExecutorSettings,
     pub(crate) start_timeout: Duration,
-    /// Until when gossip may not have reported all peers, as this node has just started.
+    /// The time by which gossip should have reported all peers after this node's start.
     pub(crate) joined_by: Option<Instant>,
     pub(crate) launchers: Launchers,
     pub(crate) budget: Budget,
@@ -86,14 +86,14 @@ pub(crate) enum Message {
     PeerLeaves(AckGuard),
     ReconcileDue(AckGuard),
     ProviderUpdated(Kind, ProviderEvent, AckGuard),
-    /// It waits for its first health check to pass.
+    /// An instance accepts connections, and waits for its first health check to pass.
     InstanceListens(StartId),
     InstanceStarted(
         StartId,
         Box<Result<LaunchedInstance, Failure>>,
         budget::Reservation,
     ),
-    /// A worker that must run alone was not started, since a peer has a copy.
+    /// An exclusive worker was not started, because a peer has a replica.
     StartWithdrawn(StartId, budget::Reservation),
     InstanceStopped(InstanceId),
     MemoryReclaimed,
@@ -114,7 +114,7 @@ pub(crate) struct Incarnation {
     mailbox: Mailbox<Message>,
     state: State,
     is_listing: HashSet<Kind>,
-    /// Whether `state` knows the functions. A listing that ended before would remove all instances instead of adopting them.
+    /// Whether `state` knows the functions. Until then, a listing would remove all instances instead of adopting them.
     has_registry: bool,
     token: CancellationToken,
     _stops_tasks: DropGuard,
@@ -217,7 +217,7 @@ fn listen(mailbox: &Mailbox<Message>, args: &Args, token: &CancellationToken) {
         let mut freed = Box::pin(budget.freed());
         while is_alive {
             freed.as_mut().await;
-            // Subscribe again before sending, so that room freed while the message is handled is noticed.
+            // Subscribe again before sending, to notice capacity that is freed while the message is handled.
             freed.set(budget.freed());
             is_alive = executor.send(Message::CapacityFreed).await;
         }
@@ -309,7 +309,7 @@ impl Incarnation {
             }
             Message::InstanceStopped(id) => {
                 let mut actions = self.state.on_stopped(&id);
-                // No more room is made while an instance stops.
+                // Eviction pauses while an instance stops, so blocked pools must try again now.
                 actions.extend(self.state.on_capacity_freed(now, &placement));
                 actions
             }
@@ -454,7 +454,8 @@ impl Incarnation {
         });
     }
 
-    /// Spawns a task that ends with this incarnation. The next one lists the instances to find what such tasks left.
+    /// Spawns a task that is cancelled when the executor stops. After a restart, a listing finds the instances that it
+    /// left behind.
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.args
             .tracker

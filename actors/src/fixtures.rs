@@ -78,7 +78,7 @@ pub(crate) fn instance_id(text: &str) -> InstanceId {
     text.parse().unwrap()
 }
 
-/// An instance that answers with the payload.
+/// An instance that responds with the payload.
 #[derive(Debug)]
 pub(crate) struct Echo;
 
@@ -125,7 +125,7 @@ impl StateAnnouncer for RecordedState {
     }
 }
 
-/// Processors that a test sets; at first there are many, and all are idle.
+/// A CPU meter that tests control. By default it reports many idle CPUs.
 #[derive(Debug)]
 pub(crate) struct FakeMeter(pub(crate) Mutex<CpuSample>);
 

@@ -1,11 +1,11 @@
-//! Adds lines to the output of functions about starts that failed and invocations that the node ended. Providers add those about
-//! instances that ended by themselves.
+//! Reports failed starts and timed-out invocations in a function's log. Providers report instances that exit by
+//! themselves.
 
 use catalog::registry::Registry;
 use protocol::{ErrorCode, Failure, Function, InstanceId, InvocationId};
 use providers::{Error as ProviderError, Outputs};
 
-/// Adds why an instance did not start. `invocation` is the only one that waited for it, if it was started for that one alone.
+/// Logs why an instance did not start. `invocation` is set if the instance was for that invocation alone.
 pub(crate) fn add_failed_start(
     outputs: &Outputs,
     registry: &Registry,
@@ -18,8 +18,8 @@ pub(crate) fn add_failed_start(
     }
 }
 
-/// Adds that an invocation exceeded a time limit, if that is why it failed. `instance` is where it ran, if this node started one, and
-/// `is_kept` whether that stays in service.
+/// Logs the failure if it is a timeout. `instance` is the local instance that ran the call, if any, and `is_kept` says
+/// whether it stays in service.
 pub(crate) fn add_timeout(
     outputs: &Outputs,
     registry: &Registry,

@@ -11,10 +11,11 @@ use support::Backoff;
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-/// How long an instance that has passed may take to answer.
+/// The timeout for checking a running instance.
 pub(crate) const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a new instance may give a wrong answer other than 502, 503 or 504, which mean that it is not ready yet.
+/// How long a new instance may return an unexpected status. 502, 503 and 504 are exempt, since they mean that it is not
+/// ready yet.
 const WRONG_STATUS_PATIENCE: Duration = Duration::from_secs(2);
 
 const PAUSES: Backoff = Backoff::capped(Duration::from_millis(20), Duration::from_millis(500));
@@ -122,10 +123,11 @@ impl HealthRequest {
     }
 }
 
-/// Starts an instance. With a health check, it is ready only once it has passed that, by `until`. `cancel` makes it give way.
+/// Starts an instance and waits `until` a deadline for its health check to pass, if it has one. `cancel` evicts the
+/// start.
 ///
 /// # Errors
-/// Why it did not start, and the instance if it runs all the same: the caller stops it.
+/// Returns the cause, and the instance if it is running. The caller must stop that instance.
 pub(crate) async fn start_healthy(
     launch: &dyn Launch,
     spec: LaunchSpec,

@@ -23,7 +23,7 @@ use crate::instances::{Kind, Launchers};
 use crate::router::RouteTable;
 use crate::volumes::LocalVolumes;
 
-/// Begins the query for a peer's local image; the reference follows. The answer is a JSON list of digests.
+/// The prefix of the query for a peer's local image, followed by the reference. The response is a JSON list of digests.
 const LOCAL_IMAGE_QUERY: &str = "local-image ";
 
 /// Resolves image references: with this node's images, then with those of live peers, then with the registry. Cheap to clone.
@@ -33,13 +33,13 @@ pub struct Images {
     volumes: LocalVolumes,
     routes: Reader<RouteTable>,
     client: Arc<dyn PeerClient>,
-    /// How long all of it may take.
+    /// The timeout for a whole resolution.
     timeout: Duration,
     /// Whether this node runs functions of type `process`.
     allows_processes: bool,
     has_durable_queue: bool,
     base_digests: Arc<BaseDigests>,
-    /// The store of blobs has only a weak reference to it.
+    /// Keeps the runtime alive, since the blob store holds only a weak reference.
     runtime: Option<Arc<Runtime>>,
 }
 
@@ -67,7 +67,7 @@ impl Images {
         }
     }
 
-    /// Lets the store of blobs reach this node's runtime, for as long as this resolver or a clone exists.
+    /// Connects the blob store to this node's runtime for as long as this resolver or a clone exists.
     #[must_use]
     pub(crate) fn with_blobs(
         mut self,
@@ -100,7 +100,7 @@ impl Images {
         }
     }
 
-    /// Answers the query of a peer; `None` if it is not about images.
+    /// Handles a peer's query; `None` if it is not about images.
     pub(crate) async fn answer(&self, query: &[u8]) -> Option<Bytes> {
         let image = str::from_utf8(query.strip_prefix(LOCAL_IMAGE_QUERY.as_bytes())?).ok()?;
         let digests = self.resolve_local_image(image).await.unwrap_or_default();

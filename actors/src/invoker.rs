@@ -74,21 +74,16 @@ pub trait TracePropagator: Send + Sync + fmt::Debug + 'static {
 /// The invoker's dependencies.
 #[derive(Debug)]
 pub struct InvokerArgs {
-    /// This node's id.
     pub node_id: NodeId,
-    /// This node's name.
     pub node_name: Arc<str>,
-    /// The functions.
     pub registry: Reader<Registry>,
     /// This node's instances.
     pub pools: Reader<Pools>,
-    /// The peers.
     pub routes: Reader<RouteTable>,
     /// This node's pooled providers.
     pub launchers: Launchers,
-    /// Opens the secrets of functions.
+    /// Decrypts the secrets of functions.
     pub(crate) secrets: SecretResolver,
-    /// The volumes of this node.
     pub(crate) volumes: LocalVolumes,
     /// Describes this node and its peers.
     pub(crate) site_reader: SiteReader,
@@ -96,11 +91,11 @@ pub struct InvokerArgs {
     pub remotes: RemoteProviders,
     /// Calls peers.
     pub client: Arc<dyn PeerClient>,
-    /// How long an instance may take until it is ready, unless its function says so.
+    /// The start timeout for functions that do not set their own.
     pub start_timeout: Duration,
     /// How long a WebSocket or an event stream stays open after its instance began to drain.
     pub stream_grace: Duration,
-    /// Peers tried after a refusal, besides the first.
+    /// How many more peers are tried after the first one rejects a call.
     pub refusals_max: u32,
     /// Rate and concurrency limits; `None` for no limits.
     pub quotas: Option<Quotas>,
@@ -110,7 +105,7 @@ pub struct InvokerArgs {
     pub outputs: Outputs,
     /// Whether the node drains.
     pub is_draining: Arc<AtomicBool>,
-    /// Until when gossip may not have reported all peers, as this node has just started; `None` if it looks for none.
+    /// The time by which gossip should have reported all peers after this node's start; `None` if it expects no peers.
     pub joined_by: Option<Instant>,
     /// Connects spans with trace context.
     pub propagate: Option<Arc<dyn TracePropagator>>,
@@ -123,7 +118,7 @@ pub struct InvokerArgs {
 pub struct Invoker {
     parts: Arc<InvokerArgs>,
     jobs: Arc<JobTracker>,
-    /// Weak, since it has the queue, which closes when it is dropped.
+    /// Weak, because the runner owns the queue, which closes only when dropped.
     workflows: Arc<OnceLock<Weak<dyn WorkflowRunner>>>,
 }
 
@@ -136,7 +131,6 @@ enum AttemptOutcome {
 }
 
 impl Invoker {
-    /// Creates the invoker of a node.
     pub fn new(parts: InvokerArgs) -> Self {
         Self {
             jobs: Arc::new(JobTracker::new(
@@ -148,16 +142,16 @@ impl Invoker {
         }
     }
 
-    /// Runs a function once and waits for its answer, at most its `timeoutMs` plus its start timeout. A streaming body
-    /// continues after the future completes, usually until the same deadline. The slot and the permits of the invocation are held until
-    /// its end.
+    /// Runs a function once and waits for its response, for at most its `timeoutMs` plus its start timeout. A streaming
+    /// body continues after the future completes, usually under the same deadline, and holds the slot and permits until
+    /// it finishes.
     ///
     /// # Errors
-    /// [`FailedInvocation`], with the code to answer with.
+    /// Returns a [`FailedInvocation`] with the error code for the client.
     ///
     /// # Cancel safety
-    /// Dropping the future, or a streaming body, never costs the instance. It closes the connection to the function, or lets the
-    /// call go on in a task: see docs/adr/0062.
+    /// Dropping the future or a streaming body never stops the instance. Either the connection to the function is
+    /// closed, or the call continues in a task. See docs/adr/0062.
     pub fn invoke(
         &self,
         mut request: Request,
@@ -337,7 +331,7 @@ impl Invoker {
         self.registered(&invocation.space, &invocation.function_id, version)
     }
 
-    /// Makes one attempt for which this node took no free slot at once.
+    /// Makes one attempt after the fast path found no local slot.
     async fn route(
         &self,
         registered: &Arc<RegisteredFunction>,
@@ -390,7 +384,7 @@ impl Invoker {
                 self.forward(&id, true, registered, invocation, attempt)
                     .await
             }
-            // The failure of the last attempt says more than that no node is left.
+            // The last attempt's failure is more informative than "no node is left".
             Choice::Shed(why) => {
                 attempt.phases.route = None;
                 let last = attempt.last_failure.take().map(|failure| *failure);

@@ -1,4 +1,4 @@
-//! Removes the logs and calls of functions that are gone although this node has not seen their deletion.
+//! Removes the logs and call records of functions whose deletion this node missed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +25,7 @@ pub(crate) struct LogSweep {
 }
 
 impl LogSweep {
-    /// Sweeps until it is dropped. Sends no request to the config store while all records have their function.
+    /// Sweeps until the future is dropped. The config store is queried only if some records have no known function.
     pub(crate) async fn run(self) {
         loop {
             tokio::time::sleep(INTERVAL).await;
@@ -40,7 +40,7 @@ impl LogSweep {
         if self.keeps_all(history.epoch()) {
             return Ok(());
         }
-        // The writer of the log store reports its faults.
+        // The log store's writer reports its own errors.
         let stored = self.disk.stored_functions().await.unwrap_or_default();
         let mut absent = Vec::new();
         for (space, id) in stored {
@@ -53,7 +53,7 @@ impl LogSweep {
             return Ok(());
         }
         for (space, id) in absent {
-            // It may have been created meanwhile.
+            // The function may have been recreated in the meantime.
             if self.is_gone(&space, &id) {
                 self.disk.forget(&space, &id);
             }

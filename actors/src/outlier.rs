@@ -1,7 +1,7 @@
-//! Finds the nodes on which the calls of one function fail, or are far slower than on another node.
+//! Outlier detection: finds the nodes on which a function's calls fail or are far slower than elsewhere.
 //!
-//! Nodes are only compared, and for each function alone. So a function that is slow or broken everywhere takes out no node, and
-//! no function affects where others run.
+//! Nodes are judged relative to each other, and separately for each function. A function that is slow or broken
+//! everywhere therefore ejects no node, and no function affects where others run.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
@@ -9,15 +9,15 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// Calls after which a node is compared, and again and again.
+/// A node is compared with the others after every this many calls.
 const SAMPLES_MIN: u32 = 16;
-/// For how long an outlier is avoided. Then it is tried again.
+/// How long an outlier is avoided before it is tried again.
 const AVOIDED_FOR: Duration = Duration::from_secs(10);
-/// The averages are in this many parts of 1.
+/// The fixed-point scale of the averages.
 const SCALE: u32 = 256;
-/// An outlier is slower by so many powers of two: about 5.7 times.
+/// The base-2 logarithm of how much slower an outlier is: about 5.7 times.
 const SLOWER_LOG: u32 = SCALE * 5 / 2;
-/// No node is slow whose calls take less than this power of two in microseconds: 16 ms.
+/// The base-2 logarithm of the duration in microseconds below which no node counts as slow: 16 ms.
 const SLOW_FROM_LOG: u32 = SCALE * 14;
 
 /// Why a node is avoided.
@@ -31,7 +31,7 @@ pub(crate) enum Symptom {
 #[derive(Debug, Default)]
 pub(crate) struct CallStats {
     samples: AtomicU32,
-    /// The moving average of the logarithm of their durations, which a few long calls hardly change.
+    /// The moving average of the logarithm of call durations, which is robust against a few long calls.
     duration_log: AtomicU32,
     /// The moving average of failures.
     failures: AtomicU32,
@@ -72,12 +72,12 @@ impl CallStats {
         avoided.map(|(symptom, _)| symptom)
     }
 
-    /// Whether the node is avoided, or was until lately. It takes no lock.
+    /// Whether the node is or recently was avoided. Lock-free.
     pub(crate) fn is_marked(&self) -> bool {
         self.is_marked.load(Ordering::Relaxed)
     }
 
-    /// Whether the calls take at least 4 ms, which is many times a hop.
+    /// Whether calls take at least 4 ms, which makes a network hop negligible.
     pub(crate) fn are_calls_long(&self) -> bool {
         self.duration_log.load(Ordering::Relaxed) >= SCALE * 12
     }
@@ -121,7 +121,7 @@ pub(crate) fn compare(nodes: &[&CallStats]) {
 mod tests {
     use super::*;
 
-    /// The symptoms of nodes whose calls take so many milliseconds, and fail or not.
+    /// Compares nodes that are given as pairs of call duration in milliseconds and whether their calls fail.
     fn symptoms<const N: usize>(nodes: [(u64, bool); N]) -> [Option<Symptom>; N] {
         let stats = nodes.map(|(millis, has_failed)| measured(millis, has_failed));
         compare(&stats.each_ref());

@@ -21,16 +21,15 @@ pub struct ClusterOutput {
     client: Arc<dyn PeerClient>,
 }
 
-/// The output of a function on the nodes that answer.
+/// A function's output from all nodes that respond.
 pub struct Output {
-    /// One JSON object a line.
+    /// One JSON object per line.
     pub lines: BoxStream<'static, std::io::Result<Bytes>>,
-    /// The names of the other nodes.
+    /// The names of the nodes that did not respond.
     pub missing_nodes: Vec<String>,
 }
 
 impl ClusterOutput {
-    /// Creates the reader of a node.
     pub fn new(outputs: Outputs, routes: Reader<RouteTable>, client: Arc<dyn PeerClient>) -> Self {
         Self {
             outputs,
@@ -59,7 +58,8 @@ impl ClusterOutput {
         self.outputs.read(space, id, follow)
     }
 
-    /// Reads the output on all nodes that answer, one JSON object a line; with `follow` it goes on until dropped.
+    /// Reads the output from all nodes that respond, as JSON lines. With `follow`, the stream continues until it is
+    /// dropped.
     pub async fn read(&self, space: &Space, id: &FunctionId, follow: bool) -> Output {
         self.restore(space, id).await;
         let mut outputs = SelectAll::new();
@@ -83,7 +83,7 @@ impl ClusterOutput {
                 });
         for (route, output) in futures_util::future::join_all(calls).await {
             match output {
-                // A peer that is lost while it is followed ends its own output, not that of the others.
+                // Losing one peer must not close the streams of the others.
                 Ok(output) => outputs.push(
                     lines(output)
                         .take_while(|line| std::future::ready(line.is_ok()))

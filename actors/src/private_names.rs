@@ -77,7 +77,8 @@ impl PrivateNames for Relay {
 }
 
 impl Relay {
-    /// Makes one attempt, and never relays again. The peer repeats it.
+    /// Makes one local connection attempt for a peer. The peer retries, and the connection is never relayed a second
+    /// time.
     pub(crate) async fn connect_for_peer(
         &self,
         request: &Request,
@@ -90,7 +91,7 @@ impl Relay {
         Ok(WorkerConnection { stream, permit })
     }
 
-    /// Repeats attempts for as long as the worker may take to start.
+    /// Retries for up to the worker's start timeout.
     async fn connect(&self, space: &Space, id: &FunctionId, port: u16) -> Result<Upstream, String> {
         let began = Instant::now();
         let mut pauses = PAUSES;

@@ -1,26 +1,27 @@
-//! Measures whether a node has processor time to spare.
+//! Measures whether a node has spare CPU capacity.
 
 use std::fmt;
 
-/// The weight of a new sample. Full use is noticed after three.
+/// The weight of a new sample in the moving average. Full load is detected after three samples.
 const SAMPLE_WEIGHT: f64 = 0.6;
-/// A node is saturated from this pressure on.
+/// The pressure at which a node becomes saturated.
 const SATURATED_FROM: f64 = 0.9;
-/// It stays so down to this one: sharing its calls lowers the pressure, and must not end for that reason.
+/// The pressure below which saturation clears. The hysteresis is needed because offloading calls itself lowers the
+/// pressure.
 const SATURATED_UNTIL: f64 = 0.6;
 
-/// Reads the use of a node's processors.
+/// Reads a node's CPU utilization.
 pub trait CpuMeter: Send + Sync + fmt::Debug + 'static {
-    /// Takes a sample, without blocking. It is called once in each gossip interval.
+    /// Takes a sample without blocking. Called once per gossip interval.
     fn sample(&self) -> CpuSample;
 }
 
-/// The processors of a node, and their use since the previous sample.
+/// A node's CPU count, and its utilization since the previous sample.
 #[derive(Debug, Clone, Copy)]
 pub struct CpuSample {
-    /// The cores that it may use.
+    /// The cores available to the node.
     pub processors: f64,
-    /// The share of them that was in use, 0 to 1.
+    /// The fraction of those cores in use, from 0 to 1.
     pub utilization: f64,
 }
 

@@ -1,4 +1,5 @@
-//! Carries queries between the monitors of the nodes, and between their stores of zip archives. Queries and answers are opaque bytes here.
+//! Carries queries between the nodes' monitors and between their blob stores. Queries and responses are opaque bytes
+//! here.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -14,15 +15,15 @@ use tokio::time::Instant;
 use crate::router::RouteTable;
 use crate::volumes::LocalVolumes;
 
-/// Asks whether a peer offers sign-up off loopback. The answer is `true` or `false`.
+/// Asks whether a peer offers sign-up on a non-loopback address. The response is `true` or `false`.
 const SIGN_UP_QUERY: &str = "exposes-sign-up";
-/// How long a peer may take to answer it.
+/// The timeout for [`SIGN_UP_QUERY`].
 const SIGN_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Answers the queries of peers.
+/// Handles queries from peers.
 #[boxed_async]
 pub trait QueryHandler: Send + Sync {
-    /// Answers one query; `None` if it does not know it.
+    /// Responds to a query; `None` if this handler does not recognize it.
     async fn answer(&self, query: Bytes) -> Option<Bytes>;
 }
 
@@ -33,22 +34,22 @@ pub struct PeerQueries {
     pub(crate) client: Arc<dyn PeerClient>,
     pub(crate) packages: Option<blob_store::Packages>,
     pub(crate) volumes: LocalVolumes,
-    /// Whether this node offers sign-up off loopback.
+    /// Whether this node offers sign-up on a non-loopback address.
     pub(crate) exposes_sign_up: bool,
     /// Weak, since handlers send queries as well.
     pub(crate) handlers: Arc<Mutex<Vec<Weak<dyn QueryHandler>>>>,
 }
 
 impl PeerQueries {
-    /// Adds a handler. Until then, its queries are refused.
+    /// Adds a handler. Queries without a handler are rejected.
     pub fn add_handler(&self, handler: Weak<dyn QueryHandler>) {
         self.handlers.lock().push(handler);
     }
 
-    /// Asks one peer.
+    /// Sends a query to one peer.
     ///
     /// # Errors
-    /// When it gives no answer in time, or its version does not know the query.
+    /// Fails if the peer does not respond in time or does not support the query.
     pub async fn ask(
         &self,
         peer: &Peer,
@@ -59,7 +60,7 @@ impl PeerQueries {
         self.client.query(peer, query, deadline).await
     }
 
-    /// Asks all peers at once. Returns the name of each with its answer, or with the reason why it gave none.
+    /// Queries all peers concurrently. Returns each peer's name with its response or error.
     pub async fn ask_all(
         &self,
         query: &Bytes,
@@ -85,7 +86,7 @@ impl PeerQueries {
         self.routes.load().dead_names()
     }
 
-    /// The names of the nodes that offer sign-up off loopback, as far as they answer.
+    /// The names of the responding nodes that offer sign-up on a non-loopback address.
     pub async fn nodes_exposing_sign_up(&self, own_name: &str) -> Vec<String> {
         let answers = self.ask_all(&SIGN_UP_QUERY.into(), SIGN_UP_TIMEOUT).await;
         let peers = answers

@@ -15,19 +15,19 @@ use crate::secrets::SecretResolver;
 pub struct RemoteProviders {
     /// Calls functions of type `http`.
     pub http: Option<Arc<dyn Remote>>,
-    /// Calls those among them whose headers have secrets. The supervisor makes it of `http`.
+    /// Calls `http` functions whose headers contain secrets. The supervisor derives this from `http`.
     pub http_with_secrets: Option<Arc<dyn Remote>>,
-    /// Calls those of the AWS types.
+    /// Calls functions of the AWS types.
     pub aws: Option<Arc<dyn Remote>>,
-    /// Calls those of type `gcloudfunction`.
+    /// Calls functions of type `gcloudfunction`.
     pub gcloud: Option<Arc<dyn Remote>>,
-    /// Calls those of type `azurefunction`.
+    /// Calls functions of type `azurefunction`.
     pub azure: Option<Arc<dyn Remote>>,
-    /// Calls those of type `openwhisk`.
+    /// Calls functions of type `openwhisk`.
     pub openwhisk: Option<Arc<dyn Remote>>,
 }
 
-/// Opens the secrets of a webhook's headers for each call, so that a changed secret applies at once.
+/// Decrypts a webhook's header secrets for each call, so that a new value applies at once.
 #[derive(Debug)]
 struct WithSecrets {
     remote: Arc<dyn Remote>,
@@ -71,7 +71,7 @@ impl RemoteProviders {
         remote.as_deref()
     }
 
-    /// Drops what the providers keep of a function that was deleted or replaced.
+    /// Drops the providers' state for a function that was deleted or replaced.
     pub(crate) fn forget(&self, space: &Space, function_id: &FunctionId) {
         let all = [
             &self.http,
@@ -119,7 +119,7 @@ mod tests {
 
     use super::*;
 
-    /// Answers with the value of the first secret.
+    /// Responds with the value of the first secret.
     #[derive(Debug)]
     struct EchoSecret;
 

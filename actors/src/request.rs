@@ -15,9 +15,7 @@ use tokio::time::Instant;
 pub struct Request {
     /// The invocation's id in headers, logs and traces.
     pub id: InvocationId,
-    /// The function's space.
     pub space: Space,
-    /// The function.
     pub function_id: FunctionId,
     /// The version to run; `None` for the function's own record, which can still be changed.
     pub version: Option<Version>,
@@ -36,16 +34,15 @@ pub struct Request {
     pub is_from_release: bool,
 }
 
-/// An invocation that the function answered. A streaming body may still be under way.
+/// An invocation to which the function responded. The body may still be streaming.
 #[derive(Debug)]
 pub struct CompletedInvocation {
-    /// The function's reply.
     pub reply: Reply,
-    /// The name of the node where it ran.
+    /// The name of the node that ran the function.
     pub node: Arc<str>,
     /// Whether the start was cold or warm.
     pub start: StartKind,
-    /// Whether it ran on a peer.
+    /// Whether the function ran on a peer.
     pub is_forwarded: bool,
     /// How long each phase took.
     pub phases: Phases,
@@ -53,21 +50,21 @@ pub struct CompletedInvocation {
     pub rate_limit_status: Option<RateLimitStatus>,
 }
 
-/// An invocation that the function did not answer.
+/// An invocation that failed.
 #[derive(Debug, Clone)]
 pub struct FailedInvocation {
-    /// Why, where, and whether it may have run.
+    /// The cause, the node, and whether the function may have run.
     pub failure: Failure,
-    /// Whether it was forwarded to a peer.
+    /// Whether the invocation was forwarded to a peer.
     pub is_forwarded: bool,
-    /// How long each phase took, as far as the invocation got; no `route` when no node took it.
+    /// The durations of the phases that were reached. `route` is unset if no node accepted the invocation.
     pub phases: Phases,
-    /// The status of the tightest rate limit that applied, or that refused the invocation.
+    /// The status of the tightest rate limit that applied, or of the one that rejected the invocation.
     pub rate_limit_status: Option<RateLimitStatus>,
 }
 
 impl Request {
-    /// Its deadline is still to be set.
+    /// The caller must still set the invocation's deadline.
     pub(crate) fn into_invocation(self, begun: Instant) -> Invocation {
         Invocation {
             id: self.id,

@@ -32,7 +32,7 @@ pub use table::{PeerRoute, RouteTable};
 use crate::tasks::{AckGuard, Mailbox, MailboxDepth};
 use table::Change;
 
-/// So many other peers are probed while one may be slow.
+/// How many other peers are probed as a baseline while one may be slow.
 const COMPARED_PEERS: usize = 2;
 
 /// The router's dependencies; each incarnation gets a copy.
@@ -207,7 +207,7 @@ impl Incarnation {
                         if route.health.is_silent() && !was_silent {
                             tracing::warn!(peer = %route.peer.name, %error, "peer unreachable, sending it no calls");
                         }
-                        // Gossip may still arrive from it, if only the way there is cut.
+                        // In a one-way partition, the peer's gossip still arrives, so it is never declared dead.
                         if route.health.is_unreachable() && route.health.in_flight() > 0 {
                             tracing::warn!(peer = %route.peer.name, "peer stays unreachable, calls in flight interrupted");
                             client.disconnect(&route.peer);

@@ -14,7 +14,7 @@ use crate::instances::Pools;
 use crate::instances::pool::{FreezeState, InstanceStatus};
 use crate::router::RouteTable;
 
-/// How long a peer may take; it answers from memory.
+/// Short, because a peer responds from memory.
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Collects the reports of all nodes; cheap to clone.
@@ -27,7 +27,7 @@ pub struct ScalingReports {
 }
 
 impl ScalingReports {
-    /// The reports of all nodes, by name. That of a peer that does not answer says why.
+    /// Collects the reports of all nodes, sorted by name. If a peer does not respond, its report contains the error.
     pub async fn read(&self, space: &Space, id: &FunctionId) -> Vec<NodeScaling> {
         let routes = self.routes.get();
         let deadline = Deadline::at((Instant::now() + PEER_TIMEOUT).into_std());
@@ -69,7 +69,7 @@ impl ScalingReports {
                 *report.copies.get_or_insert(0) += copies;
             }
             if report.decisions.is_empty() {
-                // All pools of a function share them.
+                // All pools of a function share one history.
                 report.decisions = pool.history().decisions();
             }
         }

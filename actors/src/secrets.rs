@@ -1,4 +1,4 @@
-//! Opens the secrets of a function for an instance that is about to start, or for one call of a webhook, and at no other time.
+//! Decrypts a function's secrets, which happens only to start an instance or to call a webhook.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use protocol::{Function, Record, SecretName, SecretRecord};
 use providers::{Error, HeaderSecrets, Secrets};
 use vault::{Plaintext, Vault};
 
-/// Opens secrets; cheap to clone.
+/// Decrypts secrets; cheap to clone.
 #[derive(Debug, Clone)]
 pub(crate) struct SecretResolver {
     vault: Vault,
@@ -85,7 +85,7 @@ impl SecretResolver {
     ) -> Result<Plaintext, Error> {
         let secret = match known {
             Some(known) => Arc::clone(&known.record),
-            // It may have been set just now, so that the registry has the function but not the secret.
+            // A secret that was just set may reach the registry later than its function.
             None => self.look_up(function, name).await?,
         };
         let key = secret.key();

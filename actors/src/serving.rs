@@ -1,4 +1,4 @@
-//! Answers requests of peers.
+//! Handles requests from peers.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ use crate::private_names::Relay;
 use crate::queries::PeerQueries;
 use crate::scaling_report::ScalingReports;
 
-/// Answers requests of peers.
+/// Dispatches each peer request to the responsible service.
 #[derive(Debug)]
 pub struct Serving {
     relay: Arc<Relay>,

@@ -24,7 +24,7 @@ use crate::executor::{self, Executor};
 use crate::registry_cache::{self, RegistryCache};
 use crate::router::{self, Router};
 
-/// Restarts within [`RESTART_WINDOW`] after which the process ends instead.
+/// The process exits if actors need more restarts than this within [`RESTART_WINDOW`].
 const RESTARTS_MAX: usize = 3;
 
 /// The time within which restarts are counted.
@@ -159,8 +159,8 @@ pub(crate) fn begin_drain(actor_table: &ActorTable) {
     actor_table.draining().store(true, Ordering::Release);
 }
 
-/// Stops the node's instances, then its actors, the last one started first. Instances that are left at the deadline are the next
-/// incarnation's to adopt or remove.
+/// Stops the node's instances, and then its actors in reverse start order. Instances that remain at the deadline are
+/// adopted or removed when the node next starts.
 pub(crate) async fn stop(
     supervisor: &ActorRef<Message>,
     actor_table: &ActorTable,

@@ -11,7 +11,7 @@ use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// The number of messages in a mailbox, which ractor does not tell.
+/// The number of messages in a mailbox, which ractor does not expose.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct MailboxDepth(Arc<AtomicU64>);
 

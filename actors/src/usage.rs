@@ -18,11 +18,9 @@ const CONCURRENCY: usize = 8;
 /// The resource usage of one instance at one moment.
 #[derive(Debug, Clone)]
 pub struct Measurement {
-    /// The instance's function.
     pub function: FunctionKey,
-    /// The instance.
     pub instance: InstanceId,
-    /// When it was measured.
+    /// When the measurement was taken.
     pub at: Instant,
     /// CPU time since the instance started, if known.
     pub cpu_time: Option<Duration>,

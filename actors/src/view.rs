@@ -21,7 +21,6 @@ use crate::usage::{self, Measurement};
 /// Whether a load balancer should send requests to this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Readiness {
-    /// Yes.
     Ready,
     /// The registry is not loaded yet, neither from the store nor from the disk snapshot.
     Loading,
@@ -31,7 +30,6 @@ pub enum Readiness {
     Drained,
 }
 
-/// The view's dependencies.
 #[derive(Debug)]
 pub(crate) struct Parts {
     pub(crate) cluster_id: String,
@@ -108,7 +106,7 @@ impl NodeView {
         }
     }
 
-    /// The processors of this node; `None` until they were measured.
+    /// This node's CPU count and load; `None` before the first measurement.
     pub fn processors(&self) -> Option<api::NodeProcessors> {
         processors_of(&self.parts.announcer.state())
     }
@@ -129,7 +127,7 @@ impl NodeView {
         usage::measure_all(&pools, &self.parts.announcer.launchers).await
     }
 
-    /// The time since the store last answered; zero while it is reachable.
+    /// The time since the store last responded; zero while it is reachable.
     pub fn store_staleness(&self) -> std::time::Duration {
         self.parts.store.staleness()
     }
@@ -223,7 +221,7 @@ impl NodeView {
     }
 }
 
-/// The state of a node that answers.
+/// The displayed state of a reachable node.
 fn live_state(state: &cluster::LocalState) -> &'static str {
     match (state.is_draining, &state.drain) {
         (false, None) => "alive",

@@ -1,4 +1,4 @@
-//! The volumes of this node: whether an instance may start on them. See docs/adr/0085.
+//! Decides whether an instance may start on this node's volumes. See docs/adr/0085.
 
 mod confirm;
 mod hold;
@@ -39,7 +39,7 @@ pub(crate) struct Parts {
     pub(crate) condition: Condition,
     pub(crate) disks: Option<Arc<dyn Disks>>,
     pub(crate) store: Arc<dyn Store>,
-    /// Has a file for each disk that the store has confirmed, with the id of that boot.
+    /// Contains a file for each disk whose ownership the store has confirmed, holding the boot ID at that time.
     pub(crate) confirmations_dir: PathBuf,
     pub(crate) pools: Reader<Pools>,
     pub(crate) routes: Reader<RouteTable>,

@@ -1,4 +1,4 @@
-//! Generates traces that follow the figures of "Serverless in the Wild" (Shahrad and others, USENIX ATC 2020).
+//! Generates traces that match the statistics in "Serverless in the Wild" (Shahrad et al., USENIX ATC 2020).
 
 use std::f64::consts::TAU;
 
@@ -11,10 +11,10 @@ const FUNCTIONS: usize = 300;
 const HOUR: Seconds = 3600.0;
 const DAY: Seconds = 24.0 * HOUR;
 
-/// Shares of the functions, each with the value that they do not exceed.
+/// Points of a cumulative distribution, as pairs of quantile and value.
 type Quantiles = [(f64, f64); 4];
 
-/// Busier functions are always warm.
+/// Capped at 720, because busier functions are always warm.
 const CALLS_PER_HOUR: Quantiles = [(0.0, 0.04), (0.45, 1.0), (0.81, 60.0), (1.0, 720.0)];
 const DURATIONS: Quantiles = [(0.0, 0.005), (0.5, 0.9), (0.9, 12.0), (1.0, 120.0)];
 const MEMORY_MB: Quantiles = [(0.0, 30.0), (0.5, 170.0), (0.9, 400.0), (1.0, 1024.0)];
@@ -28,7 +28,8 @@ const BURST_SIZES: [u8; 3] = [3, 8, 20];
 /// The longest mean time between the calls of a burst.
 const BURST_GAP_MAX: Seconds = 20.0;
 
-/// The calls that begin within `length`. A quarter of the functions have timers, 45 % random calls, and the others bursts.
+/// Generates the calls that begin within `length`. 25% of the functions run on timers, 45% are called at random, and
+/// the rest in bursts.
 pub(crate) fn trace(seed: u32, length: Seconds) -> Trace {
     let rng = &mut StdRng::seed_from_u64(u64::from(seed));
     let mut calls = Vec::new();
@@ -111,7 +112,7 @@ fn exponential(mean: f64, rng: &mut StdRng) -> f64 {
     mean * (1.0 - rng.random::<f64>()).ln().abs()
 }
 
-/// By the Box-Muller transform.
+/// Samples with the Box-Muller transform.
 fn standard_normal(rng: &mut StdRng) -> f64 {
     exponential(2.0, rng).sqrt() * (TAU * rng.random::<f64>()).cos()
 }

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::processors::Processors;
 
-/// As in `hearth simulate`.
+/// The same start time as in `hearth simulate`.
 const START_TIME: Duration = Duration::from_millis(250);
 
 /// The provider of one node.
@@ -32,9 +32,10 @@ struct Instance(Arc<Processors>);
 /// What a call does.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Work {
-    /// The slices of its node's processors that it asks for.
+    /// The CPU time slices that the call needs.
     pub(crate) slices: u32,
-    /// It ends after exactly this time, even if it has not had all its slices. Without it, it ends with its last slice.
+    /// A fixed duration, after which the call returns even if slices remain. If unset, the call returns after its last
+    /// slice.
     pub(crate) duration_ms: Option<u32>,
 }
 

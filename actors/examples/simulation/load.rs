@@ -21,34 +21,34 @@ use crate::instances::Work;
 use crate::processors::{PROCESSORS, SLICE};
 use crate::stopwatch::Stopwatch;
 
-/// The share of all processors that the calls need.
+/// The target CPU utilization of the cluster.
 pub(crate) const UTILIZATION: f64 = 0.7;
 
-/// A call needs from 1 to this many slices, each number as often as the others.
+/// The slices per call are uniformly distributed from 1 to this number.
 const SLICES_MAX: u8 = 19;
 
-/// The slots of an instance; the functions have these in turn.
+/// The values of `limits.concurrency`, assigned to the functions in turn.
 const CONCURRENCIES: [u32; 2] = [16, 1];
 
 /// Functions whose popularity follows Zipf's law: the second has half the calls of the first, the third a third.
 #[derive(Debug)]
 pub(crate) struct Functions {
-    /// Each with the sum of the weights up to its own.
+    /// Each function with its cumulative weight.
     ids: Vec<(FunctionId, f64)>,
     total_weight: f64,
 }
 
-/// The calls that have ended.
+/// The results of finished calls.
 #[derive(Debug, Default)]
 pub(crate) struct Calls {
-    /// The simulated time of each answered call.
+    /// The simulated latency of each successful call.
     pub(crate) latencies: Vec<Duration>,
     /// The real time of each forwarded call on its entry node, until it was handed to the network.
     pub(crate) routing_times: Vec<Duration>,
     pub(crate) failed: usize,
 }
 
-/// Clients that call random nodes at random times, however long the answers take.
+/// Open-loop clients, which call random nodes at random times without waiting for responses.
 #[derive(Debug)]
 pub(crate) struct Clients {
     pub(crate) nodes: Vec<Invoker>,
@@ -85,7 +85,7 @@ impl Functions {
 }
 
 impl Clients {
-    /// Calls until the future is dropped. The rate rises evenly during `ramp`.
+    /// Sends calls until the future is dropped. The rate rises linearly during `ramp`.
     pub(crate) async fn run(mut self, ramp: Duration) {
         let mean_work = SLICE.as_secs_f64() * f64::from(SLICES_MAX + 1) / 2.0;
         let processors = self.nodes.len() as f64 * f64::from(PROCESSORS);

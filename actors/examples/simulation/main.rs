@@ -21,7 +21,7 @@ use anyhow::{Context, bail};
 use replay::Replay;
 use scenario::Scenario;
 
-/// As in a node.
+/// The allocator that a real node uses.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

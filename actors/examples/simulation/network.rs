@@ -17,10 +17,10 @@ use protocol::peer::{InvokeHead, ReplyHead};
 use protocol::{Deadline, FunctionId, Space};
 use tokio::time::{Instant, sleep, timeout_at};
 
-/// In each direction; the resolution of tokio's timers.
+/// The one-way latency, which is the resolution of tokio's timers.
 const LATENCY: Duration = Duration::from_millis(1);
 
-/// The client of all nodes.
+/// The peer client that all nodes share.
 #[derive(Debug, Default)]
 pub(crate) struct Network {
     nodes: Mutex<HashMap<SocketAddr, Arc<dyn PeerHandler>>>,

@@ -29,7 +29,7 @@ use crate::processors::{IdleMeter, Processors};
 /// The default memory for the instances of a node, in MiB.
 const MEMORY_MB: u64 = 16_384;
 
-/// The first nodes are the seeds of all.
+/// How many of the first nodes act as gossip seeds.
 const SEEDS: u32 = 3;
 
 /// Generations are start times. These are spread over a month, since equal ones would make digests smaller than they are.
@@ -41,7 +41,7 @@ pub(crate) struct Environment<'a> {
     pub(crate) gossip: InMemoryGossip,
     pub(crate) network: Arc<Network>,
     pub(crate) store: Arc<dyn Store>,
-    /// For the files that nodes write.
+    /// The parent of the nodes' data directories.
     pub(crate) dir: &'a Path,
     /// The memory for the instances of each node, in MiB.
     pub(crate) memory_mb: u64,
@@ -51,9 +51,9 @@ pub(crate) struct Environment<'a> {
 /// Where instances start.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Placement {
-    /// As in the product: nodes report their processors, and the use of them.
+    /// Nodes report their real CPU count and utilization, as in production.
     ByLoad,
-    /// Nodes report so many idle processors that only a lack of memory moves an instance away from its home node.
+    /// Nodes report so many idle CPUs that only a lack of memory moves an instance off its home node.
     HomeOnly,
 }
 
@@ -148,13 +148,13 @@ impl Node {
         })
     }
 
-    /// For its peers, this is `kill -9`: its gossip ends without notice, and calls are refused.
+    /// Simulates `kill -9`: gossip stops without notice, and connections are refused.
     pub(crate) async fn kill(self) {
         self.membership.shutdown().await;
     }
 }
 
-/// The network holds the node's invoker, which holds the network: without this, neither would be freed.
+/// Breaks the reference cycle between the network and the node's invoker.
 impl Drop for Node {
     fn drop(&mut self) {
         self.network.disconnect(self.peer.address);
@@ -167,7 +167,7 @@ fn address(number: u32) -> SocketAddr {
     (Ipv4Addr::from_bits(first + number), 7400).into()
 }
 
-/// An id in the form of a UUID, as real nodes have it: ids are most of a digest.
+/// Generates a UUID-shaped ID like those of real nodes, because IDs make up most of a gossip digest.
 fn node_id(rng: &mut StdRng) -> anyhow::Result<NodeId> {
     let mut text = format!("{:032x}", rng.random::<u128>());
     for at in [20, 16, 12, 8] {

@@ -1,4 +1,4 @@
-//! The simulated processors of one node, which its calls share in time slices.
+//! The simulated CPUs of one node, which its calls share in time slices.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -8,22 +8,22 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
-/// The processors of every node.
+/// CPUs per node.
 pub(crate) const PROCESSORS: u8 = 4;
 
-/// How long a call keeps a processor before the next one in line gets it.
+/// How long a call runs on a CPU before it is preempted.
 pub(crate) const SLICE: Duration = Duration::from_millis(10);
 
 #[derive(Debug)]
 pub(crate) struct Processors {
-    /// Grants its permits in the order of the requests.
+    /// A FIFO semaphore with one permit per CPU.
     free: Semaphore,
     used_slices: AtomicU32,
     /// When the last sample was taken, and the time used until then.
     sampled: Mutex<(Instant, Duration)>,
 }
 
-/// Reports more idle processors than the instances of a node can ask for.
+/// Reports more idle CPUs than a node's instances can request.
 #[derive(Debug)]
 pub(crate) struct IdleMeter;
 
@@ -36,7 +36,7 @@ impl Processors {
         }
     }
 
-    /// Waits until the caller has had this many slices.
+    /// Consumes this many slices of CPU time.
     pub(crate) async fn compute(&self, slices: u32) {
         for _ in 0..slices {
             let _processor = self.free.acquire().await.expect("it is never closed");
@@ -45,7 +45,7 @@ impl Processors {
         }
     }
 
-    /// The time of all processors that calls have used so far.
+    /// The total CPU time used so far.
     pub(crate) fn used(&self) -> Duration {
         SLICE * self.used_slices.load(Ordering::Relaxed)
     }
@@ -72,7 +72,7 @@ impl CpuMeter for IdleMeter {
     }
 }
 
-/// The share of a node's processors that was in use, from 0 to 1. A slice counts when it ends.
+/// A node's CPU utilization, from 0 to 1. A slice counts once it has finished.
 pub(crate) fn utilization(used: Duration, within: Duration) -> f64 {
     let available = within.max(SLICE) * u32::from(PROCESSORS);
     used.div_duration_f64(available).min(1.0)

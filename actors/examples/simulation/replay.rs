@@ -30,7 +30,7 @@ use crate::{USAGE, generated, number};
 
 const NODES: u32 = 3;
 
-/// So much that memory moves no instance away from its home node.
+/// Large enough that memory pressure never moves an instance off its home node.
 const NODE_MEMORY_MB: u64 = 262_144;
 
 /// The lowest `limits.memoryMb`.
@@ -39,10 +39,10 @@ const FUNCTION_MEMORY_MB_MIN: u32 = 6;
 /// The calls to replay.
 #[derive(Debug)]
 pub(crate) struct Replay {
-    /// Its calls begin and end within `length`.
+    /// All calls begin and finish within `length`.
     trace: Trace,
     length: Duration,
-    /// Decides the ids of the nodes, and the entry node of each call.
+    /// Seeds the node IDs and the entry node of each call.
     seed: u32,
 }
 
@@ -63,21 +63,21 @@ pub(crate) struct Comparison {
 struct Counts {
     /// Calls that waited for the start of their instance.
     cold_starts: usize,
-    /// Instances that were started, also ahead of a call.
+    /// All instance starts, including prewarming.
     starts: u32,
     failed_calls: usize,
     /// Functions whose calls ran on more than one node.
     spread_functions: usize,
-    /// The share of all processors that was in use.
+    /// The CPU utilization of the cluster.
     utilization: f64,
 }
 
-/// The calls that have ended.
+/// The results of finished calls.
 #[derive(Debug, Default)]
 struct Outcomes {
     cold_starts: usize,
     failed: usize,
-    /// For each function of the trace, the names of the nodes that ran it.
+    /// The names of the nodes that ran each function of the trace.
     nodes: Vec<HashSet<Arc<str>>>,
 }
 
@@ -106,7 +106,7 @@ impl Replay {
         Ok(Self::new(trace, length, seed))
     }
 
-    /// Takes the calls that begin within `length`, and cuts those that last beyond it.
+    /// Keeps the calls that begin within `length`, and truncates those that outlast it.
     fn new(mut trace: Trace, length: Duration, seed: u32) -> Self {
         let end = length.as_secs_f64();
         trace.calls.retain(|call| call.start < end);
@@ -188,7 +188,7 @@ impl Replay {
         Ok(())
     }
 
-    /// Sends each call at its time to a random node, and waits until all have ended, at their deadlines at the latest.
+    /// Sends each call to a random node at its scheduled time, and waits until all have finished or timed out.
     async fn send_calls(&self, nodes: &[Node], rng: &mut StdRng) -> anyhow::Result<Outcomes> {
         let outcomes = Arc::new(Mutex::new(Outcomes {
             nodes: vec![HashSet::new(); self.trace.memory_mb.len()],
@@ -208,7 +208,7 @@ impl Replay {
         Ok(std::mem::take(&mut *outcomes.lock()))
     }
 
-    /// The share of its duration for which each call computes, so that all together ask for `UTILIZATION` of the processors.
+    /// The fraction of its duration that each call must spend on a CPU for the cluster to reach `UTILIZATION`.
     fn computing_share(&self) -> f64 {
         let processors = f64::from(NODES) * f64::from(PROCESSORS);
         let durations: f64 = self.trace.calls.iter().map(|call| call.duration).sum();
@@ -250,7 +250,7 @@ async fn invoke(node: Invoker, request: Request, function: usize, outcomes: Arc<
 mod tests {
     use super::*;
 
-    /// Eight overlapping calls of one function, which need two nodes' processors, and two short calls of another.
+    /// Eight overlapping calls of one function, which need the CPUs of two nodes, and two short calls of another.
     const TRACE: &str = "func,end_timestamp,duration
 wide,10,10\nwide,10,9\nwide,10,8\nwide,10,7\nwide,10,6\nwide,10,5\nwide,10,4\nwide,10,3
 light,0.6,0.1\nlight,1.6,0.1

@@ -1,4 +1,4 @@
-//! One run: the nodes join, idle, take a load, and lose one of them.
+//! One simulation run: the nodes join, idle and serve a load, and then one of them is killed.
 
 use std::io::Write;
 use std::path::Path;
@@ -32,16 +32,16 @@ const START_SPREAD_MS: u32 = 1000;
 /// How long the nodes are idle after they have joined, and then again while their gossip is measured.
 pub(crate) const IDLE_TIME: Duration = Duration::from_secs(1);
 
-/// How long gossip may take to tell all nodes of a change of members, in simulated time.
+/// How long a membership change may take to reach all nodes, in simulated time.
 const SPREAD_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What to simulate.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Scenario {
     pub(crate) nodes: u32,
-    /// Decides all that is simulated. The product's own random choices, such as the peers of a gossip round, have no seed.
+    /// Seeds the simulation. Hearth's own random choices, such as the peers of a gossip round, are not seeded.
     pub(crate) seed: u32,
-    /// The time of the warm-up, and that of the measurement.
+    /// The duration of the warm-up, and also of the measurement.
     pub(crate) length: Duration,
 }
 
@@ -50,21 +50,21 @@ pub(crate) struct Scenario {
 pub(crate) struct Results {
     pub(crate) nodes: u32,
     pub(crate) seed: u32,
-    /// From the death of a node until the last of the others reports it.
+    /// The time from a node's death until all other nodes report it.
     pub(crate) death_known_s: f64,
     /// Nodes that at some time reported a live peer as dead.
     pub(crate) false_deaths: u32,
-    /// What the mean node sends without calls.
+    /// The mean gossip traffic per node while idle.
     pub(crate) idle_gossip_kb_s: f64,
-    /// The same under the load.
+    /// The mean gossip traffic per node under load.
     pub(crate) gossip_kb_s: f64,
-    /// The share of all processors that was in use.
+    /// The CPU utilization of the cluster.
     pub(crate) utilization: f64,
-    /// The processor time of the busiest node, divided by that of the mean node.
+    /// The CPU time of the busiest node, divided by the mean.
     pub(crate) busiest_over_mean: f64,
     /// The median time that an entry node takes to route a call to a peer.
     pub(crate) routing_us: f64,
-    /// Calls that ended during the measurement, with the failed ones.
+    /// Calls that finished during the measurement, including failed ones.
     pub(crate) calls: usize,
     pub(crate) failed_calls: usize,
     pub(crate) call_p99_ms: f64,
@@ -74,7 +74,7 @@ pub(crate) struct Results {
 /// What was measured under the load.
 struct Window {
     gossip_kb_s: f64,
-    /// Of each node.
+    /// The CPU utilization of each node.
     utilizations: Vec<f64>,
     calls: Calls,
 }
@@ -198,7 +198,7 @@ pub(crate) fn paused_runtime() -> std::io::Result<Runtime> {
         .build()
 }
 
-/// Waits for `length`, and returns what the mean node sent meanwhile.
+/// Measures the mean gossip traffic per node for `length`.
 async fn gossip_kb_s(gossip: &InMemoryGossip, nodes: &[Node], length: Duration) -> f64 {
     let before = gossip.sent_bytes();
     sleep(length).await;
@@ -206,7 +206,7 @@ async fn gossip_kb_s(gossip: &InMemoryGossip, nodes: &[Node], length: Duration) 
     kb / nodes.len() as f64 / length.as_secs_f64()
 }
 
-/// Waits until the members of every node have passed the test.
+/// Waits until every node's member list satisfies `test`.
 async fn wait_for_all(
     nodes: &[Node],
     what: &str,
@@ -245,7 +245,7 @@ fn count_false_deaths(nodes: &[Node], victim: &NodeId) -> Arc<AtomicU32> {
     count
 }
 
-/// In seconds; NaN without any time.
+/// Returns a percentile in seconds, or NaN if `times` is empty.
 fn percentile_s(times: &mut [Duration], percent: usize) -> f64 {
     times.sort_unstable();
     let time = times.get(times.len() * percent / 100);

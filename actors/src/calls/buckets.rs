@@ -1,4 +1,5 @@
-//! Buckets of durations from 16 µs to 18 minutes, four for each doubling. Nodes exchange their numbers, so these never change.
+//! Histogram buckets from 16 µs to 18 minutes, four per doubling. Nodes exchange bucket indexes, so these must never
+//! change.
 
 /// The number of buckets.
 pub const COUNT: usize = 104;
@@ -6,7 +7,7 @@ pub const COUNT: usize = 104;
 const FIRST_POWER: u32 = 4;
 const END_POWER: u32 = 30;
 
-/// The bucket of a duration in microseconds. The first and the last one also have all shorter and longer ones.
+/// Returns the bucket of a duration in microseconds. Durations out of range fall into the first or last bucket.
 pub fn of(micros: u64) -> u8 {
     let micros = micros.clamp(1 << FIRST_POWER, (1 << END_POWER) - 1);
     let power = micros.ilog2();

@@ -1,4 +1,4 @@
-//! Adds each call to the list on the disk of the node where it enters the cluster.
+//! Writes each call to the on-disk call log of the node where it enters the cluster.
 
 use std::time::UNIX_EPOCH;
 
@@ -11,10 +11,10 @@ use protocol::{Failure, InvocationId, Version};
 use super::FunctionKey;
 use crate::request::Request;
 
-/// The most bytes that are kept of a method, and of a path.
+/// Longer methods and paths are truncated.
 const METHOD_BYTES_MAX: usize = 16;
 const PATH_BYTES_MAX: usize = 256;
-/// The most characters that are kept of an error's message.
+/// Longer error messages are truncated.
 const MESSAGE_CHARS_MAX: usize = 300;
 
 /// What caused a call.
@@ -22,13 +22,12 @@ const MESSAGE_CHARS_MAX: usize = 300;
 pub enum Trigger<'a> {
     /// A request to a domain, a route or a function URL.
     Http(HttpRequest<'a>),
-    /// A synchronous call by the function's name, or that of an authorizer.
+    /// A synchronous call by function name, or a call to an authorizer.
     Invoke,
     /// An asynchronous invocation.
     Execution,
     /// A queued event, with its type.
     Event(&'a str),
-    /// A schedule.
     Schedule,
     /// A batch of SQS messages.
     Sqs,
@@ -36,22 +35,21 @@ pub enum Trigger<'a> {
     Release,
 }
 
-/// The request of a function's visitor.
+/// The HTTP request that caused a call.
 #[derive(Debug, Clone, Copy)]
 pub struct HttpRequest<'a> {
-    /// Its method.
     pub method: &'a str,
-    /// Its path. A query is cut off, as it often has secrets.
+    /// The request path. The query is not logged, because it often contains secrets.
     pub path: &'a str,
-    /// Whether the function answers with JSON whose `statusCode` the visitor gets.
+    /// Whether the client's status code comes from `statusCode` in the function's JSON response.
     pub has_status_in_body: bool,
 }
 
-/// A call that has begun. If it is dropped, it is listed as one whose caller has left.
+/// A call in progress. Dropping the guard logs the call as abandoned by its caller.
 #[derive(Debug)]
 pub struct CallLogGuard<'a> {
     disk: &'a LogStore,
-    /// `None` once it has ended.
+    /// `None` once the call was logged or discarded.
     function: Option<FunctionKey>,
     id: InvocationId,
     version: Option<Version>,
@@ -59,12 +57,12 @@ pub struct CallLogGuard<'a> {
     started_us: u64,
 }
 
-/// Answers the log store from the registry.
+/// Lets the log store look up functions and releases in the registry.
 #[derive(Debug, Clone)]
 pub(crate) struct RegisteredFunctions(pub(crate) Reader<Registry>);
 
 impl<'a> CallLogGuard<'a> {
-    /// Begins a call now.
+    /// Starts timing a call.
     pub fn begin(disk: &'a LogStore, request: &Request, trigger: Trigger<'a>) -> Self {
         Self {
             disk,
@@ -76,12 +74,12 @@ impl<'a> CallLogGuard<'a> {
         }
     }
 
-    /// Lists it as answered; `node` is where it ran.
+    /// Logs the call with its response status and the `node` that ran it.
     pub fn answered(mut self, status: u16, node: &str) {
         self.add(Some(status), None, node);
     }
 
-    /// Lists it as failed.
+    /// Logs the call as failed.
     pub fn failed(mut self, failure: &Failure) {
         let message = truncate_middle(&failure.message, MESSAGE_CHARS_MAX);
         let is_unprintable = |character: char| character.is_control() && character != '\n';
@@ -91,7 +89,7 @@ impl<'a> CallLogGuard<'a> {
         self.add(status, Some(&error), node);
     }
 
-    /// Does not list it.
+    /// Drops the call without logging it.
     pub fn discard(mut self) {
         self.function = None;
     }

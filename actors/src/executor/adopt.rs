@@ -15,7 +15,8 @@ impl Incarnation {
         };
         let actor = self.mailbox.clone();
         let function = state::function_of(registered);
-        // An instance that has passed before keeps serving: its database may be away, and then no new one would pass.
+        // Skip the check if the instance has passed before. Its database may be down, and then no replacement would
+        // pass either.
         let health = HealthRequest::of(&function, &self.args.registry.load())
             .filter(|_| !self.args.journal.was_pooled(&found.id));
         self.spawn(async move {

@@ -8,7 +8,7 @@ use crate::health::{CHECK_TIMEOUT, HealthRequest};
 use crate::instances::pool::HealthCheck;
 
 impl Incarnation {
-    /// The tasks outlive this incarnation, as the pool does, which waits for their results.
+    /// The tasks survive an executor restart, because the pool does too and waits for their results.
     pub(super) fn check_health(&self, registered: &RegisteredFunction, checks: Vec<HealthCheck>) {
         let Some(request) = HealthRequest::of(&registered.function, &self.args.registry.load())
         else {

@@ -45,7 +45,7 @@ impl InstancePlacement for Routes<'_> {
         let mut sites = site_reader.sites(registered, pool, self.routes);
         let here = &mut sites[0];
         here.starting = here.starting.saturating_add(adopting);
-        // As the peers see it, so that all compute the same shares.
+        // Use the value that the peers see, so that all nodes compute the same shares.
         here.has_room = (site_reader.budget).has_room(registered.key, function.limits().memory_mb);
         let mut plan = plan(&sites, &site_reader.needs(function));
         // The instances of a peer that this node cannot reach still count.
@@ -115,7 +115,8 @@ impl InstancePlacement for Routes<'_> {
     }
 }
 
-/// Tells the executor of each change of the routes while a peer waits for replacements, so that they start before the next sweep.
+/// Notifies the executor of route changes while a peer waits for replacements, so that they start before the next
+/// sweep.
 pub(super) async fn report_leaving_peers(routes: Reader<RouteTable>, executor: Mailbox<Message>) {
     let mut changes = routes.changes();
     while changes.changed().await.is_ok() {

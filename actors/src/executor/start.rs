@@ -17,7 +17,7 @@ use crate::function_log;
 use crate::health::{HealthRequest, start_healthy};
 use crate::router::RouteTable;
 
-/// How long a peer may take to say whether it has a copy of a worker. It may be overloaded.
+/// How long a peer, which may be overloaded, has to report its replicas of a worker.
 const COPIES_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Incarnation {
@@ -76,7 +76,8 @@ impl Incarnation {
                 let started =
                     start_healthy(&*launch, spec, health, ready_by, &cancel, on_listening).await;
                 started.map_err(|(error, unhealthy)| {
-                    // Those who wait learn the cause at once. If the stop fails, the next listing finds the instance.
+                    // Stop in the background, so that waiting calls fail at once. If the stop fails, the next listing
+                    // finds the instance.
                     if let Some(launched) = unhealthy {
                         tracker
                             .spawn(async move { stop_within(&*launch, &launched.id, grace).await });
@@ -108,7 +109,7 @@ impl Incarnation {
     }
 }
 
-/// Stops an instance that has never served. Its room is already free for others, so it does not get a long stop time.
+/// Stops an instance that never served. Its reservation is already released, so the grace period is short.
 async fn stop_within(
     launch: &dyn Launch,
     id: &InstanceId,
@@ -122,8 +123,9 @@ async fn stop_within(
     stopped.and(killed)
 }
 
-/// Asks the peers for copies of a worker, since the gossip of a live but overloaded node can be many seconds old. This node's copy
-/// counts already, so of two nodes that ask at once, at least one finds the other's. For a peer that does not answer, gossip decides.
+/// Asks the peers for replicas of a worker, since the gossip of an overloaded node can be many seconds old. This node
+/// already counts its own start, so if two nodes ask at once, at least one sees the other. Gossip decides for peers
+/// that do not respond.
 async fn has_copy_on_peer(client: &dyn PeerClient, routes: &RouteTable, worker: &Function) -> bool {
     let deadline = Deadline::at((Instant::now() + COPIES_TIMEOUT).into_std());
     let calls = routes.peers.values().map(|route| async move {

@@ -61,26 +61,24 @@ use starts::Starts;
 use stops::Stops;
 pub(super) use stops::short_grace;
 
-/// An action for the actor to execute.
 #[derive(Debug)]
 pub(super) enum Action {
-    /// Start an instance.
     Start {
         id: StartId,
         registered: Arc<RegisteredFunction>,
         reservation: Reservation,
-        /// Whether the cluster has fewer instances than `scaling.min` without it.
+        /// Whether the cluster needs this instance to reach `scaling.min`.
         is_for_min: bool,
         /// Cancelled when the start is evicted.
         cancel: CancellationToken,
     },
-    /// Remove an instance; its share of the budget, if it had one, is returned when it is gone.
+    /// Stop and remove an instance, and then release its reservation.
     Stop {
         kind: Kind,
         id: InstanceId,
         reservation: Option<Reservation>,
     },
-    /// End the stop of an instance by force, since its room is needed.
+    /// Kill a stopping instance, because its capacity is needed.
     Kill(Kind, InstanceId),
     /// Adopt an instance of an earlier generation.
     Adopt {
@@ -90,9 +88,9 @@ pub(super) enum Action {
     },
     /// Send health checks to instances of a record.
     CheckHealth(Arc<RegisteredFunction>, Vec<HealthCheck>),
-    /// Freeze or thaw an instance, or take memory back from it.
+    /// Freeze or thaw an instance, or reclaim its memory.
     Freezer { kind: Kind, task: FreezerTask },
-    /// Delete what is kept of a function that is gone; with `keeps_logs`, not its logs and calls on the disk.
+    /// Delete the local state of a removed function. `keeps_logs` spares its logs and calls on disk.
     Forget { name: FunctionKey, keeps_logs: bool },
 }
 
@@ -466,7 +464,7 @@ impl State {
         let Some((key, reservation)) = self.pools.remove_lost(id, now) else {
             return Vec::new();
         };
-        // It may only have stopped, so what is left of it is removed as usual.
+        // An instance that has exited may still need to be cleaned up.
         let mut actions = vec![self.stop(kind, key, id.clone(), Some(reservation), now)];
         actions.extend(self.scale(key, now, placement));
         actions
@@ -655,7 +653,7 @@ impl State {
             let status = pool.status();
             let slots_coming = coming.saturating_mul(pool.concurrency()) as usize;
             if status.reclaimed > 0 && status.waiters > slots_coming {
-                // There is no room to thaw an instance, and a new one would need more.
+                // There is not enough memory to thaw an instance, and a new one would need even more.
                 return self.free_capacity(key, now);
             }
         }
@@ -897,7 +895,6 @@ fn name_of(registered: &RegisteredFunction) -> (Space, FunctionId) {
     (function.space.clone(), function.function_id.clone())
 }
 
-/// The record's function, for the provider.
 pub(super) fn function_of(registered: &RegisteredFunction) -> Arc<Function> {
     Arc::clone(&registered.function)
 }

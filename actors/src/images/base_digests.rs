@@ -1,4 +1,4 @@
-//! Remembers the registry's digests of base images. Each deployment of a zip function needs one, and registries limit requests.
+//! Caches the digests of base images. Every deployment of a zip function needs one, and registries enforce rate limits.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -10,12 +10,12 @@ use tokio::time::Instant;
 
 /// How long a digest is used without asking the registry.
 const FRESH_TTL: Duration = Duration::from_secs(10 * 60);
-/// How long it is used while the registry fails.
+/// How long a cached digest is used while the registry fails.
 const STALE_TTL: Duration = Duration::from_secs(24 * 3600);
-/// How long a failing registry is then not asked.
+/// How long to wait before querying a failing registry again.
 const FAILURE_PAUSE: Duration = Duration::from_secs(60);
 
-/// The digests by reference. The settings name all base images, which limits its size.
+/// Digests by image reference. The map is bounded, because the settings list all base images.
 #[derive(Debug, Default)]
 pub(super) struct BaseDigests(parking_lot::Mutex<HashMap<String, Slot>>);
 

@@ -1,4 +1,4 @@
-//! What the store of blobs asks of this node: the images of its runtime, and those that functions use.
+//! Tells the blob store which images this node's runtime has, and which ones functions use.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};

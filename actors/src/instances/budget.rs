@@ -21,14 +21,15 @@ struct Shared {
     memory_max_mb: u64,
     instances_max: u32,
     used: Mutex<Used>,
-    /// The MiB of pools for which instances of other spaces give way. Other pools leave this room free. Locked before `used`.
+    /// MiB set aside for pools that are evicting instances of other spaces. Other pools cannot reserve them. Lock
+    /// before `used`.
     claims: Mutex<HashMap<InstanceKey, u32>>,
     /// The instances that belong to no pool.
     one_offs: Mutex<HashMap<InstanceKey, one_off::Entry>>,
     freed: Notify,
 }
 
-/// What is reserved at one moment.
+/// The total of all reservations.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Used {
     /// Memory reserved for instances, in MiB.
@@ -42,14 +43,13 @@ pub struct Used {
 pub struct Reservation {
     shared: Arc<Shared>,
     memory_mb: u64,
-    /// The part of the instance's memory limit that was given back while it is frozen.
+    /// The part of the memory limit that was reclaimed while the instance is frozen.
     returned_mb: u64,
     /// Counts the instance for its pool until it is gone; see [`super::Pool::copies`].
     pub(super) copy: Option<Arc<()>>,
 }
 
 impl Budget {
-    /// Creates an unused budget.
     pub fn new(memory_max_mb: u64, instances_max: u32) -> Self {
         Self {
             shared: Arc::new(Shared {
@@ -63,7 +63,7 @@ impl Budget {
         }
     }
 
-    /// Reserves a share for one instance of a pool, which ends the pool's claim; `None` when there is no room for it.
+    /// Reserves capacity for one instance and consumes the pool's claim; `None` if the instance does not fit.
     pub(crate) fn reserve_for(&self, key: InstanceKey, memory_mb: u32) -> Option<Reservation> {
         let mut claims = self.shared.claims.lock();
         let reservation = self.reserve_beside(claimed_against(&claims, key), memory_mb)?;
@@ -71,15 +71,15 @@ impl Budget {
         Some(reservation)
     }
 
-    /// Keeps room for one instance of a pool, as soon as it is free.
+    /// Sets capacity aside for one instance of a pool as it becomes free.
     pub(crate) fn claim(&self, key: InstanceKey, memory_mb: u32) {
         if self.shared.claims.lock().insert(key, memory_mb).is_none() {
-            // The pool may now take room that other claims kept from it.
+            // The claims of other pools no longer block this one.
             self.shared.freed.notify_waiters();
         }
     }
 
-    /// Ends the claims of all other pools than these.
+    /// Releases the claims for which `is_kept` returns false.
     pub(crate) fn retain_claims(&self, is_kept: impl Fn(&InstanceKey) -> bool) {
         let mut claims = self.shared.claims.lock();
         let before = claims.len();
@@ -89,7 +89,7 @@ impl Budget {
         }
     }
 
-    /// What is reserved, and what a pool must leave free for others.
+    /// The total of all reservations and of the claims that this pool must respect.
     pub(crate) fn unavailable_to(&self, key: InstanceKey) -> Used {
         let claimed = claimed_against(&self.shared.claims.lock(), key);
         let used = self.used();
@@ -129,14 +129,14 @@ impl Budget {
         }
     }
 
-    /// Whether one more instance of a pool has room now.
+    /// Whether one more instance of a pool fits now.
     pub(crate) fn has_room(&self, key: InstanceKey, memory_mb: u32) -> bool {
         let used = self.unavailable_to(key);
         used.memory_mb + u64::from(memory_mb) <= self.shared.memory_max_mb
             && used.instances < self.shared.instances_max
     }
 
-    /// Whether an instance of this size can ever have room.
+    /// Whether an instance of this size would fit on an empty node.
     pub fn could_fit(&self, memory_mb: u32) -> bool {
         u64::from(memory_mb) <= self.shared.memory_max_mb && self.shared.instances_max > 0
     }
@@ -146,23 +146,23 @@ impl Budget {
         self.shared.freed.notified()
     }
 
-    /// What is reserved now.
+    /// The current total of all reservations.
     pub fn used(&self) -> Used {
         *self.shared.used.lock()
     }
 
-    /// Memory that instances may have in all, in MiB.
+    /// The memory limit for all instances together, in MiB.
     pub fn memory_max_mb(&self) -> u64 {
         self.shared.memory_max_mb
     }
 
-    /// Instances there may be in all.
+    /// The maximum number of instances.
     pub fn instances_max(&self) -> u32 {
         self.shared.instances_max
     }
 }
 
-/// The room that a pool must leave free: none if it has a claim itself.
+/// The claimed capacity that a pool must leave free. A pool with its own claim ignores the others.
 fn claimed_against(claims: &HashMap<InstanceKey, u32>, key: InstanceKey) -> Used {
     if claims.contains_key(&key) {
         return Used::default();
@@ -184,7 +184,7 @@ impl Reservation {
         self.returned_mb > 0
     }
 
-    /// Gives back all memory above `memory_mb`. The instance must not run before [`Self::restore`] has succeeded.
+    /// Releases all memory above `memory_mb`. The instance must not run until [`Self::restore`] succeeds.
     pub(crate) fn shrink_to(&mut self, memory_mb: u64) {
         let returned_mb = self.memory_mb.saturating_sub(memory_mb);
         self.shared.used.lock().memory_mb -= returned_mb;
@@ -199,7 +199,7 @@ impl Reservation {
             || self.shared.used.lock().memory_mb + self.returned_mb <= self.shared.memory_max_mb
     }
 
-    /// Reserves the instance's whole limit again; false when there is no room.
+    /// Reserves the instance's full memory limit again. Returns false if it does not fit.
     pub(crate) fn restore(&mut self) -> bool {
         let mut used = self.shared.used.lock();
         if self.is_shrunk() && used.memory_mb + self.returned_mb > self.shared.memory_max_mb {

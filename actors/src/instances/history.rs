@@ -9,7 +9,7 @@ use protocol::api::ScalingDecision;
 use protocol::{InstanceId, Version};
 
 const ENTRIES_MAX: usize = 50;
-/// The error of a failed start includes output of the function.
+/// Reasons are truncated, because a start error includes the function's output.
 const REASON_CHARS_MAX: usize = 300;
 
 /// The decisions for one function. The pools of all its records and versions share them.
@@ -50,7 +50,7 @@ impl History {
         }
     }
 
-    /// Adds an entry. Freezes and thaws are frequent, so they displace other entries from half of the history only.
+    /// Adds an entry. Freezes and thaws are frequent, so they may push other entries out of only half of the history.
     pub(crate) fn record(
         &self,
         step: Step,

@@ -1,13 +1,13 @@
-//! Records which instances hold a payload, in a file that survives a `kill -9` of the node.
+//! Records which instances are running calls, in a file that survives a `kill -9` of the node.
 //!
-//! The next incarnation adopts warm instances at once, but holds back the slots that calls of this one may still use. A record
-//! has 32 bytes: hash of the instance id (16), upper bound of the calls in flight (4), padding (4), latest possible time of the
-//! last hand-over in milliseconds since 1970 (8). It is written to the page cache and not synced: it must survive the process,
-//! but not the machine, whose failure ends the instances as well.
+//! A restarted node adopts warm instances at once, but holds back the slots that earlier calls may still use. A record
+//! is 32 bytes: the hash of the instance ID (16), an upper bound on the calls in flight (4), padding (4), and an upper
+//! bound on the time of the last dispatch in Unix milliseconds (8). Writes are not synced, because a machine failure
+//! also kills the instances.
 //!
-//! A system call at both ends of each call would cost a twentieth of a warm call. So a record is an upper bound that covers
-//! hand-overs for a while ahead. The end of a call lowers it at once only while calls are rare; after calls in quick succession
-//! it is lowered soon after the last one.
+//! A system call before and after each call would add 5% to a warm call. A record is therefore an upper bound that also
+//! covers calls in the near future. While calls are rare, each lowers the bound as it finishes. After a burst, the
+//! bound is lowered shortly after the last call.
 
 use std::collections::{HashMap, HashSet};
 use std::fs::{File, OpenOptions};
@@ -23,17 +23,17 @@ use tokio::sync::Notify;
 
 const RECORD_BYTES: usize = 32;
 
-/// How long a written record covers new hand-overs; the next incarnation holds slots back for as much longer.
+/// How long a written record covers new calls. A restarted node holds slots back this much longer.
 const COVERED: Duration = Duration::from_millis(100);
 
-/// How long after calls in quick succession their record is lowered.
+/// The delay before a record is lowered after a burst of calls.
 const LOWER_DELAY: Duration = Duration::from_millis(5);
 
-/// A token bucket for calls that lower a record at once: its size, and the time until it has one more token.
+/// The size and refill interval of the token bucket that limits immediate writes of a lower bound.
 const LOWERINGS_MAX: u32 = 16;
 const LOWERING_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Older calls have ended: the longest `timeoutMs` is a day.
+/// Older calls must have finished, since `timeoutMs` is at most a day.
 const AGE_MAX: Duration = Duration::from_secs(86_400);
 
 /// The file and its free records; cheap to clone.
@@ -55,19 +55,19 @@ struct Shared {
 struct Records {
     free: Vec<u64>,
     end: u64,
-    /// Records of the last incarnation, with their offsets. They stay in the file until their instances are adopted, so that a
-    /// node killed again before that loses no call.
+    /// Records from before the restart, with their offsets. They stay in the file until their instances are adopted, in
+    /// case the node is killed again.
     inherited: HashMap<[u8; 16], (u64, InheritedCalls)>,
-    /// The instances that were in a pool of the last incarnation, busy or not.
+    /// The instances that were pooled before the restart, busy or not.
     pooled: HashSet<[u8; 16]>,
 }
 
-/// Calls of the last incarnation on one instance.
+/// The calls that one instance was running when the node restarted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct InheritedCalls {
-    /// Calls that were in flight, at most.
+    /// An upper bound on the calls in flight.
     pub(crate) busy: u32,
-    /// When the last payload was handed over, at the latest.
+    /// An upper bound on when the last payload was sent.
     pub(crate) handed_over_at: SystemTime,
 }
 
@@ -82,17 +82,18 @@ pub(crate) struct Entry {
 #[derive(Debug, Default)]
 struct Calls {
     in_flight: u32,
-    /// Calls of an earlier incarnation that may still run.
+    /// Calls from before a restart that may still be running.
     inherited: u32,
     /// The record is free, or belongs to another instance.
     is_closed: bool,
-    /// The bound in the file, and until when it covers hand-overs.
+    /// The bound in the file, which covers new calls up to `covered_until`.
     written: u32,
     covered_until: UnixTime,
     is_to_be_lowered: bool,
     /// Whether a call began while the record waited to be lowered. It would only have to be raised again.
     is_busy: bool,
-    /// The time from then on pays for lowerings at once; each one spends [`LOWERING_INTERVAL`] of it.
+    /// The state of the token bucket. Tokens accrue from this time, and each write advances it by
+    /// [`LOWERING_INTERVAL`].
     lowering_earned_since: UnixTime,
 }
 
@@ -123,7 +124,7 @@ impl Journal {
         let now = SystemTime::now();
         let is_recent = |inherited: &InheritedCalls| {
             let age = now.duration_since(inherited.handed_over_at);
-            // A record covers hand-overs for a while ahead.
+            // A valid timestamp can be up to `COVERED` in the future.
             inherited.handed_over_at <= now + COVERED && age.unwrap_or_default() < AGE_MAX
         };
         let mut records = Records::default();
@@ -157,7 +158,7 @@ impl Journal {
         })
     }
 
-    /// The calls of the last incarnation on an instance, if any were in flight.
+    /// The calls that were in flight on an instance before the restart, if any.
     pub(crate) fn inherited(&self, id: &InstanceId) -> Option<InheritedCalls> {
         self.shared
             .records
@@ -167,12 +168,12 @@ impl Journal {
             .map(|(_, inherited)| *inherited)
     }
 
-    /// Whether an instance was in a pool of the last incarnation, and so had completed its start.
+    /// Whether an instance was pooled before the restart, and thus had started successfully.
     pub(crate) fn was_pooled(&self, id: &InstanceId) -> bool {
         self.shared.records.lock().pooled.contains(&hash(id))
     }
 
-    /// Opens the record of an instance; a record of the last incarnation is continued.
+    /// Opens the record of an instance, reusing the one from before the restart if it exists.
     pub(crate) fn open(&self, id: &InstanceId) -> Entry {
         let hash = hash(id);
         let mut records = self.shared.records.lock();
@@ -235,7 +236,7 @@ impl Journal {
         }
     }
 
-    /// Frees the record that the last incarnation left of an instance that is not adopted.
+    /// Frees the inherited record of an instance that is not adopted.
     pub(crate) fn forget(&self, id: &InstanceId) {
         let record = self.shared.records.lock().inherited.remove(&hash(id));
         if let Some((offset, _)) = record {
@@ -259,7 +260,7 @@ impl Shared {
 }
 
 impl Entry {
-    /// Notes that a payload is about to be handed over.
+    /// Records a call before its payload is sent.
     pub(crate) fn begin(&self) {
         let now = now();
         let mut calls = self.calls.lock();
@@ -276,7 +277,7 @@ impl Entry {
         self.write(&mut calls, &bytes);
     }
 
-    /// Notes that a call ended.
+    /// Records that a call has finished.
     pub(crate) fn end(&self) {
         let mut calls = self.calls.lock();
         calls.in_flight = calls.in_flight.saturating_sub(1);
@@ -296,7 +297,7 @@ impl Entry {
         self.shared.lower.notify_one();
     }
 
-    /// Notes that all calls of earlier incarnations have ended.
+    /// Records that all calls from before the restart have finished.
     pub(crate) fn settle(&self) {
         let mut calls = self.calls.lock();
         calls.inherited = 0;

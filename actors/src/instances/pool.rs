@@ -1,4 +1,4 @@
-//! The slots of one instance key. Taking one needs no message to an actor; the invocation that waits longest gets the next one.
+//! The slots of one instance key. Taking a slot involves no actor, and waiting invocations are served in FIFO order.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -50,7 +50,7 @@ pub struct Pool {
     /// Whether peers had instances too at the last sweep.
     is_spread: AtomicBool,
     stats: CallStats,
-    /// Each reservation of a worker, or of an instance with volumes, has a clone.
+    /// Counts replicas: the reservation of each worker or instance with volumes holds a clone.
     copies: Arc<()>,
     slots: Mutex<Slots>,
 }
@@ -59,7 +59,7 @@ pub struct Pool {
 struct Slots {
     instances: Vec<PooledInstance>,
     waiters: VecDeque<Waiter>,
-    /// Visitors that wait for a slot of their own instance. They are woken when any slot is returned.
+    /// Sticky sessions that wait for a slot on their instance. Returning any slot wakes them.
     sticky_waiters: Vec<oneshot::Sender<()>>,
     is_closed: bool,
     /// Why the last start failed; `None` after one that succeeded.
@@ -68,9 +68,9 @@ struct Slots {
     starting: u32,
     /// Slots in use.
     busy: u32,
-    /// The most slots that invocations used and waited for since [`Pool::take_need`].
+    /// The peak number of running and waiting invocations since [`Pool::take_need`].
     needed: u32,
-    /// What the executor expected at its last decision.
+    /// The executor's latest forecast.
     forecast: Option<ScalingForecast>,
 }
 
@@ -86,23 +86,23 @@ struct PooledInstance {
     /// Slots that calls of an earlier generation may still hold, and until when.
     inherited: Option<(u32, Instant)>,
     reservation: Reservation,
-    /// Set from the decision to freeze it until it is known to run again.
+    /// Set from the decision to freeze the instance until a thaw succeeds.
     frozen: Option<Frozen>,
     freeze_failed_at: Option<Instant>,
     health: Health,
-    /// When it drains at the latest, if it has the old value of a secret.
+    /// The drain deadline of an instance with an old secret value.
     outdated_until: Option<Instant>,
-    /// Why it drains, unless a call failed on it or its pool was closed.
+    /// Why the instance is draining; `None` if a call failed on it or its pool was closed.
     stop_reason: Option<&'static str>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum PooledInstanceState {
-    /// Takes work.
+    /// Accepts calls.
     Open,
-    /// Has taken no work since this time, because it fails its health check and another instance passes it.
+    /// Out of service since this time, because it is unhealthy while another instance is healthy.
     Suspended(Instant),
-    /// Takes no more work: its state is unknown, or the executor drains it.
+    /// Accepts no more calls, because its state is unknown or the executor is stopping it.
     Draining,
 }
 
@@ -112,7 +112,7 @@ struct Waiter {
     grant: oneshot::Sender<Grant>,
 }
 
-/// What a waiter gets.
+/// The result that is sent to a waiter.
 #[derive(Debug)]
 enum Grant {
     Slot(Box<Checkout>),
@@ -131,16 +131,15 @@ pub enum WaitError {
     NotStarted,
     /// The function was replaced or deleted: look it up again.
     Closed,
-    /// No instance can serve it: the last start failed.
+    /// No instance is available, and the last start failed.
     Failed(Failure),
 }
 
-/// The instances that invocations need, or wait for.
+/// How many instances the running and waiting invocations need.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct InstanceDemand {
-    /// Now.
     pub(crate) now: u32,
-    /// At most since the last look.
+    /// The maximum since the last [`Pool::take_need`].
     pub(crate) peak: u32,
 }
 
@@ -168,12 +167,11 @@ impl Pool {
         })
     }
 
-    /// The pool's instance key.
     pub fn key(&self) -> InstanceKey {
         *self.key.lock()
     }
 
-    /// Slots of one instance.
+    /// Slots per instance.
     pub fn concurrency(&self) -> u32 {
         self.concurrency
     }
@@ -229,13 +227,13 @@ impl Pool {
         }
     }
 
-    /// Why the last start failed, unless an instance takes work.
+    /// Why the last start failed; `None` while an instance is open.
     pub fn start_failure(&self) -> Option<Failure> {
         self.slots.lock().start_failure()
     }
 
-    /// Notes why a start failed, as the error for invocations that wait in vain. Ignored while an instance takes work: the
-    /// failure would be out of date when that instance stops.
+    /// Records a start failure as the error for invocations that time out waiting. Ignored while an instance is open,
+    /// because the failure would be stale by the time that instance stops.
     pub(crate) fn note_start_failure(&self, failure: Failure) {
         let mut slots = self.slots.lock();
         if !slots.has_open() {
@@ -243,7 +241,7 @@ impl Pool {
         }
     }
 
-    /// How many instances invocations need, and needed at most since the last call of this.
+    /// Returns the current and peak demand, and resets the peak.
     pub(crate) fn take_need(&self) -> InstanceDemand {
         let mut slots = self.slots.lock();
         slots.drop_abandoned_waiters();
@@ -255,7 +253,7 @@ impl Pool {
         }
     }
 
-    /// Counts this number of instances as needed, for invocations that this pool did not see.
+    /// Raises the peak demand to account for invocations that this pool did not see.
     pub(crate) fn note_need(&self, instances: u32) {
         let mut slots = self.slots.lock();
         let needed = instances.saturating_mul(self.concurrency);
@@ -278,7 +276,7 @@ impl Pool {
         !slots.is_closed && slots.waiters.len() < self.waiters_max
     }
 
-    /// Where the instances of a worker take new connections.
+    /// The addresses at which a worker's open instances accept connections.
     pub(crate) fn private_addresses(&self) -> Vec<SocketAddr> {
         let slots = self.slots.lock();
         let open = slots
@@ -346,7 +344,8 @@ impl Pool {
         }
     }
 
-    /// Gives free slots to waiting invocations. No event does this when slots held for an earlier generation expire.
+    /// Grants free slots to waiting invocations. Sweeps call this, because slots held for an earlier generation expire
+    /// without an event.
     pub(crate) fn grant_waiters(self: &Arc<Self>) {
         let mut slots = self.slots.lock();
         let now = Instant::now();
@@ -519,7 +518,7 @@ impl PooledInstance {
         self.stop_reason.get_or_insert(reason);
     }
 
-    /// Its slots in use, with those of calls that it has answered at least `age_min` ago and still works on.
+    /// Counts the slots in use, including calls that responded at least `age_min` ago but are still running.
     fn used(&self, age_min: Duration) -> u32 {
         self.busy + self.invoke.unfinished_calls(age_min)
     }

@@ -1,4 +1,4 @@
-//! How pools ask the executor to check them: a set of keys, so that many requests for one pool are one check.
+//! Check requests from pools to the executor. Repeated requests for one pool are coalesced.
 
 use std::collections::HashSet;
 use std::sync::Arc;

@@ -20,9 +20,9 @@ pub struct Pools {
 /// How a function's instances are used.
 #[derive(Debug, Clone)]
 pub enum PoolKind {
-    /// Instances stay up and take one invocation after another.
+    /// Instances stay up and are reused.
     Pool(Arc<Pool>),
-    /// Each instance takes one invocation.
+    /// Each instance serves a single invocation.
     Runs(Arc<Runs>),
 }
 
@@ -32,8 +32,8 @@ impl Pools {
         self.pools.get(&key).map(|(pool, _)| pool)
     }
 
-    /// The pools that may have instances or waiting invocations, in no order; visits no others. An idle pool joins them once the
-    /// executor has handled the check that its first invocation requests.
+    /// Iterates, in arbitrary order, over only the pools that may have instances or waiters. An idle pool becomes
+    /// active once the executor has handled the check that its first invocation requests.
     pub fn active(
         &self,
     ) -> impl Iterator<Item = (InstanceKey, &PoolKind, &Arc<RegisteredFunction>)> {
@@ -52,7 +52,7 @@ impl PoolKind {
         }
     }
 
-    /// Its state at this moment. Runs have no free slots: each one needs a start.
+    /// Takes a snapshot of the counters. Runs never have free slots, since each needs a start.
     pub fn status(&self) -> PoolStatus {
         match self {
             Self::Pool(pool) => pool.status(),
@@ -67,7 +67,7 @@ impl PoolKind {
         }
     }
 
-    /// Instances that take work, or current runs.
+    /// Counts the open instances or the runs in progress.
     pub fn instances(&self) -> u32 {
         match self {
             Self::Pool(pool) => pool.status().open,

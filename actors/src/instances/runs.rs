@@ -32,7 +32,7 @@ pub struct Runs {
     is_check_requested: AtomicBool,
 }
 
-/// The right to run once; returns its share of the budget when dropped.
+/// A permit for one run. Dropping it releases its reservation.
 #[derive(Debug)]
 pub struct RunPermit {
     runs: Arc<Runs>,
@@ -123,13 +123,13 @@ impl Runs {
             if let Some(reservation) = self.budget.reserve_for(self.key, self.memory_mb) {
                 return (permit, reservation);
             }
-            // The executor stops idle instances of other functions to make room.
+            // Ask the executor to evict idle instances of other functions.
             self.pool_checks.request(self.key);
             freed.await;
         }
     }
 
-    /// Runs that may begin at once.
+    /// How many more runs may begin now.
     pub fn free(&self) -> u32 {
         u32::try_from(self.permits.available_permits()).unwrap_or(u32::MAX)
     }
@@ -139,7 +139,7 @@ impl Runs {
         self.running.load(Ordering::Acquire)
     }
 
-    /// Invocations that wait for the right to run.
+    /// Invocations that wait for a permit.
     pub fn waiting(&self) -> usize {
         self.waiting.load(Ordering::Acquire)
     }
@@ -167,7 +167,8 @@ impl Runs {
             && !self.budget.has_room(self.key, self.memory_mb)
     }
 
-    /// Makes the next invocation request a check. Those before it are visible in [`Runs::waiting`] or [`Runs::running`] afterwards.
+    /// Makes the next invocation request a check. Earlier invocations are then visible in [`Runs::waiting`] or
+    /// [`Runs::running`].
     pub(crate) fn clear_check_request(&self) {
         self.is_check_requested.swap(false, Ordering::AcqRel);
     }
@@ -195,12 +196,12 @@ impl Runs {
         }
     }
 
-    /// Takes no more runs: the function was replaced or deleted.
+    /// Rejects further runs, because the function was replaced or deleted.
     pub(crate) fn close(&self) {
         self.is_closed.send_replace(true);
     }
 
-    /// Takes runs again: the function's earlier record was restored.
+    /// Accepts runs again after the record was restored.
     pub(crate) fn reopen(&self) {
         self.is_closed.send_replace(false);
     }

@@ -1,4 +1,5 @@
-//! `affinity = "cookie"`: a visitor's cookie names a node and one of its instances. Both are hashes, which tell the visitor nothing.
+//! Sticky sessions for `affinity = "cookie"`. The cookie identifies a node and an instance by hashes that are opaque to
+//! the client.
 
 use std::hash::BuildHasher;
 use std::sync::Arc;
@@ -11,7 +12,7 @@ use tokio::time::Instant;
 use super::{Attempt, AttemptOutcome, Invoker};
 use crate::instances::Checkout;
 
-/// How long a visitor waits for a slot of its own instance before it gets another one.
+/// How long a client waits for a slot on its instance before it moves to another one.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// The value of a cookie.
@@ -21,13 +22,13 @@ struct AffinityCookie {
     instance: u64,
 }
 
-/// Whether an invocation stays with an instance.
+/// Whether an invocation belongs to a sticky session.
 pub(super) fn is_sticky(function: &Function, invocation: &Invocation) -> bool {
     function.affinity.is_some() && invocation.is_visit()
 }
 
 impl Invoker {
-    /// Makes one attempt on the visitor's instance or, if that is gone, on any.
+    /// Makes one attempt on the client's instance or, if that is gone, on any other.
     pub(super) async fn attempt_sticky(
         &self,
         registered: &Arc<RegisteredFunction>,
@@ -54,7 +55,7 @@ impl Invoker {
             .await
     }
 
-    /// Takes a slot of the visitor's instance, if that is on this node.
+    /// Takes a slot on the client's instance, if that is on this node.
     pub(super) async fn sticky_slot(
         &self,
         registered: &RegisteredFunction,
@@ -68,7 +69,7 @@ impl Invoker {
             .await
     }
 
-    /// Sets the cookie, unless the request has it.
+    /// Sets the cookie, unless the request already carries the same value.
     pub(super) fn set_cookie(
         &self,
         function: &Function,
@@ -97,7 +98,7 @@ impl Invoker {
     }
 }
 
-/// Each function has its own, since several may share a host.
+/// Each function has its own cookie name, since several functions may share a host.
 fn cookie_name(function: &Function) -> String {
     format!("hearth-{:.8}", function.copies_key().to_string())
 }
@@ -120,7 +121,7 @@ fn read_cookie(function: &Function, invocation: &Invocation) -> Option<AffinityC
     })
 }
 
-/// The same on all nodes and in all versions.
+/// This hash must be stable across nodes and Hearth versions.
 fn node_hash(function: &Function, node: &NodeId) -> u64 {
     let key = InstanceKey::hash([function.space.as_str().as_bytes(), node.as_str().as_bytes()]);
     key.as_bytes()

@@ -7,13 +7,13 @@ use tokio::time::Instant;
 
 use super::{AttemptOutcome, Detach, Job, micros};
 
-/// What dropping an invocation does, once the function has it.
+/// What happens if an invocation is dropped after the function has received it.
 pub(super) enum Mode {
-    /// Its connection is closed.
+    /// The connection to the function is closed.
     Call,
-    /// It goes on in a task.
+    /// The call continues in a task.
     Detachable(Detach),
-    /// It is stopped, with its instance.
+    /// The call is aborted by stopping its instance.
     Job(Box<Job>),
 }
 
@@ -22,20 +22,20 @@ pub(super) enum Mode {
 pub(super) struct Attempt {
     pub(super) begun: Instant,
     pub(super) phases: Phases,
-    /// Peers that refused the invocation; they are not tried again.
+    /// Peers that rejected the invocation and are not tried again.
     pub(super) refused_by: Vec<NodeId>,
     /// Peers whose free slots were taken before the call arrived; they may still start an instance or queue the call.
     pub(super) without_slot: Vec<NodeId>,
-    /// Peers that declined it for their load. They are its last resort.
+    /// Peers that declined the call because of their load. They are used only as a last resort.
     pub(super) declined_by: Vec<NodeId>,
     pub(super) is_refused_here: bool,
-    /// Whether its wait for a first instance ends once another node has a free slot.
+    /// Whether the call abandons its wait for a node's first instance once another node has a free slot.
     pub(super) may_return: bool,
-    /// Whether a wait has ended so. From then on it goes to nodes that have instances.
+    /// Whether the call has abandoned such a wait. It is then routed only to nodes with instances.
     pub(super) has_returned: bool,
-    /// Whether a node could not get the image. From then on it goes to nodes that have it.
+    /// Whether a node failed to pull the image. The call is then routed only to nodes that have it.
     pub(super) needs_image: bool,
-    /// Whether its request is streamed, which peers of earlier versions do not take.
+    /// Whether the request is streamed, which older peers do not support.
     pub(super) has_request_stream: bool,
     /// Attempts on peers that did not succeed.
     pub(super) peer_refusals: u32,
@@ -49,7 +49,7 @@ pub(super) struct Attempt {
     pub(super) job: Option<Box<Job>>,
     /// Set if the invocation outlives its caller.
     detach: Option<Detach>,
-    /// Whether it counts towards a concurrency limit on this node.
+    /// Whether the call counts towards a concurrency limit on this node.
     pub(super) holds_permit: bool,
     /// See [`super::Request::is_from_release`].
     pub(super) is_from_release: bool,
@@ -85,14 +85,14 @@ impl Attempt {
         }
     }
 
-    /// Notes whether the function has the invocation now, so that it goes on if its caller leaves.
+    /// Records whether the function is running the call, in which case it continues if the caller disconnects.
     pub(super) fn set_running(&self, is_running: bool) {
         if let Some(detach) = &self.detach {
             detach.set_running(is_running);
         }
     }
 
-    /// The body for the caller: a stream that must be read to its end goes on if it is dropped.
+    /// Wraps a stream that must be read to completion even if the caller drops it.
     pub(super) fn detachable(&self, body: Body) -> Body {
         match &self.detach {
             Some(detach) => detach.body(body),
@@ -100,7 +100,7 @@ impl Attempt {
         }
     }
 
-    /// Notes that the place of the run is chosen, and returns the time.
+    /// Records the duration of the routing phase, and returns the current time.
     pub(super) fn routed(&mut self) -> Instant {
         let now = Instant::now();
         self.phases.route = Some(micros(now - self.begun));
@@ -124,7 +124,7 @@ impl Attempt {
                 failure.message = format!(
                     "the function did not answer within {timeout_ms} ms (limits.timeoutMs); it may have run, and may still"
                 );
-                // The call cannot be stopped there, so a retry would run beside it.
+                // The remote call cannot be cancelled, so a retry would run concurrently with it.
                 failure.is_last = !function.is_idempotent();
             }
             _ => {}

@@ -13,16 +13,16 @@ use crate::router::pick::{Choice, Local, PickRequest, Remote, ShedReason, pick};
 use crate::router::site::Site;
 use crate::router::site_reader::{complete, slots_of};
 
-/// How much of the nodes is described for `pick`.
+/// How much information about the nodes is collected for `pick`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Detail {
-    /// The peers that have free slots, without what only a start needs: a rank costs a hash.
+    /// Only peers with free slots, and none of the data for placing a start, since each rank costs a hash.
     FreeSlots,
     All,
 }
 
 impl Invoker {
-    /// Chooses where an invocation runs, leaving out the nodes that refused it.
+    /// Chooses where an invocation runs, excluding the nodes that rejected it.
     pub(super) fn choose(
         &self,
         registered: &RegisteredFunction,
@@ -67,7 +67,7 @@ impl Invoker {
         }
     }
 
-    /// The failure for an invocation that entered the cluster here, and that no node takes.
+    /// The failure for an invocation that entered the cluster here and that no node accepts.
     pub(super) fn shed_here(
         &self,
         why: ShedReason,
@@ -150,7 +150,7 @@ impl Invoker {
     }
 }
 
-/// Rules out starts that earlier attempts have shown to be in vain.
+/// Excludes nodes on which earlier attempts show that a start would not help.
 fn narrow(local: &mut Local, peers: &mut [Remote], attempt: &Attempt) {
     let runs_here = local.site.instances > 0 && local.may_wait && !attempt.is_refused_here;
     let needs_instance =
@@ -162,8 +162,7 @@ fn narrow(local: &mut Local, peers: &mut [Remote], attempt: &Attempt) {
     }
 }
 
-/// The failure for an invocation that no node takes, although this node could start an instance. When starts fail here, it says
-/// why.
+/// Like [`shed`], but prefers the local pool's start failure, if there is one.
 pub(super) fn shed_at(
     why: ShedReason,
     registered: &RegisteredFunction,
@@ -174,7 +173,7 @@ pub(super) fn shed_at(
     failure.unwrap_or_else(|| shed(why, registered))
 }
 
-/// The failure for an invocation that no node takes.
+/// The failure for an invocation that no node accepts.
 pub(super) fn shed(why: ShedReason, registered: &RegisteredFunction) -> Failure {
     let function = &registered.function;
     let id = &function.function_id;

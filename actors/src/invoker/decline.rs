@@ -1,5 +1,5 @@
-//! Lets an overloaded node decline forwarded calls. In a large cluster, gossip tells of its load too late: until then all nodes
-//! would go on sending it their calls.
+//! Lets an overloaded node decline forwarded calls. In a large cluster, gossip reports its load too late, and all nodes
+//! would keep sending it calls in the meantime.
 
 use catalog::registry::RegisteredFunction;
 use protocol::{Component, ErrorCode, Failure, NodeId, Workload};
@@ -7,11 +7,12 @@ use protocol::{Component, ErrorCode, Failure, NodeId, Workload};
 use super::{Attempt, Invoker, refusal};
 use crate::router::pick::is_overloaded;
 
-/// How many peers may decline one invocation. That counts towards no limit of retries: each of them would have served it.
+/// How many peers may decline one invocation. Declines do not count as retries, since each peer could have served the
+/// call.
 pub(super) const DECLINES_MAX: usize = 2;
 
 impl Invoker {
-    /// Whether an invocation has a better place to hope for if this peer declines it.
+    /// Whether the invocation might find a better node if this peer declines it.
     pub(super) fn may_decline(
         &self,
         peer: &NodeId,
@@ -35,7 +36,7 @@ impl Invoker {
             && (!may_start || is_below_max())
     }
 
-    /// The refusal of a forwarded invocation, if this node is overloaded with its function.
+    /// Rejects a forwarded invocation if this node is overloaded with calls to its function.
     pub(super) fn decline(&self, registered: &RegisteredFunction) -> Option<Failure> {
         let site_reader = &self.parts.site_reader;
         let pools = self.parts.pools.load();
@@ -47,7 +48,7 @@ impl Invoker {
     }
 }
 
-/// Whether a peer's failure is that of [`Invoker::decline`].
+/// Whether a peer's failure came from [`Invoker::decline`].
 pub(super) fn is_declined(failure: &Failure) -> bool {
     failure.code == ErrorCode::Overloaded && failure.component == Component::Peer
 }

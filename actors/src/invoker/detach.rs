@@ -1,4 +1,4 @@
-//! Lets a call go on when its caller leaves, where closing the connection would not free its slot. See docs/adr/0062.
+//! Continues a call after its caller disconnects, if closing the connection would not free the slot. See docs/adr/0062.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -17,16 +17,16 @@ use tokio_util::task::TaskTracker;
 
 use super::Invoker;
 
-/// Instances do not report the end of their work after a response.
+/// A drain must poll, because instances do not report when their work after a response is done.
 const DRAIN_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// How one call goes on without its caller.
+/// The state that lets one call continue without its caller.
 #[derive(Debug, Clone)]
 pub(super) struct Detach(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
-    /// Whether the function has the call now. Otherwise the call ends with its caller.
+    /// Whether the function is running the call. If not, the call is cancelled with its caller.
     is_running: AtomicBool,
     /// Whether a streamed response is read to its end.
     reads_stream: bool,
@@ -35,20 +35,20 @@ struct Shared {
     tasks: TaskTracker,
 }
 
-/// A call that continues in a task if it is dropped while the function has it.
+/// A call that continues in a task if it is dropped while the function is running it.
 pub(super) struct Detachable<T: 'static> {
     call: Option<BoxFuture<'static, T>>,
     detach: Detach,
 }
 
-/// A stream that a task reads to its end if it is dropped before.
+/// A stream that a task reads to completion if it is dropped early.
 struct DetachableStream {
     stream: Option<BodyStream>,
     detach: Detach,
 }
 
 impl Invoker {
-    /// Waits for the work that no caller waits for: calls whose callers have left, and handlers that go on after their response.
+    /// Waits for calls whose callers have disconnected, and for handlers that keep running after their response.
     pub async fn finish_detached(&self, until: Instant) {
         let is_working = || {
             let pools = self.parts.pools.load();
@@ -62,7 +62,7 @@ impl Invoker {
 }
 
 impl Detach {
-    /// `None` for a function whose calls end with their connection.
+    /// Returns `None` if closing the connection is enough to cancel the function's calls.
     pub(super) fn of(
         function: &Function,
         trace: &TraceContext,
@@ -111,9 +111,9 @@ impl Detach {
         self.0.is_running.load(Ordering::Relaxed)
     }
 
-    /// Runs the rest of a call. Its own deadline bounds it.
+    /// Runs the rest of a call in a task, which the call's own deadline bounds.
     fn spawn(&self, rest: impl Future<Output = ()> + Send + 'static) {
-        // There is no runtime while the process ends.
+        // The runtime may be gone while the process exits.
         let Ok(runtime) = Handle::try_current() else {
             return;
         };
@@ -147,7 +147,7 @@ impl<T> Drop for Detachable<T> {
             return;
         };
         let detach = self.detach.clone();
-        // It ends with this attempt: nobody waits for a retry.
+        // Finish only the current attempt, since nobody waits for a retry.
         self.detach.spawn(poll_fn(move |context| {
             if call.as_mut().poll(context).is_pending() && detach.is_running() {
                 Poll::Pending

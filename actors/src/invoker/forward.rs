@@ -1,4 +1,5 @@
-//! Forwards an invocation to a peer, corrects the route table by the reply, and tells refused from interrupted calls.
+//! Forwards an invocation to a peer, updates the route table from the reply, and distinguishes rejected from
+//! interrupted calls.
 
 use std::sync::Arc;
 
@@ -77,7 +78,7 @@ impl Invoker {
             invocation.payload.clone(),
             invocation.deadline,
         );
-        // The peer lets the call go on by itself, but the permit of a limit is here.
+        // The peer continues an abandoned call by itself. Detach here only to keep holding a concurrency permit.
         attempt.set_running(attempt.holds_permit);
         let result = call.instrument(span).await;
         attempt.set_running(false);
@@ -88,7 +89,8 @@ impl Invoker {
                 // The call is in flight until its stream ends, so that the peer is probed until then.
                 let body = body.on_end(|_| drop(in_flight));
                 route.health.note_answered();
-                // A node refuses jobs long before it refuses calls.
+                // A draining node rejects jobs long before it rejects calls, so a rejected job is no reason to avoid
+                // it.
                 if attempt.job.is_none()
                     && matches!(&head.outcome, ReplyOutcome::Failed(failure) if failure.code == ErrorCode::Draining)
                 {
@@ -131,7 +133,7 @@ impl Invoker {
         }
     }
 
-    /// Corrects what is known of a peer by its reply.
+    /// Updates a peer's slot counts and call statistics from its reply.
     fn update_route(
         &self,
         route: &PeerRoute,

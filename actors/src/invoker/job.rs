@@ -14,16 +14,16 @@ use crate::calls::Trigger;
 /// Records the start of a job.
 #[boxed_async]
 pub trait StartGate: Send + Sync {
-    /// Called at most once, when the job has a slot and the function has not seen it.
+    /// Called at most once, after the job has obtained a slot and before the function receives it.
     ///
     /// # Errors
-    /// The job does not run then, and fails with this.
+    /// An error prevents the job from running, and becomes its failure.
     async fn start(&self) -> Result<(), Failure>;
 
-    /// Whether a start is stored, so that it must not happen before a peer has confirmed its slot.
+    /// Whether the start is persisted, in which case it must wait until a peer has confirmed the slot.
     fn is_stored(&self) -> bool;
 
-    /// Whether the caller has waited for the rate and concurrency limits. Otherwise they may refuse the job, like any call.
+    /// Whether the job has already passed the rate and concurrency limits. Otherwise they apply as to any call.
     fn is_admitted(&self) -> bool {
         true
     }
@@ -34,13 +34,13 @@ pub trait StartGate: Send + Sync {
         false
     }
 
-    /// What caused the job, for the list of calls.
+    /// What caused the job, for the call log.
     fn trigger(&self) -> Trigger<'_> {
         Trigger::Invoke
     }
 }
 
-/// The gate of a job that has no attempts in a queue of the node, and has not waited for limits.
+/// A gate that always allows the start, for jobs that no local queue tracks and that have not passed the limits yet.
 #[derive(Debug)]
 pub struct OpenGate;
 
@@ -79,7 +79,8 @@ impl Invoker {
                 .is_ok_and(|record| record.function.is_durable())
         {
             let started = match gate.trigger() {
-                // Each attempt would start a workflow. Its next lease starts the only one.
+                // Every attempt would start another workflow. Reject the job, so that its next lease starts exactly
+                // one.
                 Trigger::Execution | Trigger::Event(_) | Trigger::Schedule => Err(refusal(
                     ErrorCode::Overloaded,
                     Component::Queue,
@@ -99,11 +100,12 @@ impl Invoker {
         };
         let mut started = None;
         let mut running = None;
-        // Ends after the invocation, which has the senders. So a start that is being recorded is never cut off by a failed call.
+        // This outlives the invocation, which owns the senders, so a failed call never interrupts the recording of a
+        // start.
         let answering = async {
             while let Some(reply) = requests.recv().await {
                 if started.is_none() {
-                    // First, so that a drain sees every job that the gate lets start.
+                    // Register first, so that a drain sees every job that the gate allows.
                     running = Some(self.jobs.register(function.clone()));
                     started = Some(gate.start().await);
                 }
@@ -122,7 +124,7 @@ impl Invoker {
         drop(running);
         outcome.map_err(|mut failed| {
             let failure = &mut failed.failure;
-            // What happens to a peer before the function has seen the job is no fault of the job.
+            // A peer failure before the function receives the job does not count against the job.
             let is_of_peer = if failure.effect == Effect::Refused {
                 failure.component == Component::Peer && failure.code != ErrorCode::InvalidRequest
             } else {

@@ -18,7 +18,8 @@ use tokio::time::Instant;
 use super::{Attempt, refusal};
 use crate::router::{PeerRoute, RouteTable};
 
-/// Begins the query by which a peer asks to start a job. The ticket follows, and the answer is `true` or `false`.
+/// The prefix of the query with which a peer asks to start a job, followed by the ticket. The response is `true` or
+/// `false`.
 const START_QUERY: &str = "start-job ";
 
 /// How long the sender of a job may take to record its start.
@@ -41,20 +42,20 @@ struct JobTable {
     refuses_forwarded: bool,
 }
 
-/// Asks for the start of a job, and gets the gate's answer.
+/// Requests the start of a job, with a channel for the gate's decision.
 type StartSender = mpsc::Sender<oneshot::Sender<Result<(), Failure>>>;
 
 /// The state of an invocation that is a job.
 #[derive(Debug)]
 pub(super) enum Job {
-    /// From this node's queue.
+    /// A job from this node's queue.
     Own {
         start: StartSender,
         is_stored: bool,
         /// False once a peer could not reach this node.
         peers_may_ask: bool,
     },
-    /// From a peer's.
+    /// A job from a peer's queue.
     Forwarded {
         from: NodeId,
         ticket: Option<u64>,
@@ -99,7 +100,7 @@ impl JobTracker {
             .count()
     }
 
-    /// Answers a peer that has a slot for a job of this node; `None` for another query.
+    /// Handles the query of a peer that has a slot for one of this node's jobs; `None` for any other query.
     pub(crate) async fn answer_start_query(&self, query: &[u8]) -> Option<Bytes> {
         let ticket = std::str::from_utf8(query.strip_prefix(START_QUERY.as_bytes())?).ok()?;
         let start = self
@@ -176,7 +177,7 @@ impl JobTracker {
         Ok((JobHead { ticket: number }, ticket))
     }
 
-    /// Refuses a peer's job while this node drains.
+    /// Rejects a peer's job while this node is draining.
     pub(super) fn check_accepts_forwarded(&self) -> Result<(), Failure> {
         if self.table.lock().refuses_forwarded {
             let message = "the node is draining, and starts no jobs";
@@ -211,7 +212,8 @@ impl JobTracker {
     }
 
     fn issue_ticket(&self, start: StartSender) -> Registration {
-        // Random, so that a ticket from before a restart starts nothing; the high bit tells it from the numbers of running jobs.
+        // Tickets are random, so that one from before a restart starts nothing. The high bit separates them from job
+        // numbers.
         let number = rand::random::<u64>() | 1 << 63;
         self.table.lock().tickets.insert(number, start);
         Registration {
@@ -222,7 +224,8 @@ impl JobTracker {
 }
 
 impl Job {
-    /// Whether a peer's failure means that it could not ask this node. From then on, the job starts before it is forwarded.
+    /// Returns true the first time that a peer could not reach this node to redeem a ticket. The job then starts before
+    /// it is forwarded.
     pub(super) fn stop_asking_after(&mut self, failure: &Failure) -> bool {
         let Self::Own { peers_may_ask, .. } = self else {
             return false;

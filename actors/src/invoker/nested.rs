@@ -1,4 +1,4 @@
-//! Calls that a function makes end when its own call has timed out: see docs/adr/0058.
+//! Cancels nested calls when the call that made them times out. See docs/adr/0058.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use protocol::{Component, Effect, ErrorCode, Failure, Invocation};
 
 use super::{Attempt, AttemptOutcome, Invoker};
 
-/// The call on this node whose function made this one.
+/// The parent call, if it runs on this node.
 pub(super) fn caller(invocation: &Invocation) -> Option<Arc<dyn WaitingCall>> {
     invocation.trace.chain.as_ref()?.caller.clone()
 }

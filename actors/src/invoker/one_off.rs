@@ -26,28 +26,30 @@ use crate::instances::budget::one_off::{
 use crate::router::pick::ShedReason;
 use crate::volumes::VolumeHold;
 
-/// How much longer than a start the node waits for a peer.
+/// Added to the start timeout when waiting for a peer.
 const REPLY_MARGIN: Duration = Duration::from_secs(5);
 
 const NO_VOLUMES: &str = "note: the function's volumes are not mounted; `hearth run --volumes` stops its instance and mounts them";
 
-/// All that a start needs.
+/// Everything needed to start a one-off instance.
 pub(super) struct OneOffLaunch {
     pub(super) launch: Arc<dyn Launch>,
     pub(super) spec: LaunchSpec,
     pub(super) reservation: OneOffReservation,
-    /// Keeps the function's instance stopped, if the command has its volumes.
+    /// Keeps the function's instance stopped while the command uses its volumes.
     pub(super) hold: Option<VolumeHold>,
 }
 
 impl Invoker {
-    /// Does what [`protocol::invocation::Call::one_off`] asks for. Another node is tried only while nothing has started.
+    /// Runs the command or check in [`protocol::invocation::Call::one_off`]. Another node is tried only if nothing has
+    /// started.
     ///
     /// # Errors
-    /// When no node has room, or the instance fails its check. The failure of a command is in its reply.
+    /// Fails if no node has capacity, or the instance fails its check. A command's own failure is reported in the
+    /// reply.
     ///
     /// # Cancel safety
-    /// Dropping the future, or the body of the reply, removes the instance.
+    /// Dropping the future or the reply's body removes the instance.
     pub async fn run_one_off(&self, request: Request) -> Result<Reply, Failure> {
         let registered = self.registered(&request.space, &request.function_id, request.version)?;
         let mut attempt = Attempt::new(Mode::Call);
@@ -90,7 +92,7 @@ impl Invoker {
         Err(last)
     }
 
-    /// The node for a command that gets the function's volumes; `None` is this one.
+    /// The node on which a command can mount the function's volumes; `None` means this node.
     fn node_with_volumes(
         &self,
         registered: &RegisteredFunction,
@@ -195,7 +197,7 @@ impl Invoker {
             .iter()
             .filter(|secret| secret.space == registered.function.space);
         let new = of_space.map(|secret| Versioned::new(secret.clone(), registered.revision));
-        // The first of a name counts.
+        // Prepend the new values, since the first secret with a given name wins.
         candidate.secrets.splice(..0, new);
         let function = &registered.function;
         let OneOffLaunch {

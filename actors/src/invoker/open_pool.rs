@@ -40,7 +40,7 @@ impl Invoker {
                 return Ok(pool);
             }
             if !self.is_current(registered) {
-                // Retried at once and without a limit: each time the registry has a newer record.
+                // These retries need no delay or limit, because each one uses a newer record.
                 return Err(AttemptOutcome::Retry(transient_failure(
                     "the function changed while it was looked up",
                 )));

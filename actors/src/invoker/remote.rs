@@ -31,7 +31,7 @@ impl Invoker {
         let function = &*registered.function;
         let sent = &*invocation;
         let call = if attempt.job.is_some() {
-            // The caller of a job replaces this error by the gate's.
+            // `invoke_job` replaces this error with the gate's original failure.
             let start = async {
                 let started = self.jobs.start(sent, attempt).await;
                 started.map_err(|failure| providers::Error::Unreachable {

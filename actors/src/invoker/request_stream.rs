@@ -1,4 +1,5 @@
-//! Uploads and WebSockets: who takes them, and when an open WebSocket or a long response has to end. See docs/adr/0070.
+//! Decides which functions and peers accept uploads and WebSockets, and when long-lived streams must close. See
+//! docs/adr/0070.
 
 use std::sync::atomic::Ordering;
 use std::task::{Poll, ready};
@@ -13,13 +14,13 @@ use tokio::time::sleep;
 use super::{Invoker, refusal};
 use crate::instances::Checkout;
 
-/// How often an open WebSocket or response checks whether it has to end.
+/// How often an open WebSocket or response checks whether it must close.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// How long a visitor's download keeps an instance that drains.
+/// How long a download may keep a draining instance alive.
 const RESPONSE_GRACE: Duration = Duration::from_secs(900);
 
-/// Ends a stream `grace` after `is_retired` first holds.
+/// Closes a stream `grace` after `is_retired` first returns true.
 pub fn close_when_retired(
     stream: BodyStream,
     grace: Duration,
@@ -34,7 +35,7 @@ pub fn close_when_retired(
     )
 }
 
-/// Like [`close_when_retired`], but ends with an error, so that the client does not take a part for the whole.
+/// Like [`close_when_retired`], but fails the stream, so that the client notices the truncation.
 fn cut_when_retired(
     stream: BodyStream,
     grace: Duration,
@@ -67,7 +68,7 @@ async fn wait_until_retired(grace: Duration, is_retired: impl Fn() -> bool) {
 }
 
 impl Invoker {
-    /// Lets a WebSocket end when its instance or this node drains.
+    /// Closes a WebSocket when its instance or this node drains.
     pub(super) fn close_with_instance(
         &self,
         stream: BodyStream,
@@ -82,7 +83,8 @@ impl Invoker {
         close_when_retired(stream, grace, self.retirement_check(checkout))
     }
 
-    /// Limits how long a visitor's streamed response keeps an instance that drains. Clients of event streams connect again.
+    /// Limits how long a streamed response keeps a draining instance alive. Event streams close cleanly, since their
+    /// clients reconnect.
     pub(super) fn end_with_instance(
         &self,
         stream: BodyStream,
@@ -108,7 +110,7 @@ impl Invoker {
     }
 }
 
-/// Checks that a function still takes streams; its record may have been replaced since the edge looked at it.
+/// Checks that a function still accepts streams. Its record may have changed since the gateway looked it up.
 pub(super) fn check_contract(function: &Function) -> Result<(), Failure> {
     if function.contract() == Some(Contract::Http) {
         return Ok(());
@@ -117,12 +119,12 @@ pub(super) fn check_contract(function: &Function) -> Result<(), Failure> {
     Err(refusal(ErrorCode::Overloaded, Component::Gateway, message).retry_after_ms(100))
 }
 
-/// Whether the client decides how long a call takes, and can make it fail. Such a call says nothing about its node.
+/// Whether the client controls the call's duration and can make it fail. Outlier detection ignores such calls.
 pub(super) fn is_upload(invocation: &Invocation) -> bool {
     (invocation.request_stream()).is_some_and(|stream| !stream.is_websocket())
 }
 
-/// Whether a peer with these features takes streamed requests.
+/// Whether a peer with these features supports streamed requests.
 pub(super) fn takes_streams(features: &[String]) -> bool {
     let wanted = Feature::StreamedRequests.name();
     features.iter().any(|name| name == wanted)

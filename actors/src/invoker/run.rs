@@ -70,7 +70,7 @@ impl Invoker {
         if checkout.is_frozen()
             && let Err(failure) = Box::pin(self.thaw(&mut checkout, registered, attempt)).await
         {
-            // Each frozen instance fails only once, so these retries end by themselves.
+            // Each frozen instance can fail only once, which bounds these retries.
             checkout.finish(false);
             return AttemptOutcome::Retry(failure);
         }
@@ -92,7 +92,8 @@ impl Invoker {
         );
         let caller_trace = std::mem::replace(&mut invocation.trace, trace);
         checkout.mark_payload_sent();
-        // A runtime of Lambda takes no other call while it works, and cannot be told that its caller has left.
+        // A Lambda runtime accepts no other call while it is busy, and cannot be told that its caller has
+        // disconnected.
         if attempt.job.is_none() && registered.function.contract() == Some(Contract::Http) {
             checkout.keep_instance_on_drop(caller_trace.caller_deadline());
         }
@@ -163,8 +164,8 @@ impl Invoker {
                     ProviderError::StillWorking => AttemptOutcome::Retry(failure),
                     ProviderError::Unreachable { .. } => {
                         tracing::info!(%instance, %error, "instance unreachable, trying another");
-                        // Each warm instance can be lost only once, so these retries end by themselves. One that was just started
-                        // counts.
+                        // Each warm instance can be lost only once, which bounds these retries. Only new instances
+                        // count towards the limit.
                         attempt.local_failures += u32::from(start == StartKind::Cold);
                         AttemptOutcome::Retry(failure)
                     }
@@ -197,7 +198,7 @@ impl Invoker {
         result.map_err(unreachable)
     }
 
-    /// Runs once, in an instance that takes only this invocation.
+    /// Runs the invocation in a single-use instance.
     async fn run_once(
         &self,
         runs: &Arc<Runs>,
@@ -282,7 +283,8 @@ impl Invoker {
     }
 }
 
-/// Whether an instance stays in service after a call that broke: it listens, and has overrun no deadline but that of a visitor.
+/// Whether an instance stays in service after a failed call. It must still be listening, and timeouts are tolerated
+/// only for web requests.
 fn survives(checkout: &Checkout, failure: &Failure, is_visit: bool) -> bool {
     let is_lost = match failure.code {
         ErrorCode::DeadlineExceeded => {
@@ -392,8 +394,8 @@ impl Attempt {
         }
     }
 
-    /// A start that failed because of this node may work on another one, and an image that it cannot get may be on another one.
-    /// A program that does not start here starts nowhere.
+    /// Retries elsewhere if this node's engine failed or lacks the image. A program that fails to start would fail on
+    /// every node.
     fn on_start_error(&mut self, failure: Failure) -> AttemptOutcome {
         match failure.code {
             ErrorCode::EngineUnavailable | ErrorCode::ImageNotFound => {

@@ -1,4 +1,4 @@
-//! Runs an invocation that a peer forwarded, or refuses it.
+//! Runs or rejects an invocation that a peer forwarded.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -24,10 +24,10 @@ use crate::router::pick::{Choice, Local, PickRequest, pick};
 const REMAINING_MAX: Duration = Duration::from_secs(2 * 86_400);
 
 impl Invoker {
-    /// Runs an invocation that a peer forwarded, or refuses it. The reply has this node's current free slots.
+    /// Runs or rejects an invocation that a peer forwarded. The reply includes this node's current free slots.
     ///
     /// # Cancel safety
-    /// As [`Invoker::invoke`], or as [`Invoker::invoke_job`] for a job.
+    /// The same as for [`Invoker::invoke`], or [`Invoker::invoke_job`] for a job.
     pub async fn serve(&self, mut head: InvokeHead, payload: Bytes) -> (ReplyHead, Body) {
         if let Some(chain) = &mut head.trace.chain {
             let deadline = |remaining_ms| deadline_after(Instant::now(), remaining_ms);
@@ -150,7 +150,7 @@ impl Invoker {
             let why = "the method, path or headers of the forwarded call are not valid HTTP";
             return Err(refusal(ErrorCode::InvalidRequest, Component::Peer, why));
         }
-        // A node of an earlier version names the current record, although the version in service is equal to it.
+        // An older peer asks for the unversioned record even if it is identical to the version in service.
         let space = &invocation.space;
         let id = &invocation.function_id;
         let registry = self.parts.registry.load();

@@ -1,4 +1,4 @@
-//! A user's command as a stream: reads the lines of its input, and writes those of its output.
+//! Streams the input and output of a user's command as JSON lines.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -17,7 +17,8 @@ use super::one_off::OneOffLaunch;
 /// How long a command may run.
 const DURATION_MAX: Duration = Duration::from_secs(86_400);
 
-/// After this much silence an empty line keeps proxies from closing the connection, and finds a client that has vanished.
+/// An empty line is sent after this much silence, to keep proxies from closing the connection and to detect dead
+/// clients.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How long input is read after the last line, at most. A connection that closes with unread input can lose its last output.
@@ -34,7 +35,7 @@ pub(super) fn start(
     let (output, printed) = mpsc::channel(4);
     if let Some(notice) = notice {
         let end = prepared.spec.terminal.map_or("\n", |_| "\r\n");
-        // The channel is empty.
+        // This cannot fail, because the channel is empty.
         let _ = output.try_send(RunOutput::Stderr(format!("{notice}{end}").into()));
     }
     let lines = stream::unfold(printed, |mut printed| async move {
@@ -103,7 +104,7 @@ async fn read_input(
         // The last line needs no line break.
         lines.push(piece.as_deref().unwrap_or(b"\n"));
         while let Some(input) = lines.take()? {
-            // Input after the command's end is discarded.
+            // Input is discarded once the command has exited.
             let _ = sender.send(input).await;
         }
         if piece.is_none() {

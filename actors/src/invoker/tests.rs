@@ -39,7 +39,7 @@ fn failure(outcome: Outcome) -> Failure {
     outcome.expect_err("it should have failed").failure
 }
 
-/// A peer without room for a start, so that it is only called for its free slots.
+/// A peer without capacity for a start, so that it is only called for its free slots.
 fn full(name: &str, hints: &[(InstanceKey, u32, u32)]) -> Member {
     let member = member(name, hints);
     let load = cluster::membership::Load {

@@ -1,4 +1,5 @@
-//! Sends a call to the node of its function's volumes, and holds it there while the one instance is replaced. See docs/adr/0085.
+//! Routes a call to the node that stores its function's volumes, and holds it while the only instance is replaced. See
+//! docs/adr/0085.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +15,8 @@ use super::{Attempt, AttemptOutcome, Invoker, micros, refusal};
 use crate::instances::{PoolKind, WaitError};
 use crate::volumes::VolumeHold;
 
-/// How often a call is routed again while two nodes know different records, or the node of the volumes pauses or restarts.
+/// How many times a call is rerouted while nodes disagree about the record, or the volume's node is paused or
+/// restarting.
 const LOOKUPS_MAX: u32 = 100;
 const LOOKUP_PAUSE: Duration = Duration::from_millis(50);
 
@@ -85,7 +87,7 @@ impl Invoker {
         }
     }
 
-    /// Checks that the node of a function's volumes takes work.
+    /// Checks that the volume's node is reachable and not drained.
     pub(super) fn check_volume_node(
         &self,
         function: &Function,
@@ -134,7 +136,7 @@ impl Invoker {
                 Err(failure)
             };
         }
-        // No other node could serve it sooner.
+        // The call must keep waiting on that peer, since no other node can serve it.
         attempt.has_returned = true;
         let failure = match self
             .forward(&volume.node_id, true, target, invocation, attempt)
@@ -257,7 +259,7 @@ fn is_forwarded_by_release(
             .is_some_and(|release| registry.is_checking(release) || release.number > last_known)
 }
 
-/// Only a release calls another record than the one in service.
+/// Selects the record to run. Only a release may call a version that is not in service.
 fn target_of(
     registry: &Registry,
     called: &Function,

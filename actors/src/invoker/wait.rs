@@ -1,5 +1,5 @@
-//! Ends the wait for a node's first instance once another node has a free slot. Spreading a burst must not make short calls wait
-//! for a start, or a pull, that takes longer than the queue at the instances which run.
+//! Abandons the wait for a node's first instance once another node has a free slot. When a burst is spread, short calls
+//! must not wait for a start or an image pull that takes longer than queueing at the running instances.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -36,7 +36,7 @@ impl Invoker {
             let mut changes = self.parts.routes.changes();
             while changes.changed().await.is_ok() && pool.status().open == 0 {
                 let has_free_slot = |counts: Counts| counts.free > 0;
-                // The start goes on, for later calls.
+                // The start continues, and serves later calls.
                 if pool.status().starting > 0
                     && self.any_peer(pool.key(), &attempt.refused_by, has_free_slot)
                 {
@@ -64,7 +64,7 @@ impl Invoker {
 }
 
 impl Attempt {
-    /// It happens once at most, so it counts towards no limit of retries.
+    /// Reroutes a call that abandoned its wait. This happens at most once, so it does not count as a retry.
     pub(super) fn on_returned(&mut self) -> AttemptOutcome {
         (self.has_returned, self.is_forwarded) = (true, false);
         let message =

@@ -1,4 +1,4 @@
-//! Hands the calls of durable functions to the workflows, which invoke them through [`Invoker::invoke_job`].
+//! Passes calls of durable functions to the workflow engine, which invokes them through [`Invoker::invoke_job`].
 
 use std::fmt;
 use std::sync::Weak;
@@ -8,23 +8,23 @@ use protocol::{Component, ErrorCode, Failure};
 
 use super::{Attempt, CompletedInvocation, FailedInvocation, Invoker, Mode, Request, refusal};
 
-/// Runs workflows for callers that wait.
+/// Runs workflows for synchronous callers.
 #[boxed_async]
 pub trait WorkflowRunner: Send + Sync + fmt::Debug + 'static {
-    /// Starts an execution, and answers with its result.
+    /// Starts an execution and waits for its result.
     ///
     /// # Errors
-    /// When it does not start, fails, or takes too long.
+    /// Returns an error if the execution cannot start, fails or times out.
     async fn run(&self, request: Request) -> Result<CompletedInvocation, Failure>;
 }
 
 impl Invoker {
-    /// Sets what runs workflows, unless that is set. Until then, calls of durable functions are refused.
+    /// Sets the workflow runner, if none is set yet. Until then, calls of durable functions are rejected.
     pub fn set_workflows(&self, workflows: Weak<dyn WorkflowRunner>) {
         self.workflows.get_or_init(|| workflows);
     }
 
-    /// It takes no slot and no permit, which the invocations of the workflow need.
+    /// Waits for a workflow without holding a slot or a permit, because the workflow's own invocations need them.
     pub(super) async fn run_workflow(
         &self,
         request: Request,

@@ -1,4 +1,4 @@
-//! The workers with a port, by space. Each start of a container reads them, so only changed records are visited.
+//! Indexes the workers with a port by space. Every container start reads the index, so it is updated incrementally.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;

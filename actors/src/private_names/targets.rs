@@ -1,4 +1,4 @@
-//! Which versions of a worker get a new connection, and in which order nodes are asked for them.
+//! Selects the versions of a worker that may receive a new connection, and the order in which nodes are tried.
 
 use std::sync::Arc;
 

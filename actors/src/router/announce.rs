@@ -19,7 +19,7 @@ pub trait StateAnnouncer: Send + Sync + fmt::Debug + 'static {
     /// Replaces the published state. Cheap, as it is called often.
     fn publish(&self, state: LocalState);
 
-    /// The ids of this node's cluster secrets; it seals with the first.
+    /// The IDs of this node's cluster secrets. The first one is used for encryption.
     fn secrets(&self) -> Vec<String>;
 
     /// Why this node cannot deliver queued events and invocations now.
@@ -45,9 +45,9 @@ impl StateAnnouncer for Membership {
 pub struct Announcer {
     /// The part of the state that never changes while the node runs.
     pub base: LocalState,
-    /// The most instance keys to publish.
+    /// The maximum number of instance keys to publish.
     pub hints_max: usize,
-    /// The most images to publish.
+    /// The maximum number of images to publish.
     pub images_max: usize,
     /// The node's instances.
     pub pools: Reader<Pools>,
@@ -59,14 +59,14 @@ pub struct Announcer {
     pub in_flight: InFlight,
     /// Whether the node drains.
     pub is_draining: Arc<AtomicBool>,
-    /// The node's processors and problems.
+    /// The node's CPU load, start failures and drain state.
     pub(crate) condition: Condition,
-    /// Takes the state.
+    /// Publishes the state to gossip.
     pub announce: Arc<dyn StateAnnouncer>,
 }
 
 impl Announcer {
-    /// Measures the node's processors, and publishes its current state.
+    /// Measures the node's CPU load and publishes its current state.
     pub fn announce(&self) {
         let pools = self.pools.load();
         let asked = pools.active().map(|(_, pool, registered)| {
@@ -115,7 +115,7 @@ impl Announcer {
         let hints = pools.active().filter_map(|(key, pool, registered)| {
             let status = pool.status();
             let tells_calls = needs_help || status.waiters > 0;
-            // The instances of other releases give way to such calls.
+            // Peers evict instances of other releases for these calls, so report them even without an instance.
             let is_waiting =
                 status.waiters > 0 && registered.release.is_some() && pool.pool().is_some();
             (status.open > 0 || status.starting > 0 || is_waiting).then_some(CapacityHint {
@@ -136,7 +136,7 @@ impl Announcer {
     }
 }
 
-/// The copies of each worker, from their start to the end of their stop, as instances that take no work yet.
+/// Reports each worker's starting, running and stopping replicas. They are all encoded as `starting`.
 fn worker_copies(pools: &Pools) -> Vec<CapacityHint> {
     let mut copies = BTreeMap::new();
     for (_, pool, registered) in pools

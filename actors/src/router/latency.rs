@@ -1,17 +1,18 @@
-//! Finds the peers that answer probes far later than others: their machine stalls, or the way to them is congested.
+//! Finds peers that respond to probes far more slowly than others, because of a stalled machine or a congested network.
 //!
-//! No function has a part in a probe, so none can make a node look slow.
+//! Probes run no function code, so a slow function cannot make a node look slow.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
-/// A longer probe counts as this long, so that a single pause changes little.
+/// Samples are capped, so that a single pause has little effect.
 const SAMPLE_MAX: Duration = Duration::from_millis(100);
-/// Probes after which the average counts.
+/// How many probes make an average usable as a baseline.
 const SAMPLES_MIN: u32 = 3;
-/// From this average on, a peer is probed without calls, and other peers for comparison.
+/// Above this average, a peer is probed even without calls, along with other peers for comparison.
 const DOUBTFUL_FROM: Duration = Duration::from_millis(10);
-/// A peer is slow from this average on, if that is [`SLOWER`] times the fastest peer's. It stays so while it is doubtful.
+/// A peer is slow if its average reaches both this and [`SLOWER`] times the fastest peer's. It stays slow while it is
+/// doubtful.
 const SLOW_FROM: Duration = Duration::from_millis(30);
 const SLOWER: u32 = 10;
 
@@ -45,7 +46,7 @@ impl Latency {
     }
 }
 
-/// Marks the slow ones of the peers that were probed just now.
+/// Updates which of the probed peers count as slow.
 pub(super) fn compare<'a>(peers: impl Iterator<Item = &'a Latency> + Clone) {
     let measured =
         (peers.clone()).filter(|latency| latency.samples.load(Ordering::Relaxed) >= SAMPLES_MIN);
@@ -64,7 +65,7 @@ pub(super) fn compare<'a>(peers: impl Iterator<Item = &'a Latency> + Clone) {
 mod tests {
     use super::*;
 
-    /// Probes two peers so many times; returns which of them are slow.
+    /// Probes two peers repeatedly, and returns which of them are slow.
     fn probe(peers: &[Latency; 2], times: usize, millis: [u64; 2]) -> [bool; 2] {
         for _ in 0..times {
             for (peer, millis) in peers.iter().zip(millis) {

@@ -4,17 +4,17 @@ use protocol::NodeId;
 
 use super::site::{Needs, Site, shares};
 
-/// The most peers whose free slots are compared. Nodes that all took the best of all would overrun it.
+/// How many peers with free slots are compared. If every node chose the best of all peers, they would overload it.
 const COMPARED_MAX: usize = 4;
-/// A call leaves this node only for one that is so many times less loaded: a hop costs too, and what is known of peers is older.
+/// A call is forwarded only to a peer that is less loaded by this factor, because a hop takes time and peer data is
+/// stale.
 pub(super) const MARGIN: f64 = 1.25;
-/// A saturated node declines a function that has so many calls for each of its processors.
+/// A saturated node declines calls to a function that already has this many per CPU.
 const CALLS_PER_PROCESSOR_MAX: f64 = 2.0;
 
 /// What this node knows of itself, for one instance key.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Local {
-    /// The node.
     pub site: Site,
     /// Whether one more invocation may wait here.
     pub may_wait: bool,
@@ -23,26 +23,26 @@ pub struct Local {
 /// What this node knows of a peer, for one instance key.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Remote {
-    /// The peer.
     pub id: NodeId,
-    /// What it is thought to have.
+    /// The peer's estimated state.
     pub site: Site,
 }
 
 /// The part of the input that is the same for all nodes.
 #[derive(Debug, Clone, PartialEq)]
 pub struct PickRequest {
-    /// A peer forwarded it, so it is not forwarded again.
+    /// Whether a peer forwarded the call, which must then not be forwarded again.
     pub is_forwarded: bool,
-    /// It may start an instance or wait for one; a forwarded invocation without this takes a free slot or is refused.
+    /// Whether the call may start or wait for an instance. Otherwise a forwarded call is rejected unless a slot is
+    /// free.
     pub may_start: bool,
-    /// Of the function.
+    /// The function's requirements.
     pub needs: Needs,
-    /// Its calls take so long that a hop hardly adds to them.
+    /// Whether the function's calls are so long that a network hop is negligible.
     pub is_hop_cheap: bool,
     /// The cluster is so large that gossip is slow, and all nodes would send their calls to one that was idle a while ago.
     pub is_gossip_slow: bool,
-    /// How many overloaded peers have declined it.
+    /// How many overloaded peers have declined the call.
     pub declines: usize,
     /// A random number, which selects among the peers.
     pub dice: u32,
@@ -57,26 +57,26 @@ impl PickRequest {
 /// Where an invocation goes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Choice {
-    /// A free slot here.
+    /// Use a free local slot.
     Local,
-    /// A free slot of that peer.
+    /// Use a free slot on this peer.
     Peer(NodeId),
-    /// The queue here, until a slot is free or an instance is ready.
+    /// Queue locally until a slot is free or an instance is ready.
     Wait,
-    /// A start here.
+    /// Start an instance locally.
     Cold,
-    /// A start, or the queue, of that peer.
+    /// Start an instance or queue on this peer.
     ColdAt(NodeId),
-    /// No node takes it.
+    /// Reject the call.
     Shed(ShedReason),
 }
 
-/// Why no node takes an invocation.
+/// Why no node accepts an invocation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ShedReason {
     /// All instances of the function are busy and no more invocations may wait.
     FunctionBusy,
-    /// No node has room for an instance.
+    /// No node has capacity for an instance.
     NoRoom,
     /// No node runs this type of function, or has the labels of its `placement`.
     NoSite,
@@ -101,8 +101,8 @@ pub fn pick(local: &Local, peers: &[Remote], request: &PickRequest) -> Choice {
         .unwrap_or_else(|| Choice::Shed(nodes.shed_reason()))
 }
 
-/// Whether this node has more calls of a function than its processors can serve, so that a further one is better off elsewhere.
-/// Calls that only wait for I/O count as little as when a start is placed: by the instances that they occupy.
+/// Whether this node has more calls to a function than its CPUs can serve. As in the placement of starts, I/O-bound
+/// calls count only through the instances that they occupy.
 pub fn is_overloaded(here: &Site, needs: &Needs) -> bool {
     let occupied = needs.instances_for(here.busy);
     let needs_start =
@@ -125,8 +125,8 @@ fn pick_forwarded(local: &Local, request: &PickRequest) -> Choice {
     }
 }
 
-/// The free slot on the node with the fewest calls for each processor. Peers with only frozen instances are taken when no other
-/// has a free slot.
+/// Picks a free slot on the node with the fewest calls per CPU. Peers with only frozen instances are used if no other
+/// peer has a free slot.
 fn pick_slot(
     here: &Site,
     peers: &[Remote],
@@ -162,7 +162,7 @@ struct Nodes<'a> {
     request: &'a PickRequest,
     needs: &'a Needs,
     sites: Vec<Site>,
-    /// The share of each in `scaling.max`.
+    /// Each node's share of `scaling.max`.
     quotas: Vec<u32>,
 }
 
@@ -238,8 +238,8 @@ impl<'a> Nodes<'a> {
         Some(self.choice(*at, Choice::Cold))
     }
 
-    /// How many of the best nodes come into question for a start. Where gossip is slow, as many as have instances, and more after
-    /// each decline: their number has to grow before gossip tells of it.
+    /// How many of the best nodes are candidates for a start. With slow gossip, this is the number of nodes with
+    /// instances, and more after each decline, because the function must spread before gossip reports the load.
     fn places(&self) -> usize {
         if !self.request.is_gossip_slow {
             return 1;
@@ -248,7 +248,8 @@ impl<'a> Nodes<'a> {
         with_instances.count() * (1 + 2 * self.request.declines)
     }
 
-    /// What instances ask for changes with each call. The first instance ignores it, so that all nodes choose the same home.
+    /// Rates a node for a start. The first instance ignores requested CPUs, which change with each call, so that all
+    /// nodes choose the same home.
     fn fitness(&self, at: usize, is_first: bool) -> Fitness {
         let site = &self.sites[at];
         let needs = self.needs;
@@ -316,7 +317,7 @@ impl<'a> Nodes<'a> {
 
 /// How well a node suits one more instance.
 struct Fitness {
-    /// Conditions that it meets, the most important first.
+    /// The criteria that the node meets, most important first.
     class: [bool; 6],
     load: f64,
     tie: (bool, u64),

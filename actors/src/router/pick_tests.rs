@@ -43,7 +43,7 @@ fn request(needs: Needs) -> PickRequest {
     }
 }
 
-/// The inputs of the node at this index. A peer's id has its index.
+/// The inputs of `pick` on the node at index `own`. Each peer's ID contains its index.
 fn seen_from(own: usize, sites: &[Site]) -> (Local, Vec<Remote>) {
     let others = sites.iter().enumerate().filter(|(at, _)| *at != own);
     let peers = others.map(|(at, site)| Remote {
@@ -69,7 +69,7 @@ fn picked(own: usize, sites: &[Site], needs: Needs) -> (Option<usize>, Choice) {
     (at, choice)
 }
 
-/// The calls that each node has after so many entered at the last one, before any instance is ready.
+/// Sends a burst to the last node before any instance is ready, and returns the number of calls on each node.
 fn burst(mut sites: Vec<Site>, needs: Needs, calls: u32) -> Vec<u32> {
     for _ in 0..calls {
         let (at, _) = picked(sites.len() - 1, &sites, needs);

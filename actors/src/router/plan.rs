@@ -1,6 +1,7 @@
-//! Decides which of a function's instances this node should have, without a waiting call: a pure function of what it knows.
+//! Decides which instances of a function this node should have, regardless of waiting calls. The decision is a pure
+//! function.
 //!
-//! Each node decides for itself, and all follow the same rules, so that one of them acts. See docs/adr/0002.
+//! Each node decides for itself, but all follow the same rules and thus agree on which of them acts. See docs/adr/0002.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -11,9 +12,9 @@ use super::site::{Needs, Site, preferred, shares};
 /// What this node should do about one instance key.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Plan {
-    /// Instances that the peers have or start, without peers that leave.
+    /// Running and starting instances on peers that are not leaving.
     pub on_peers: u32,
-    /// This node's share in `scaling.max`. It may start so many without waiting for news of its peers.
+    /// This node's share of `scaling.max`, which it may start without waiting for gossip.
     pub quota: u32,
     /// Whether this node is saturated, so that instances beyond its quota would hardly help.
     pub is_saturated: bool,
@@ -21,7 +22,7 @@ pub struct Plan {
     pub kept: u32,
     /// Instances to start for `scaling.min`.
     pub for_min: u32,
-    /// Instances that all nodes together lack of `scaling.min`, and how many nodes should make up for them before this one.
+    /// How far the cluster is below `scaling.min`, and how many nodes should try to fill the gap before this one.
     pub below_min: Option<(u32, u32)>,
     /// Whether one instance should stop, since `scaling.max` keeps another node from its share in `scaling.min`.
     pub is_in_way_of_min: bool,
@@ -33,10 +34,10 @@ pub struct Plan {
     pub why_here: Option<&'static str>,
 }
 
-/// Plans for the first of the sites, which is this node.
+/// Plans for this node, which must be the first of the sites.
 ///
 /// # Panics
-/// Without sites.
+/// Panics if `sites` is empty.
 pub fn plan(sites: &[Site], needs: &Needs) -> Plan {
     let staying = sites.iter().filter(|site| !site.is_leaving);
     let total = sum(staying.map(Site::present));
@@ -75,7 +76,7 @@ pub fn is_replaced(sites: &[Site], needs: &Needs) -> bool {
     is_ready || !can_replace
 }
 
-/// The instances that the current calls of all nodes need, and one without calls.
+/// The instances needed for the current calls on all nodes, and at least one.
 fn needed_for_calls(sites: &[Site], needs: &Needs) -> u32 {
     let calls = sum(sites.iter().map(|site| site.busy));
     needs.instances_for(calls).max(1).min(needs.max)
@@ -87,7 +88,7 @@ fn min_shares(sites: &[Site], min: u32) -> Vec<u32> {
     if min == 0 {
         return shares;
     }
-    // A full node makes room for `min`, and a sick one is tried, if there is no other.
+    // If no node is eligible, fall back to full nodes, which can evict, and to unhealthy ones.
     let has_eligible = sites.iter().any(Site::is_eligible);
     let counts = |site: &Site| {
         if has_eligible {
@@ -117,7 +118,7 @@ fn min_shares(sites: &[Site], min: u32) -> Vec<u32> {
     shares
 }
 
-/// One of `parts` shares of a total; the first ones are larger by one.
+/// Divides `total` into `parts` and returns one of them. The first parts receive the remainder.
 fn even_share(total: u32, parts: usize, position: usize) -> u32 {
     let parts = u32::try_from(parts).unwrap_or(u32::MAX);
     total / parts + u32::from(position < (total % parts) as usize)
@@ -146,7 +147,8 @@ impl Cluster<'_> {
         (self.needs.max - self.room).saturating_add(self.excess)
     }
 
-    /// What a node lacks of its share in `scaling.min`. If one node has all of it, nothing is gained by moving instances there.
+    /// How far a node is below its share of `scaling.min`. If its share is the whole minimum, instances on any node
+    /// count, since moving them gains nothing.
     fn lacks(&self, at: usize) -> u32 {
         let present = if self.min_shares[at] == self.needs.min {
             self.total()
@@ -166,7 +168,7 @@ impl Cluster<'_> {
         (missing > 0 && here.is_eligible()).then(|| (missing, sum(earlier().map(|_| 1))))
     }
 
-    /// The sites, of which those of an earlier version cannot help.
+    /// The sites, with older nodes marked as unusable because they do not start instances for peers.
     fn helpers(&self) -> Vec<Site> {
         let helper = |site: &Site| Site {
             can_run: site.can_run && !site.is_earlier,
@@ -175,7 +177,7 @@ impl Cluster<'_> {
         self.sites.iter().map(helper).collect()
     }
 
-    /// Nodes with a higher rank use the room below `scaling.max` first.
+    /// Higher-ranked nodes use the headroom below `scaling.max` first.
     fn for_min(&self) -> u32 {
         if self.min_shares[0] == 0 {
             return 0;
@@ -192,7 +194,7 @@ impl Cluster<'_> {
         (wanted.map(|(count, reason)| (count.min(self.room), reason))).find(|(count, _)| *count > 0)
     }
 
-    /// This node's share in what the staying nodes lack for all current calls.
+    /// This node's share of the instances that must replace those on leaving nodes.
     fn replacements(&self) -> u32 {
         if !(self.sites.iter()).any(|site| site.is_leaving && site.instances > 0) {
             return 0;
@@ -203,8 +205,8 @@ impl Cluster<'_> {
         share.saturating_sub(self.sites[0].present()).min(missing)
     }
 
-    /// Instances for calls that compete for the processors of a saturated peer. `scaling.min`, and then the nodes with a higher
-    /// rank, use the room below `scaling.max` first.
+    /// The instances to start to offload a CPU-saturated peer. The headroom below `scaling.max` goes to `scaling.min`
+    /// first, and then to higher-ranked nodes.
     fn relief(&self) -> u32 {
         let wishes = self.relief_wishes();
         let taken = self.staying().skip(1).map(|(at, site)| {
@@ -214,7 +216,7 @@ impl Cluster<'_> {
         wishes[0].min(self.room.saturating_sub(sum(taken)))
     }
 
-    /// The instances that each node would start for that.
+    /// How many instances each node would start to offload saturated peers.
     fn relief_wishes(&self) -> Vec<u32> {
         let mut wishes = vec![0; self.sites.len()];
         let competes =
@@ -273,7 +275,7 @@ impl Cluster<'_> {
         (here.is_saturated && here.busy > 0).then(|| (self.movable(count_max), reason))
     }
 
-    /// The most instances that other nodes can take without ending up with more for each processor than this one.
+    /// How many instances can move to other nodes without leaving them with more per CPU than this one.
     fn movable(&self, count_max: u32) -> u32 {
         let here = &self.sites[0];
         let is_taken = |count: &u32| {
@@ -294,7 +296,8 @@ impl Cluster<'_> {
         (1..=count_max).take_while(is_taken).last().unwrap_or(0)
     }
 
-    /// Of the nodes that have more than their share, the one with the most gives way.
+    /// Whether this node must stop an instance for another node's `scaling.min`. The node furthest above its share
+    /// does.
     fn is_in_way_of_min(&self) -> bool {
         let beyond = |at: usize| self.sites[at].instances.saturating_sub(self.min_shares[at]);
         let largest = || {

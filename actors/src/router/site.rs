@@ -1,4 +1,4 @@
-//! A node as a place for the instances of one function, and how a number of instances is shared among such places.
+//! Describes a node as a candidate for a function's instances, and divides instances among nodes.
 
 use std::cmp::Reverse;
 
@@ -7,9 +7,8 @@ use protocol::{Function, InstanceKey, NodeId};
 /// What is known of a node, for one instance key.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct Site {
-    /// Free slots.
     pub free_slots: u32,
-    /// Instances that take work.
+    /// Instances that accept calls.
     pub instances: u32,
     /// Instances that are starting.
     pub starting: u32,
@@ -19,33 +18,34 @@ pub struct Site {
     pub is_frozen: bool,
     /// Whether calls fail there, or are far slower than on other nodes.
     pub is_outlier: bool,
-    /// It runs this type of function, and has the labels of its `placement`.
+    /// Whether the node supports the function's type and has the labels of its `placement`.
     pub can_run: bool,
-    /// It has the image.
+    /// Whether the node has the function's image.
     pub has_image: bool,
-    /// Memory and instance count leave room for one more instance.
+    /// Whether one more instance fits within the node's memory and instance limits.
     pub has_room: bool,
-    /// Its last starts failed for a reason of its own.
+    /// Whether recent starts failed because of the node itself.
     pub has_problem: bool,
-    /// It is about to drain.
+    /// Whether the node is about to drain.
     pub is_leaving: bool,
-    /// It is of an earlier version: it starts instances only for its own calls, and all of `scaling.min` if it is the home.
+    /// Whether the node runs an older Hearth, which starts instances only for its own calls, and all of `scaling.min`
+    /// on the home node.
     pub is_earlier: bool,
-    /// Share of its memory that is reserved, 0 to 1.
+    /// The reserved fraction of the node's memory, from 0 to 1.
     pub memory_load: f64,
-    /// The cores that it may use; above 0.
+    /// The cores available to the node. Always positive.
     pub processors: f64,
-    /// The cores that the busy and starting instances of all its functions ask for.
+    /// The cores requested by all busy and starting instances on the node.
     pub asked: f64,
-    /// By measurement, it has no processor time to spare.
+    /// Whether the node's measured CPU load leaves no spare capacity.
     pub is_saturated: bool,
-    /// Its rendezvous rank for the key: the node with the highest rank is the key's home.
+    /// The node's rendezvous hash for the key. The node with the highest rank is the key's home.
     pub rank: u64,
-    /// A hash of its zone.
+    /// A hash of the node's zone.
     pub zone: u64,
 }
 
-/// What placing a function's instances depends on.
+/// The requirements that determine where a function's instances are placed.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Needs {
     /// `scaling.min`.
@@ -54,7 +54,7 @@ pub struct Needs {
     pub max: u32,
     /// Slots of an instance; at least 1.
     pub concurrency: u32,
-    /// The cores that a busy instance asks for; above 0.
+    /// The cores that a busy instance requests. Always positive.
     pub cpus: f64,
     /// The share of its memory up to which a node counts as lightly loaded.
     pub pack_until: f64,
@@ -73,42 +73,41 @@ impl Needs {
         }
     }
 
-    /// The instances that so many calls occupy.
+    /// The number of instances that `calls` concurrent calls occupy.
     pub(super) fn instances_for(&self, calls: u32) -> u32 {
         calls.div_ceil(self.concurrency)
     }
 }
 
 impl Site {
-    /// Instances that take work or start.
+    /// Counts the open and starting instances.
     pub fn present(&self) -> u32 {
         self.instances.saturating_add(self.starting)
     }
 
-    /// Whether a new instance is welcome there.
+    /// Whether the node should receive new instances.
     pub(super) fn is_healthy(&self) -> bool {
         !self.has_problem && !self.is_leaving
     }
 
-    /// Whether it counts when instances are shared among the nodes.
+    /// Whether the node receives a share when instances are divided.
     pub(super) fn is_eligible(&self) -> bool {
         self.can_run && self.is_healthy() && (self.has_room || self.present() > 0)
     }
 
-    /// This number for each of its processors.
+    /// Divides a count by the node's CPUs.
     pub(super) fn per_processor(&self, count: u32) -> f64 {
         f64::from(count) / self.processors
     }
 
-    /// Higher for a node that gets instances earlier.
+    /// A sort key that is higher for preferred nodes.
     fn preference(&self, needs: &Needs) -> impl Ord + use<> {
         let is_light = self.memory_load < needs.pack_until;
         (is_light, !self.is_saturated, self.has_image, self.rank)
     }
 }
 
-/// The indices of the sites that instances are shared among, the preferred one first. If no node is eligible, all that can run
-/// the function are.
+/// The indexes of the eligible sites, best first. If none is eligible, falls back to all that can run the function.
 pub(super) fn preferred(sites: &[Site], needs: &Needs) -> Vec<usize> {
     let has_eligible = sites.iter().any(Site::is_eligible);
     let counts = |site: &Site| site.is_eligible() || (!has_eligible && site.can_run);
@@ -117,8 +116,8 @@ pub(super) fn preferred(sites: &[Site], needs: &Needs) -> Vec<usize> {
     order
 }
 
-/// Shares a number of instances among the sites. In the order of preference, each gets as many as its processors can keep busy;
-/// the rest goes by processors. Nodes that know the same of each other compute the same shares.
+/// Divides instances among the sites. In order of preference, each receives as many as its CPUs can keep busy. The rest
+/// is divided in proportion to CPUs. Nodes with the same information compute the same shares.
 #[expect(
     clippy::cast_possible_truncation,
     reason = "the casts saturate, and the numbers are rounded before"
@@ -172,7 +171,7 @@ pub(super) mod tests {
         pack_until: 0.7,
     };
 
-    /// Idle nodes with these processors; the first is the home.
+    /// Idle nodes with these CPU counts. The first is the home node.
     pub(crate) fn idle(processors: &[f64]) -> Vec<Site> {
         let site = |(at, processors): (u64, &f64)| Site {
             can_run: true,

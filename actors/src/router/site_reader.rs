@@ -14,7 +14,7 @@ use super::{PeerRoute, RouteTable};
 use crate::condition::Condition;
 use crate::instances::{Budget, Kind, Launchers, PoolKind};
 
-/// What describing the nodes needs; cheap to clone.
+/// Builds [`Site`]s; cheap to clone.
 #[derive(Debug, Clone)]
 pub(crate) struct SiteReader {
     pub(crate) node_id: NodeId,
@@ -32,7 +32,7 @@ impl SiteReader {
         Needs::of(function, self.pack_until)
     }
 
-    /// This node and its usable peers, in this order, with all that is known.
+    /// Fully describes this node, followed by its usable peers.
     pub(crate) fn sites(
         &self,
         registered: &RegisteredFunction,
@@ -49,7 +49,7 @@ impl SiteReader {
         std::iter::once(here).chain(peers).collect()
     }
 
-    /// What a choice among free slots needs to know of this node.
+    /// Describes this node in enough detail to choose among free slots.
     pub(crate) fn slots_here(&self, pool: &PoolKind) -> Site {
         let status = pool.status();
         Site {
@@ -62,7 +62,7 @@ impl SiteReader {
         }
     }
 
-    /// Adds what a start needs to know of this node.
+    /// Adds the details about this node that are needed to place a start.
     pub(crate) fn complete_here(&self, site: Site, registered: &RegisteredFunction) -> Site {
         let function = &registered.function;
         let kind = Kind::of(function);
@@ -74,7 +74,7 @@ impl SiteReader {
                 let launch = self.launchers.get(kind);
                 launch.is_some_and(|launch| launch.images().iter().any(|image| image == digest))
             }),
-            // Idle instances can be stopped to make room, so only the node's limits count here.
+            // Idle instances can be evicted, so only the node's limits count here.
             has_room: self.budget.could_fit(function.limits().memory_mb),
             has_problem: self.condition.problem().is_some(),
             is_leaving: self.condition.is_leaving(),
@@ -86,7 +86,8 @@ impl SiteReader {
     }
 }
 
-/// What a choice among free slots needs to know of a peer. One of an earlier version is assumed to have these processors.
+/// Describes a peer in enough detail to choose among free slots. Older peers report no CPUs, so `assumed_processors`
+/// applies.
 pub(crate) fn slots_of(
     route: &PeerRoute,
     registered: &RegisteredFunction,
@@ -119,7 +120,7 @@ pub(crate) fn slots_of(
     }
 }
 
-/// Adds what a start needs to know of a peer.
+/// Adds the details about a peer that are needed to place a start.
 pub(crate) fn complete(site: Site, route: &PeerRoute, registered: &RegisteredFunction) -> Site {
     let function = &registered.function;
     let state = &route.state;
@@ -141,8 +142,8 @@ pub(crate) fn complete(site: Site, route: &PeerRoute, registered: &RegisteredFun
     }
 }
 
-/// The key by which nodes are ranked. A new value of a secret changes the instance key, but must not move a worker's shares in
-/// `scaling.min`: its copies are replaced in place, so a node with a new share would start one too many.
+/// The key by which nodes are ranked. A new secret value changes the instance key, but must not move a worker's shares
+/// of `scaling.min`. Its replicas are replaced in place, so a node with a new share would start one too many.
 fn ranking_key(function: &Function, key: InstanceKey) -> InstanceKey {
     if !Workload::of(function).takes_calls() && function.secret_names().next().is_some() {
         function.copies_key()
@@ -151,7 +152,7 @@ fn ranking_key(function: &Function, key: InstanceKey) -> InstanceKey {
     }
 }
 
-/// Equal for the nodes of one zone, and for those without one.
+/// Hashes a node's zone. All nodes without a zone share one hash.
 pub(crate) fn zone_hash(state: &LocalState) -> u64 {
     foldhash::fast::FixedState::default().hash_one(&state.zone)
 }

@@ -13,12 +13,11 @@ use crate::outlier::CallStats;
 /// How long a peer's reply overrides what gossip says of its free slots.
 pub(super) const REPLY_OVERRIDES_GOSSIP_FOR: Duration = Duration::from_secs(1);
 
-/// What a peer has of one instance key.
+/// A peer's counters for one instance key.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Free slots.
     pub free: u32,
-    /// Instances that take work.
+    /// Instances that accept calls.
     pub instances: u32,
     /// Calls that run or wait, where that is known.
     pub busy: u32,
@@ -30,18 +29,18 @@ pub struct Slots {
     gossiped: Counts,
     starting: u32,
     is_frozen: bool,
-    /// Kept from table to table.
+    /// Shared between successive route tables.
     learned: Arc<ObservedCounts>,
 }
 
-/// What this node's own calls have shown.
+/// The counts that this node observed through its own calls.
 #[derive(Debug)]
 struct ObservedCounts {
     epoch: Instant,
     free: AtomicU32,
     instances: AtomicU32,
     busy: AtomicU32,
-    /// This node's calls that the peer has not answered yet.
+    /// This node's calls to which the peer has not responded yet.
     unanswered: AtomicU32,
     /// Milliseconds after `epoch`; 0 if the counts were never corrected.
     corrected_at_ms: AtomicU64,
@@ -84,7 +83,7 @@ impl Slots {
         }
     }
 
-    /// The estimated counts: by recent calls and replies, else by gossip, which is delayed.
+    /// Estimates the counts from recent calls and replies, or else from gossip, which lags.
     pub fn counts(&self) -> Counts {
         if !self.is_corrected_lately() {
             return self.gossiped;
@@ -96,12 +95,12 @@ impl Slots {
         }
     }
 
-    /// The calls of this node that are at the peer or on their way. A reply does not count those that it crossed.
+    /// Counts this node's pending calls to the peer. The counts in a reply miss calls that were still in transit.
     pub(super) fn unanswered(&self) -> u32 {
         self.learned.unanswered.load(Ordering::Acquire)
     }
 
-    /// The instances that still start, if so many take work by now.
+    /// Estimates how many instances are still starting, given that `instances` are now open.
     pub(super) fn starting(&self, instances: u32) -> u32 {
         let started = instances.saturating_sub(self.gossiped.instances);
         self.starting.saturating_sub(started)
@@ -125,7 +124,7 @@ impl Slots {
         }
         learned.corrected_at_ms.store(now_ms, Ordering::Release);
         let update = |count: &AtomicU32, change: fn(u32) -> Option<u32>| {
-            // A count stays within its range.
+            // The update fails only on overflow or underflow, so the count saturates.
             let _ = count.fetch_update(Ordering::AcqRel, Ordering::Acquire, change);
         };
         update(&learned.free, |free| free.checked_sub(1));
@@ -134,7 +133,7 @@ impl Slots {
         PendingCallGuard(Arc::clone(learned))
     }
 
-    /// Takes over the counts in a peer's reply.
+    /// Records the counts from a peer's reply.
     pub(crate) fn note_reply(&self, counts: Counts) {
         self.correct(counts, self.now_ms());
     }

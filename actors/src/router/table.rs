@@ -22,20 +22,19 @@ use crate::outlier::Symptom;
 /// How long a peer that refused a connection is avoided before it is tried again.
 const REFUSED_PAUSE: Duration = Duration::from_millis(500);
 
-/// How long a peer that refused a call as draining is avoided. Its gossip can arrive after it has closed its idle connections, and
-/// a call that crosses such a close cannot be retried.
+/// How long a peer is avoided after it rejects a call as draining. Its gossip can arrive after it has closed its idle
+/// connections, and a call that races with such a close cannot be retried.
 const DRAINING_PAUSE: Duration = Duration::from_secs(2);
 
-/// Calls in flight are broken off when their peer has missed so many probes in a row, and for so long. Both must hold, since this
-/// node may have been paused itself.
+/// Calls in flight are aborted once their peer has missed this many consecutive probes over this much time. Both must
+/// hold, since this node may itself have been paused.
 const UNREACHABLE_AFTER: (u32, Duration) = (8, Duration::from_secs(5));
 
 /// The peers that gossip reports as alive, by node id.
 #[derive(Debug, Default)]
 pub struct RouteTable {
-    /// Grows with each table published.
+    /// Incremented for each published table.
     pub version: u64,
-    /// The peers.
     pub peers: BTreeMap<NodeId, Arc<PeerRoute>>,
     /// The members that are dead and not yet forgotten.
     dead: Vec<Arc<Member>>,
@@ -46,31 +45,31 @@ pub struct RouteTable {
 /// What happened to a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Change {
-    /// Gossip reports it for the first time.
+    /// Gossip reports the peer for the first time.
     Joined,
-    /// It restarted before gossip reported it as gone.
+    /// The peer restarted before gossip reported it as dead.
     Restarted,
-    /// It drained and left.
+    /// The peer drained and left.
     Left,
-    /// It is gone without having drained.
+    /// The peer disappeared without draining.
     Lost,
 }
 
-/// One peer.
+/// The routing state for one peer.
 #[derive(Debug)]
 pub struct PeerRoute {
-    /// How to reach it.
+    /// The peer's identity and address.
     pub peer: Peer,
-    /// Its incarnation.
+    /// Changes each time the peer restarts.
     pub generation: Generation,
-    /// The state that it gossips.
+    /// The peer's gossiped state.
     pub state: LocalState,
-    /// What this node learned by calling it; kept from table to table.
+    /// The results of calls and probes, shared between successive route tables.
     pub health: Arc<Health>,
     images: HashSet<String>,
-    /// What it was built from.
+    /// The gossip entry from which this route was built.
     member: Arc<Member>,
-    /// The slots of the keys that it gossips or has reported in a reply.
+    /// The slots for each key that the peer has gossiped or reported in a reply.
     slots: RwLock<HashMap<InstanceKey, Slots>>,
 }
 
@@ -85,10 +84,10 @@ pub struct Health {
     first_miss_ms: AtomicU64,
     /// Milliseconds after `epoch` until which the peer counts as unreachable.
     refused_until_ms: AtomicU64,
-    /// Milliseconds after `epoch` until which it counts as draining, whatever it gossips.
+    /// Milliseconds after `epoch` until which the peer counts as draining, regardless of its gossip.
     draining_until_ms: AtomicU64,
     failed_calls: Mutex<FailureLog>,
-    /// How long its probes take.
+    /// The round-trip time of probes.
     pub(super) latency: Latency,
 }
 
@@ -181,7 +180,7 @@ impl RouteTable {
         self.peers.len() >= cluster::membership::SMALL_CLUSTER_NODES
     }
 
-    /// Instances of a key that peers have or start, without peers that leave.
+    /// Counts the running and starting instances of a key on peers that are not leaving.
     pub fn instances(&self, key: InstanceKey) -> u32 {
         let staying = self.peers.values().filter(|route| !route.is_leaving());
         staying
@@ -203,7 +202,7 @@ impl PeerRoute {
             (hint.key, Slots::new(known, Some(hint)))
         });
         let mut slots: HashMap<_, _> = gossiped.collect();
-        // Keys of recent calls that gossip does not have yet, or has no longer.
+        // Keep recently called keys even if gossip does not list them.
         let not_gossiped = known_slots
             .into_iter()
             .filter(|(_, known)| known.is_corrected_lately() || known.unanswered() > 0);
@@ -227,7 +226,7 @@ impl PeerRoute {
         self.slots.read().get(&key).cloned()
     }
 
-    /// The slots of a key, to be corrected by a call, even if it has not gossiped the key yet.
+    /// Returns the slots of a key, creating them if the peer has not gossiped the key yet.
     pub(crate) fn slots_or_new(&self, key: InstanceKey) -> Slots {
         self.slots(key).unwrap_or_else(|| {
             let mut slots = self.slots.write();
@@ -236,12 +235,12 @@ impl PeerRoute {
         })
     }
 
-    /// Whether it drains, or is about to.
+    /// Whether the peer is draining or about to drain.
     pub fn is_leaving(&self) -> bool {
         self.state.is_leaving || self.state.is_draining
     }
 
-    /// Why it gets less work from this node.
+    /// Explains why this node sends the peer less work, if it does.
     pub fn problem(&self) -> Option<String> {
         if self.health.is_silent() {
             return Some("it does not answer this node, although its gossip arrives".into());
@@ -271,12 +270,12 @@ impl PeerRoute {
         })
     }
 
-    /// Whether invocations may go there: it is reachable, answers probes and does not drain.
+    /// Whether the peer is reachable, responds to probes and is not draining.
     pub fn is_usable(&self) -> bool {
         !self.state.is_draining && !self.health.is_silent() && !self.health.is_refusing()
     }
 
-    /// Whether it can run a function's type at all, has the labels of its `placement`, and is not drained.
+    /// Whether the peer supports the function's type, has the labels of its `placement`, and is not drained.
     pub fn can_run(&self, function: &protocol::Function) -> bool {
         let runs_type = match Kind::of(function) {
             Kind::Container => self.state.has_engine,
@@ -285,7 +284,7 @@ impl PeerRoute {
         runs_type && function.may_run_on(&self.state.labels) && self.state.drain.is_none()
     }
 
-    /// Whether its engine holds the function's image; true where no image is needed.
+    /// Whether the peer has the function's image, or none is needed.
     pub fn has_image(&self, function: &protocol::Function) -> bool {
         function
             .image_digest()
@@ -314,7 +313,7 @@ impl Health {
         InFlight(Arc::clone(self))
     }
 
-    /// Calls from this node in flight there.
+    /// Counts this node's calls in flight to the peer.
     pub fn in_flight(&self) -> u32 {
         self.in_flight.load(Ordering::Acquire)
     }
@@ -326,7 +325,7 @@ impl Health {
             .store(duration_ms(until), Ordering::Release);
     }
 
-    /// Notes that it refused a call because it drains.
+    /// Records that the peer rejected a call because it is draining.
     pub fn note_draining(&self) {
         let until = self.epoch.elapsed() + DRAINING_PAUSE;
         self.draining_until_ms
@@ -339,13 +338,13 @@ impl Health {
         failed_calls.record(Instant::now())
     }
 
-    /// Notes an answer of any kind.
+    /// Records a response of any kind.
     pub fn note_answered(&self) {
         self.misses.store(0, Ordering::Release);
         self.refused_until_ms.store(0, Ordering::Release);
     }
 
-    /// Notes a probe that was not answered.
+    /// Records a missed probe.
     pub fn note_missed(&self) {
         if self.misses.fetch_add(1, Ordering::AcqRel) == 0 {
             let now_ms = duration_ms(self.epoch.elapsed());
@@ -353,7 +352,7 @@ impl Health {
         }
     }
 
-    /// Whether it has been silent for so long that the calls in flight there will not be answered either.
+    /// Whether the peer has been silent for so long that calls in flight should be aborted.
     pub fn is_unreachable(&self) -> bool {
         let (misses_min, time_min) = UNREACHABLE_AFTER;
         let first_miss = Duration::from_millis(self.first_miss_ms.load(Ordering::Acquire));
@@ -361,12 +360,12 @@ impl Health {
             && self.epoch.elapsed() >= first_miss + time_min
     }
 
-    /// Whether it missed so many probes in a row that it is routed around.
+    /// Whether the peer has missed enough consecutive probes to be avoided.
     pub fn is_silent(&self) -> bool {
         self.misses.load(Ordering::Acquire) >= self.misses_max
     }
 
-    /// Whether it missed a probe or refused a connection lately.
+    /// Whether the peer recently missed a probe or refused a connection.
     pub fn is_suspect(&self) -> bool {
         self.misses.load(Ordering::Acquire) > 0 || self.refused_until_ms.load(Ordering::Acquire) > 0
     }

@@ -1,4 +1,4 @@
-//! The step before a drain: the node goes on serving while its peers start instances that replace its own.
+//! The step before a drain, in which the node keeps serving while its peers start replacement instances.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ pub struct Handoff {
 }
 
 impl Handoff {
-    /// Asks the peers for replacements, and waits until they are ready or the time is over.
+    /// Asks the peers for replacements, and waits until they are ready or the deadline passes.
     pub async fn run(&self, until: Instant) {
         self.site_reader.condition.begin_leaving();
         self.wait_for_replacements(until).await;
@@ -35,8 +35,8 @@ impl Handoff {
         self.wait_for_replacements(until).await;
     }
 
-    /// With a progress, which peers get to see, the node stops its instances as their calls end, forwards new calls, and is not
-    /// ready. With `None` it takes work again.
+    /// Sets the drain progress that peers see. While it is set, the node stops instances as their calls finish,
+    /// forwards new calls and reports that it is not ready. `None` returns the node to service.
     pub fn set_drain(&self, progress: Option<DrainProgress>) {
         self.site_reader.condition.set_drain(progress);
     }

@@ -53,23 +53,19 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// The dependencies of a node's control plane; the caller chooses the backends.
 #[derive(Debug)]
 pub struct SupervisorArgs {
-    /// The node's settings.
     pub settings: Arc<Settings>,
     /// The node's permanent id.
     pub node_id: NodeId,
-    /// The node's incarnation.
+    /// Changes each time the node restarts.
     pub generation: protocol::Generation,
-    /// The address at which peers reach it.
+    /// The address at which peers reach this node.
     pub peer_address: std::net::SocketAddr,
-    /// The part of its gossiped state that never changes.
+    /// The constant part of the node's gossiped state.
     pub base: LocalState,
-    /// The config store.
     pub store: Arc<dyn Store>,
-    /// Seals and opens secrets.
+    /// Encrypts and decrypts secrets.
     pub vault: Vault,
-    /// The pooled providers.
     pub launchers: Launchers,
-    /// The remote providers.
     pub remotes: RemoteProviders,
     /// The output of functions.
     pub outputs: Outputs,
@@ -79,11 +75,11 @@ pub struct SupervisorArgs {
     pub announce: Arc<dyn StateAnnouncer>,
     /// Calls peers.
     pub client: Arc<dyn PeerClient>,
-    /// Records which instances hold a payload.
+    /// Records which instances are running calls.
     pub journal: Journal,
     /// The memory for all instances together, in MiB.
     pub memory_max_mb: u64,
-    /// Measures the node's processors.
+    /// Measures the node's CPU load.
     pub processors: Arc<dyn CpuMeter>,
     /// Where the snapshot of the functions is kept.
     pub snapshot_path: PathBuf,
@@ -100,13 +96,13 @@ pub struct SupervisorArgs {
 /// A running control plane.
 #[derive(Debug, Clone)]
 pub struct RunningControlPlane {
-    /// For the HTTP edge.
+    /// The services that the gateway uses.
     pub control: Control,
-    /// For peers.
+    /// Handles requests from peers.
     pub serving: Arc<Serving>,
-    /// For drain.
+    /// Drains and stops the actors.
     pub handle: Handle,
-    /// For the step before a drain.
+    /// Moves instances to peers before a drain.
     pub handoff: Handoff,
 }
 
@@ -127,7 +123,7 @@ pub async fn start(parts: SupervisorArgs) -> Result<RunningControlPlane, StartEr
     Ok(startup.connect(announcer, handle, relay))
 }
 
-/// The parts, and the state that the actors share with their readers.
+/// The dependencies, and the state that the actors share with their readers.
 struct Startup {
     parts: SupervisorArgs,
     node_name: Arc<str>,
@@ -190,7 +186,7 @@ impl Startup {
         }
     }
 
-    /// Connects the runtime of containers with the workers of all nodes.
+    /// Creates the relay through which containers reach workers on any node.
     fn relay(&self) -> Arc<Relay> {
         let parts = &self.parts;
         let relay = Arc::new(Relay {
@@ -309,7 +305,7 @@ impl Startup {
         Ok(Handle::new(supervisor, actor_table, broken))
     }
 
-    /// Builds what clients and peers call.
+    /// Builds the services that clients and peers call.
     fn connect(
         self,
         announcer: Announcer,
@@ -418,7 +414,7 @@ impl Startup {
         })
     }
 
-    /// Until when gossip may not have reported all peers; `None` if the node looks for none.
+    /// The time by which gossip should have reported all peers; `None` if the node expects no peers.
     fn joined_by(&self) -> Option<Instant> {
         let settings = &self.parts.settings;
         (settings.expects_peers() || !settings.cluster.seeds.is_empty())

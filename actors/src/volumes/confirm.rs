@@ -1,5 +1,5 @@
-//! Asks the store whether this node owns a volume, before each start. Without the store, its answer holds until the next boot: a
-//! volume is restored elsewhere only while its machine is off.
+//! Verifies with the store, before each start, that this node owns a volume. If the store is unavailable, a
+//! confirmation since the last boot suffices, because a volume is restored elsewhere only while its machine is off.
 
 use std::io;
 use std::path::PathBuf;
@@ -29,7 +29,8 @@ impl LocalVolumes {
             let failed = |why: &str| Error::StartFailed {
                 why: format!("volume {name} on node {}: {why}", self.parts.node_name),
             };
-            // The executor may have decided on the start just before the hold began. Commands have the hold themselves.
+            // The executor may have decided on this start just before the hold began. A command is exempt, since it
+            // owns the hold.
             if let Some(reason) = self.hold_reason(function).filter(|_| function.is_pooled()) {
                 return Err(failed(reason));
             }
@@ -49,12 +50,12 @@ impl LocalVolumes {
         Ok(mounts)
     }
 
-    /// Forgets that the store has confirmed a disk, so that nothing starts on it while the store is away.
+    /// Deletes a disk's confirmation, so that nothing starts on it while the store is unavailable.
     ///
     /// # Errors
-    /// When the data directory cannot be changed.
+    /// Fails if the data directory is not writable.
     pub async fn revoke(&self, disk: &DiskId) -> io::Result<()> {
-        // No flush is needed: a power failure ends all confirmations.
+        // No flush is needed, because a reboot invalidates all confirmations.
         match fs::remove_file(self.confirmation_path(disk)).await {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             removed => removed,

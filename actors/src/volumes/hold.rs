@@ -1,4 +1,4 @@
-//! Keeps the instance of a function stopped while a command, a move or a restore has its volumes.
+//! Keeps a function's instance stopped while a command, a move or a restore uses its volumes.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use super::LocalVolumes;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Stops the instance of a function, and keeps it stopped until it is dropped. Calls wait meanwhile.
+/// A guard that stops a function's instance and keeps it stopped. Calls wait until the guard is dropped.
 #[derive(Debug)]
 pub struct VolumeHold {
     volumes: LocalVolumes,
@@ -17,10 +17,10 @@ pub struct VolumeHold {
 }
 
 impl LocalVolumes {
-    /// Begins a hold on this node. The `reason` is a clause, such as "its volume is being moved".
+    /// Acquires a hold on this node. The `reason` is a clause, such as "its volume is being moved".
     ///
     /// # Errors
-    /// When the function has one already.
+    /// Fails if the function's volumes are already held.
     pub fn hold(
         &self,
         space: &Space,
@@ -54,7 +54,7 @@ impl LocalVolumes {
 }
 
 impl VolumeHold {
-    /// Waits until no container has the function's volumes, and none is starting. The caller limits the wait.
+    /// Waits until no container uses the function's volumes and none is starting. The caller must apply a timeout.
     pub async fn stopped(&self) {
         while self.has_instance() || self.has_container().await {
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -73,7 +73,8 @@ impl VolumeHold {
         })
     }
 
-    /// Also finds one of an earlier run of the node. Disks that cannot be listed count as in use.
+    /// Whether a container uses the volumes, even one from before a node restart. Disks that cannot be listed count as
+    /// in use.
     async fn has_container(&self) -> bool {
         let (Some(disks), (space, id)) = (self.volumes.disks(), &self.function) else {
             return false;

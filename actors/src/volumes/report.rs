@@ -1,4 +1,4 @@
-//! What the nodes tell each other of their disks.
+//! The disk reports that nodes exchange.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,20 +19,16 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// The disks of one node.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct DiskReport {
-    /// The node's id.
     pub node_id: NodeId,
-    /// Its name.
     pub node_name: String,
-    /// Its labels.
     pub labels: BTreeMap<String, String>,
-    /// The room for more volumes, or why it takes none, as when it is drained.
+    /// The disk space available for new volumes, or why the node accepts none, for example because it is drained.
     pub available_bytes: Result<u64, String>,
-    /// Its disks.
     pub disks: Vec<DiskStatus>,
 }
 
 impl LocalVolumes {
-    /// The reports of the nodes that answer in time, this one included.
+    /// Collects the reports of all nodes that respond in time, including this one.
     pub async fn reports(&self) -> Vec<DiskReport> {
         let routes = self.parts.routes.get();
         let until = Instant::now() + TIMEOUT;
@@ -48,7 +44,7 @@ impl LocalVolumes {
         own.into_iter().chain(of_peers).collect()
     }
 
-    /// Answers the query of a peer; `None` if it is another one.
+    /// Handles a peer's query; `None` if it is not about disks.
     pub(crate) async fn answer(&self, query: &[u8]) -> Option<Bytes> {
         if query != QUERY.as_bytes() {
             return None;

@@ -43,7 +43,7 @@ impl StartBackoff {
         self.not_before.is_some_and(|not_before| now < not_before)
     }
 
-    /// Why the last start failed, and when the next one may be.
+    /// The last start failure, with the remaining backoff as its retry delay.
     pub(super) fn failure(&self, now: Instant) -> Failure {
         let failure = self.last_failure.clone().unwrap_or_else(|| {
             Failure::new(

@@ -16,7 +16,7 @@ use super::share::{Eviction, FairShare, Resources};
 use crate::instances::pool::{FreezeState, InstanceStatus, Pool};
 use crate::instances::{Budget, Kind};
 
-/// A function that has the memory or the instances of this node divided by this number takes no room from others.
+/// A function that uses at least `1 / OWN_SHARE` of the node's memory or instance limit evicts nothing.
 const OWN_SHARE: u64 = 2;
 
 const EVICTED: &str = "the node is short of room, and this idle instance was the least valuable";
@@ -37,7 +37,7 @@ struct Candidate {
     kind: Kind,
     pool: Arc<Pool>,
     instance: InstanceStatus,
-    /// Expected invocations a second, for each MiB that it holds.
+    /// Expected invocations per second and reserved MiB.
     value: f64,
 }
 
@@ -126,7 +126,7 @@ impl Capacity {
         victims(candidates, shortage)
     }
 
-    /// Stops idle instances for a command or a check of secrets that waits, if that makes enough room.
+    /// Chooses idle instances to evict for a waiting command or secret check, if that frees enough.
     pub(super) fn evictions_for_one_off(
         &self,
         inventory: Inventory<'_>,
@@ -154,7 +154,8 @@ impl Capacity {
         victims(candidates, shortage)
     }
 
-    /// Takes what a pool is still `lacking` after evicting all `idle` instances from spaces above their share, and claims it.
+    /// Evicts from spaces above their fair share, and claims the capacity. `lacking` is what the `idle` instances
+    /// cannot provide.
     fn claim_share(
         &self,
         inventory: Inventory<'_>,
@@ -176,7 +177,7 @@ impl Capacity {
         Vec::new()
     }
 
-    /// What a pool lacks for one more running instance; `None` if it has so much that it may take nothing from others.
+    /// The resources that a pool lacks for one more running instance; `None` if it is too large to evict others.
     fn shortage(&self, inventory: Inventory<'_>, key: InstanceKey) -> Option<Resources> {
         let entry = inventory.pools.get(key)?;
         let budget = &self.budget;
@@ -203,7 +204,7 @@ impl Capacity {
         })
     }
 
-    /// The instances that may give way, in that order: frozen before running ones, then by value.
+    /// The evictable instances in eviction order: frozen before running, then least valuable first.
     fn candidates(&self, inventory: Inventory<'_>, for_key: InstanceKey) -> Vec<Candidate> {
         let mut candidates = Vec::new();
         for (key, entry) in inventory.pools.active() {
@@ -228,7 +229,7 @@ impl Capacity {
                 )
             });
             if key == for_key {
-                // The last one is the instance that the room is for.
+                // Spare the last one, which is the instance to be thawed.
                 idle.retain(|instance| instance.is_reclaimed);
                 idle.pop();
             }

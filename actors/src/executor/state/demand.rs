@@ -1,4 +1,5 @@
-//! Notes the demand for functions, and decides how many instances of those without `scaling.idleSeconds` stay or start ahead.
+//! Records the demand for each pool. For functions without `scaling.idleSeconds`, it decides how many instances to keep
+//! or prewarm.
 
 use std::time::Duration;
 
@@ -39,8 +40,8 @@ pub(super) struct MemoryUse {
     /// When the last sweep was, and the time since the one before.
     swept_at: Seconds,
     passed: Seconds,
-    /// When the price was adjusted, and the memory since then in MiB and seconds: what was used, and what is usual, which is what a
-    /// fixed idle time of ten minutes would have used.
+    /// When the price was last adjusted. `used` is the memory consumed since then, in MiB-seconds, and `usual` is what
+    /// a fixed idle timeout of ten minutes would have consumed.
     adjusted_at: Seconds,
     used: Seconds,
     usual: Seconds,
@@ -59,7 +60,7 @@ impl MemoryUse {
         }
     }
 
-    /// Adjusts the price once a minute, so that the instances use this multiple of what is usual.
+    /// Adjusts the price once a minute, steering memory use towards `memory_share` times the usual amount.
     pub(super) fn begin_sweep(&mut self, now: Instant, memory_share: f64) {
         let now = now.saturating_duration_since(self.start).as_secs_f64();
         self.passed = now - self.swept_at;
@@ -72,18 +73,19 @@ impl MemoryUse {
 }
 
 impl PoolDemand {
-    /// The number of instances to have; `None` before the first one.
+    /// The target number of instances; `None` before the first forecast.
     pub(super) fn instances(&self) -> Option<u32> {
         self.decision.map(|decision| decision.instances)
     }
 
-    /// Whether sweeps must go on without another invocation: one is expected, or recent ones still count for the price of memory.
+    /// Whether sweeps must continue without another call, because a start or a call is expected, or recent calls still
+    /// affect the price of memory.
     pub(super) fn is_active(&self) -> bool {
         let expects = |decision: Decision| decision.instances > 0 || decision.next_call.is_some();
         self.wants_replacement || self.recent_peak > 0 || self.decision.is_some_and(expects)
     }
 
-    /// Why that number of instances is wanted.
+    /// Explains the target number of instances.
     pub(super) fn reason(&self) -> &'static str {
         match self.decision.map(|decision| decision.reason) {
             Some(Reason::LikelyCall) => "another call is likely",
@@ -94,7 +96,7 @@ impl PoolDemand {
         }
     }
 
-    /// How many invocations a second are expected for the instance that is the first to stop, of `up` instances.
+    /// The expected invocations per second for the least used of `up` instances.
     pub(super) fn call_rate(&self, up: u32, memory_use: &MemoryUse) -> f64 {
         call_rate(&self.demand, up, memory_use.swept_at)
     }
@@ -124,7 +126,7 @@ impl PoolDemand {
         self.ahead = self.ahead.saturating_sub(1);
     }
 
-    /// Notes what a pool was needed for since the last sweep, and decides how many instances it should have.
+    /// Records the pool's use since the last sweep, and updates its target number of instances.
     pub(super) fn forecast(
         &mut self,
         function: &Function,

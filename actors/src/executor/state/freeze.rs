@@ -8,7 +8,7 @@ use super::{Action, PoolTable};
 use crate::instances::Kind;
 use crate::instances::pool::{Checkout, Transition};
 
-/// The most freezes and thaws of one sweep: where an engine does them, starts queue behind them.
+/// Limits freezes and thaws per sweep, because starts queue behind them in a container engine.
 const TASKS_MAX: usize = 64;
 
 /// Work for a provider's freezer.
@@ -16,7 +16,7 @@ const TASKS_MAX: usize = 64;
 pub(in crate::executor) enum FreezerTask {
     Freeze(Transition),
     Reclaim(Transition),
-    /// With its reason.
+    /// Includes the reason for the scaling history.
     Thaw(Checkout, &'static str),
 }
 

@@ -1,5 +1,5 @@
-//! The functions of the last registry snapshot. What is kept of functions that are gone is deleted, so that a new function with
-//! the same id does not inherit it.
+//! Detects deleted functions by comparing registry snapshots. Their local state is deleted, so that a new function with
+//! the same ID does not inherit it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,16 +11,15 @@ use protocol::{FunctionId, Space};
 
 use super::{Action, name_of};
 
-/// The functions of the last registry.
 #[derive(Debug, Default)]
 pub(super) struct KnownFunctions {
     registry: Registry,
-    /// Until the first registry: the records of an earlier incarnation's pools.
+    /// The records of the pools taken over at an executor restart. Cleared when the first registry arrives.
     inherited: Vec<Arc<RegisteredFunction>>,
 }
 
 impl KnownFunctions {
-    /// Starts with what an earlier incarnation knew: at least the functions and versions that have pools.
+    /// Starts with the functions and versions that had pools before the executor restarted.
     pub(super) fn new(inherited: Vec<Arc<RegisteredFunction>>) -> Self {
         Self {
             registry: Registry::default(),
@@ -79,7 +78,7 @@ fn is_in_release(registry: &Registry, space: &Space, id: &FunctionId) -> bool {
     })
 }
 
-/// The type of webhooks. What is kept of a webhook belongs to its URL.
+/// The type name of webhooks, whose local state is tied to their URL.
 const HTTP: &str = "http";
 
 /// Whether a function was deleted, or replaced by one that shares only the id, such as one of another type or a webhook with

@@ -10,9 +10,9 @@ use crate::router::plan::Plan;
 
 /// Where instances of a function should be kept, as the route table sees it.
 pub(in crate::executor) trait InstancePlacement {
-    /// Instances that peers have or start.
+    /// Counts the instances that are running or starting on peers.
     fn instances(&self, key: InstanceKey) -> u32;
-    /// What this node should do about a pool, for which it adopts so many instances.
+    /// Plans this node's instances of a pool, counting those that it is `adopting`.
     fn plan(&self, registered: &RegisteredFunction, pool: &PoolKind, adopting: u32) -> Plan;
     /// Whether this node has the function's volumes or, without any, the labels of its `placement`.
     fn allows(&self, _registered: &RegisteredFunction) -> bool {
@@ -22,7 +22,7 @@ pub(in crate::executor) trait InstancePlacement {
     fn hold_reason(&self, _function: &Function) -> Option<&'static str> {
         None
     }
-    /// Whether an admin has drained this node. Only calls that wait already get instances then.
+    /// Whether an admin has drained this node. Instances then start only for calls that are already waiting.
     fn is_drained(&self) -> bool {
         false
     }
@@ -34,15 +34,15 @@ pub(in crate::executor) trait InstancePlacement {
     fn has_healthy_peer(&self, _key: InstanceKey) -> bool {
         false
     }
-    /// Whether a peer may have a copy of a worker, of any record, that starts, runs or stops.
+    /// Whether a replica of any version of a worker may be starting, running or stopping on a peer.
     fn may_have_copy(&self, _worker: &Function) -> bool {
         false
     }
-    /// The keys for which calls wait on a peer that has no instance of them, and starts none.
+    /// The pools for which calls wait on a peer that has no running or starting instance.
     fn keys_waiting_on_peers(&self) -> BTreeSet<InstanceKey> {
         BTreeSet::new()
     }
-    /// The keys of peers that leave, or that lack processor time while this node has some.
+    /// The pools of peers that are leaving, or that are CPU-saturated while this node is not.
     fn keys_of_peers_in_need(&self) -> BTreeSet<InstanceKey> {
         BTreeSet::new()
     }

@@ -167,7 +167,7 @@ impl PoolTable {
         };
         let with_instances = self.active().filter_map(|(_, entry)| {
             let pool = entry.pool().filter(|pool| pool.status().open > 0)?;
-            // Also what the next sweep would see, which this pool may need itself.
+            // Include the demand since the last sweep, and put it back because the old pool may stay in use.
             let needed = pool.take_need().peak;
             pool.note_need(needed);
             Some((id(entry), (entry.demand().clone(), needed)))

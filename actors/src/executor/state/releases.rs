@@ -9,7 +9,7 @@ use super::{InstancePlacement, Inventory};
 
 const EVICTED: &str = "scaling.max is reached, and calls wait for another release";
 
-/// How long calls wait without any instance before a busy one of another release gives way, after its call.
+/// How long calls wait without any instance before a busy instance of another release is drained.
 const PATIENCE: Duration = Duration::from_secs(5);
 
 /// The competition between one pool and the other releases of its function.
@@ -98,8 +98,8 @@ pub(super) fn evict_for_peer(
     drain_one(inventory, &others, true, true).map(|(other, _)| other)
 }
 
-/// Drains one instance of these pools, and returns its pool and whether it is idle. Of busy ones only one at a time, and no
-/// server: its requests may last for minutes.
+/// Drains one instance of these pools, and returns its pool and whether it is idle. At most one busy instance drains at
+/// a time, and never a busy server, whose requests may last for minutes.
 fn drain_one(
     inventory: Inventory<'_>,
     keys: &[InstanceKey],

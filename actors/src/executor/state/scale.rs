@@ -67,7 +67,7 @@ pub(super) fn for_waiters(waiters: usize, coming: u32, concurrency: u32) -> u32 
 /// The instances to start in addition to the `local` ones, within the cluster-wide `max`.
 pub(super) fn scale_up(causes: &Causes, local: u32, max: u32, plan: &Plan) -> ScaleUp {
     let on_peers = plan.on_peers;
-    // Invocations that wait here get at least one instance: those that peers report may be gone.
+    // Always allow a first local instance, because those that peers report may be gone.
     let headroom = match local {
         0 => max.saturating_sub(on_peers).max(1),
         local => max.saturating_sub(local).saturating_sub(on_peers),

@@ -1,4 +1,5 @@
-//! Shares a full node between spaces: a space takes room from those that have more than it would have with one more instance.
+//! Shares a full node fairly between spaces. A space may evict from spaces that use more than it would with one more
+//! instance.
 
 use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
@@ -12,7 +13,7 @@ use crate::instances::{Budget, Kind, PoolKind};
 
 const DISPLACED: &str = "the node is short of room, and this space has more than its share";
 
-/// How long a start is left to end before it gives way.
+/// How long a start is protected from eviction.
 const START_PATIENCE: Duration = Duration::from_secs(10);
 
 /// Memory and a number of instances.
@@ -22,7 +23,7 @@ pub(super) struct Resources {
     pub(super) instances: u64,
 }
 
-/// The room of one instance, stop, start or run.
+/// An instance, stop, start or run that occupies capacity.
 struct Holder {
     /// `None` for a recent start or a run, which is allowed to finish.
     eviction: Option<Eviction>,
@@ -42,7 +43,7 @@ pub(super) enum Eviction {
     CancelStart(StartId),
 }
 
-/// What giving way means for a holder, the least first.
+/// The cost of evicting a holder, lowest first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Disruption {
     Stopping,
@@ -50,7 +51,7 @@ enum Disruption {
     Idle,
     EndsAnyway,
     Busy,
-    /// No other node can run it.
+    /// No other node can run the instance.
     HasVolumes,
 }
 
@@ -105,7 +106,7 @@ impl<'a> FairShare<'a> {
         self.weight(wanted) > equal_share
     }
 
-    /// The holders that must give way; `None` if those of larger spaces are too few.
+    /// Chooses the evictions that free what is `lacking`; `None` if larger spaces cannot provide enough.
     pub(super) fn evictions(
         &self,
         entry: &PoolEntry,
@@ -133,7 +134,7 @@ impl<'a> FairShare<'a> {
         Some(evictions)
     }
 
-    /// What each space holds besides the `idle` instances. The last of each gives way first.
+    /// Groups all holders except the `idle` instances by space. The last in each list is evicted first.
     fn holders(&self, idle: &HashSet<&InstanceId>, now: Instant) -> BTreeMap<&Space, Vec<Holder>> {
         let mut spaces: BTreeMap<&Space, Vec<Holder>> = BTreeMap::new();
         for (key, entry) in self.inventory.pools.active() {
@@ -185,7 +186,8 @@ impl<'a> FairShare<'a> {
         spaces
     }
 
-    /// The larger of its parts of the node's memory and of the node's instances, multiplied by both limits.
+    /// The dominant share: the larger of the memory and instance fractions, multiplied by both limits to avoid
+    /// division.
     fn weight(&self, size: Resources) -> u128 {
         let budget = self.budget;
         let of_memory = u128::from(size.memory_mb) * u128::from(budget.instances_max());

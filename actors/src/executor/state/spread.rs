@@ -1,4 +1,4 @@
-//! Moves instances between nodes: starts some for the calls of peers, and gives up those that belong elsewhere.
+//! Rebalances instances between nodes: starts some for the calls of peers, and drains those that belong elsewhere.
 
 use std::time::Duration;
 
@@ -12,26 +12,26 @@ use crate::router::plan::Plan;
 /// How long calls wait before a node starts more instances than its share in `scaling.max`. By then gossip has told it what the
 /// other nodes started in the same burst.
 const BEYOND_QUOTA_AFTER: Duration = Duration::from_millis(500);
-/// The same on a saturated node, which leaves the others time to take their shares.
+/// The delay is longer on a saturated node, so that the other nodes can start their shares first.
 const SATURATED_BEYOND_QUOTA_AFTER: Duration = Duration::from_secs(3);
-/// For how long a node that gave up instances leaves their room to the others.
+/// How long a node that drained surplus instances leaves that part of `scaling.max` to other nodes.
 const REBALANCE_COOLDOWN: Duration = Duration::from_secs(5);
 /// Calls that wait again within this time count as having waited all along.
 const SHORTAGE_GAP_MAX: Duration = Duration::from_secs(2);
-/// How long each node has to start what is missing of `scaling.min`, before the next one does.
+/// How long each node has to start the instances missing from `scaling.min`, before the next node tries.
 const MIN_TURN: Duration = Duration::from_secs(5);
-/// For how long a node that made up for another one keeps those instances out of the way of `scaling.min`.
+/// How long instances that were started in place of another node's are exempt from rebalancing for `scaling.min`.
 const SUBSTITUTE_GRACE: Duration = Duration::from_secs(600);
-/// The most functions for which a node begins to help its peers at once. Its load shows before it takes more.
+/// How many functions a node takes on for its peers at once, so that it can observe the added load before taking more.
 pub(super) const HELPED_MAX: usize = 8;
 
-/// How the instances of one pool move.
+/// The rebalancing state of one pool.
 #[derive(Debug, Default)]
 pub(super) struct Spread {
-    /// Whether the last sweep found a surplus. One alone may stem from outdated gossip.
+    /// Whether the last sweep found a surplus. A single observation may be due to stale gossip.
     had_surplus: bool,
     gave_up_at: Option<Instant>,
-    /// From when to when calls have waited for instances beyond this node's share.
+    /// The first and last time that calls waited for instances beyond this node's share.
     shortage: Option<(Instant, Instant)>,
     below_min_since: Option<Instant>,
     substituted_at: Option<Instant>,
@@ -52,7 +52,7 @@ impl Spread {
         let status = kind.status();
         let pool = match kind {
             PoolKind::Pool(pool) if status.open > 0 => pool,
-            // Nothing is known of runs before they are over, so each node keeps to its share until calls wait.
+            // Runs finish before gossip reports them, so each node keeps to its share until calls wait.
             PoolKind::Runs(runs) if status.calls() > 0 => {
                 let plan = placement.plan(registered, kind, adopting);
                 let unused = match status.waiters {
@@ -149,7 +149,7 @@ impl Spread {
         missing.max(plan.for_min)
     }
 
-    /// Forgets since when instances of `scaling.min` are missing.
+    /// Resets the timer by which nodes take turns to start missing `scaling.min` instances.
     pub(super) fn restart_turns(&mut self) {
         self.below_min_since = None;
     }

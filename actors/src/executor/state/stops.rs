@@ -1,4 +1,4 @@
-//! The stops under way: how long their room is waited for, and when a slow one is ended by force.
+//! Tracks stopping instances: how long to wait for their capacity, and when to kill a slow one.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -12,10 +12,10 @@ use super::share::Resources;
 use crate::instances::Kind;
 use crate::instances::budget::Reservation;
 
-/// How long to wait for the room of an instance that is being removed before another one is removed too.
+/// How long to wait for a stopping instance's capacity before evicting another one.
 pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The default stop time of a web server.
+/// The default stop timeout of a web server.
 const SHORT_GRACE: Duration = Duration::from_secs(10);
 
 /// The instances that are stopping, which must not be adopted or stopped again.
@@ -30,16 +30,16 @@ pub(super) struct Stops {
 struct PendingStop {
     kind: Kind,
     since: Instant,
-    /// The time from its signal to its kill, by its record.
+    /// The configured time between the stop signal and the kill.
     grace: Duration,
-    /// The room that it still holds, until another instance has been promised that.
+    /// The resources that the instance still holds; `None` once they are promised to another pool.
     held: Option<(Space, Resources)>,
-    /// Until when no other room is made.
+    /// Further evictions wait until this time.
     awaited_until: Instant,
     kill_at: Option<Instant>,
 }
 
-/// The most time from the signal to the kill, for an instance whose room is needed.
+/// The longest grace period for an instance whose capacity is needed.
 pub(in crate::executor) fn short_grace(settings: &ExecutorSettings) -> Duration {
     settings.stop_grace.max(SHORT_GRACE)
 }
@@ -90,7 +90,7 @@ impl Stops {
                     Resources::of_instance(reservation.memory_mb()),
                 )
             }),
-            // A series of slow stops would keep everybody from making room.
+            // Do not wait for slow stops, since a series of them would block all eviction.
             awaited_until: if grace > self.short_grace {
                 now
             } else {
@@ -110,7 +110,7 @@ impl Stops {
         self.pending.remove(id);
     }
 
-    /// Limits the stop of an instance whose room is needed to [`short_grace`], and waits for that room.
+    /// Limits an evicted instance's grace period to [`short_grace`], and pauses further evictions meanwhile.
     pub(super) fn shorten(&mut self, id: &InstanceId, now: Instant) {
         let grace_max = self.short_grace;
         if let Some(stop) = self.pending.get_mut(id) {

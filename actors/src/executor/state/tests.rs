@@ -277,7 +277,7 @@ async fn starts_only_instances_that_waiters_need() {
     check(50, 1, 10, 0, 10).await;
     check(5, 1, 3, 0, 3).await;
     check(5, 1, 5, 3, 2).await;
-    // Instances that peers report may be gone: invocations that wait here get one.
+    // One local instance always starts, because those that peers report may be gone.
     check(5, 1, 3, 3, 1).await;
     check(0, 1, 10, 0, 0).await;
 }

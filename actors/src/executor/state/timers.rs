@@ -11,7 +11,7 @@ const SWITCH_SPREAD: Duration = Duration::from_secs(10);
 /// How long running calls delay the stop signal. New calls wait meanwhile, so a WebSocket or a download must not keep the instance.
 const CALLS_GRACE: Duration = Duration::from_secs(5);
 
-/// How long an instance may fail its health check before it is restarted. No other one can be tried beside it.
+/// How long an instance with volumes may be unhealthy before it is restarted. No replacement can be tried alongside it.
 const UNHEALTHY_FOR_MAX: Duration = Duration::from_secs(60);
 
 /// Follows a pool from its release's check to its retirement.
@@ -98,7 +98,7 @@ impl StopFirstTimers {
     }
 }
 
-/// For how long a condition has held without a break.
+/// Returns how long a condition has held continuously.
 fn lasted(since: &mut Option<Instant>, holds: bool, now: Instant) -> Duration {
     *since = holds.then(|| since.unwrap_or(now));
     since.map_or(Duration::ZERO, |since| now - since)

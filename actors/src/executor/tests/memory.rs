@@ -1,4 +1,4 @@
-//! Frozen instances on a node that is short of room. It has 10,000 MiB.
+//! Frozen instances under memory pressure, on a node with 10,000 MiB.
 
 use providers::fake::FreezerScript;
 use serde_json::Value;

@@ -1,4 +1,4 @@
-//! The shares of instances that belong to no pool: users' commands and checks of secrets.
+//! Reservations for one-off instances, which belong to no pool: user commands and secret checks.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -8,20 +8,21 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{Budget, Reservation, Used};
 
-/// The most commands of one space on one node. Its checks have as many places of their own, so open shells do not block them.
+/// The limit on concurrent commands per space and node. Secret checks are counted separately, so open shells cannot
+/// block them.
 pub(crate) const PER_SPACE_MAX: usize = 4;
 
-/// How long idle instances have to make room.
+/// How long to wait for idle instances to be evicted.
 const ROOM_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// An instance that runs, or waits for room.
+/// A one-off instance that is running or waiting for capacity.
 #[derive(Debug)]
 pub(super) struct Entry {
     request: OneOffRequest,
     is_waiting: bool,
 }
 
-/// What an instance needs, and for whom.
+/// The owner and size of a one-off instance.
 #[derive(Debug, Clone)]
 pub(crate) struct OneOffRequest {
     pub(crate) space: Space,
@@ -29,15 +30,15 @@ pub(crate) struct OneOffRequest {
     pub(crate) memory_mb: u32,
 }
 
-/// Why an instance gets no share.
+/// Why a reservation was rejected.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum OneOffRefusal {
-    /// Its space has [`PER_SPACE_MAX`] of its kind, or would have more than half of the memory with them.
+    /// The space already has [`PER_SPACE_MAX`] instances of this kind, or they would use more than half of the memory.
     SpaceLimit,
     NoRoom,
 }
 
-/// The share of one instance. The executor leaves the instance alone until this is dropped.
+/// The reservation of a one-off instance. The executor ignores the instance until this is dropped.
 #[derive(Debug)]
 pub(crate) struct OneOffReservation {
     budget: Budget,
@@ -52,7 +53,7 @@ impl Drop for OneOffReservation {
 }
 
 impl Budget {
-    /// Reserves a share for an instance with a key of its own. While it waits, the executor stops idle instances for it.
+    /// Reserves capacity under a unique key. While this waits, the executor evicts idle instances.
     pub(crate) async fn reserve_one_off(
         &self,
         key: InstanceKey,
@@ -110,12 +111,12 @@ impl Budget {
         })
     }
 
-    /// Whether the key is that of such an instance.
+    /// Whether the key belongs to a one-off instance.
     pub(crate) fn is_one_off(&self, key: &InstanceKey) -> bool {
         self.shared.one_offs.lock().contains_key(key)
     }
 
-    /// One such instance that waits for room, and what the node would have reserved with it.
+    /// Returns a one-off instance that waits for capacity, and the node's total use if it were admitted.
     pub(crate) fn waiting_one_off(&self) -> Option<(InstanceKey, Used)> {
         let one_offs = self.shared.one_offs.lock();
         let (key, entry) = one_offs.iter().find(|(_, entry)| entry.is_waiting)?;

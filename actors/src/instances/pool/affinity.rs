@@ -1,4 +1,5 @@
-//! Takes a slot of the instance that a visitor stays with, and spreads new visitors over all instances.
+//! Slot selection for sticky sessions: returning clients use their instance, and new clients are spread over all
+//! instances.
 
 use std::sync::Arc;
 
@@ -10,7 +11,7 @@ use tokio::time::{Instant, timeout_at};
 use super::{Checkout, Pool, PooledInstanceState};
 
 impl Pool {
-    /// Takes a slot of the instance that matches, and waits for one until a time. `None` if no such instance takes work.
+    /// Waits `until` a deadline for a slot on the matching instance. Returns `None` if no such instance is open.
     ///
     /// # Cancel safety
     /// Safe: dropping the future changes nothing.
@@ -46,7 +47,7 @@ impl Pool {
         }
     }
 
-    /// Like [`Pool::try_checkout`], with any running instance that has a free slot.
+    /// Like [`Pool::try_checkout`], but picks a random running instance with a free slot.
     pub(crate) fn try_checkout_any(self: &Arc<Self>) -> Option<Checkout> {
         let mut slots = self.slots.lock();
         let now = Instant::now();

@@ -18,7 +18,7 @@ pub struct Checkout {
     pub(super) id: InstanceId,
     pub(super) invoke: Arc<dyn Invoke>,
     pub(super) entry: Entry,
-    /// Set while the instance has to be thawed before it gets the payload.
+    /// Set if the instance must be thawed before it receives the payload.
     pub(super) thaw: Option<Arc<Thaw>>,
     /// How long the start took, when the caller waited for it.
     pub(super) start_phases: Option<Box<Phases>>,
@@ -31,12 +31,11 @@ pub struct Checkout {
 #[derive(Debug, Clone, Copy)]
 pub(super) enum OnDrop {
     Recycle,
-    /// It is kept, unless this deadline has passed.
+    /// Keep the instance, unless this deadline has passed.
     Keep(Option<Deadline>),
 }
 
 impl Checkout {
-    /// The id of the instance.
     pub fn instance_id(&self) -> &InstanceId {
         &self.id
     }
@@ -59,7 +58,7 @@ impl Checkout {
         self.start_phases.as_deref()
     }
 
-    /// Notes that the payload is about to be handed over, for this process and for the node's next incarnation.
+    /// Records, in memory and in the journal, that the payload is about to be sent.
     pub fn mark_payload_sent(&mut self) {
         self.has_payload = true;
         self.entry.begin();
@@ -70,7 +69,7 @@ impl Checkout {
         self.on_drop = OnDrop::Keep(caller_deadline);
     }
 
-    /// Returns a check whether the instance drains or is gone.
+    /// Returns a closure that tests whether the instance is draining or gone.
     pub(crate) fn retirement_check(&self) -> impl Fn() -> bool + Send + use<> {
         let pool = Arc::clone(&self.pool);
         let id = self.id.clone();
@@ -81,7 +80,7 @@ impl Checkout {
         }
     }
 
-    /// Has the instance's health checked, even if all its slots stay busy.
+    /// Enables health checks of the instance even while all its slots are busy.
     pub(crate) fn note_timeout(&self) {
         self.pool.note_timeout(&self.id);
     }
@@ -91,7 +90,7 @@ impl Checkout {
         self.pool.stats.add(micros, has_failed);
     }
 
-    /// Gives the slot back. An instance that is not healthy takes no more work and is recycled.
+    /// Returns the slot. An unhealthy instance is drained and recycled.
     pub fn finish(mut self, is_healthy: bool) {
         self.give_back(is_healthy);
     }

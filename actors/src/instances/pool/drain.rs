@@ -8,7 +8,7 @@ use super::{Grant, Pool, PooledInstance, PooledInstanceState};
 use crate::instances::budget::Reservation;
 
 impl Pool {
-    /// Drains an instance if nothing runs on it; true if it drains now.
+    /// Drains an instance if it is open and idle, and returns whether it did.
     pub(crate) fn drain_if_idle(&self, id: &InstanceId, reason: &'static str) -> bool {
         let mut slots = self.slots.lock();
         let idle = |instance: &&mut PooledInstance| {
@@ -25,7 +25,7 @@ impl Pool {
         }
     }
 
-    /// Drains an instance: it takes no more work, and stops when its calls have ended.
+    /// Drains an instance, which accepts no more calls and stops when the running ones have finished.
     pub(crate) fn drain(&self, id: &InstanceId, reason: &'static str) {
         if let Some(instance) = self
             .slots
@@ -51,7 +51,7 @@ impl Pool {
         Some(instance.reservation)
     }
 
-    /// Stops taking work: waiting invocations look the function up again, and instances drain.
+    /// Closes the pool. Waiting invocations look the function up again, and instances drain.
     pub(crate) fn close(&self) {
         let mut slots = self.slots.lock();
         slots.is_closed = true;
@@ -59,7 +59,7 @@ impl Pool {
             instance.state = PooledInstanceState::Draining;
         }
         for waiter in slots.waiters.drain(..) {
-            // A waiter that gave up needs no answer.
+            // The send fails only if the waiter has given up.
             let _ = waiter.grant.send(Grant::Closed);
         }
     }
@@ -69,7 +69,7 @@ impl Pool {
         self.slots.lock().is_closed
     }
 
-    /// Takes work again, as the function's earlier record was restored. Draining instances continue to drain.
+    /// Reopens the pool after its record was restored. Draining instances continue to drain.
     pub(crate) fn reopen(&self) {
         self.slots.lock().is_closed = false;
     }

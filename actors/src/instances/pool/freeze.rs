@@ -1,7 +1,8 @@
 //! Frozen instances of a pool.
 //!
-//! An instance is marked under the pool's lock before the provider freezes it, and stays marked until a thaw has succeeded. A slot
-//! of a marked instance carries the duty to thaw it. So no payload reaches a frozen instance, whichever future is dropped.
+//! An instance is marked under the pool's lock before the provider freezes it, and stays marked until a thaw succeeds.
+//! Whoever takes a slot of a marked instance must thaw it. No payload can thus reach a frozen instance, even if a
+//! future is dropped.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use super::{Checkout, Pool, PooledInstance, PooledInstanceState, Slots};
 use crate::instances::history::Step;
 
-/// How long a thaw may take, with the wait for a transition, before the instance is replaced.
+/// The timeout for a thaw, including the wait for a pending transition. The instance is replaced if it expires.
 pub(crate) const THAW_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a freeze or a reclaim may take before the instance is stopped.
 const TRANSITION_TIMEOUT: Duration = Duration::from_secs(10);
@@ -32,7 +33,7 @@ pub(crate) enum FreezeState {
     Thawing,
     Frozen,
     Freezing,
-    /// Frozen, and the kernel has taken back what memory it could, which may be none.
+    /// Frozen, and the kernel has reclaimed as much memory as it could, possibly none.
     Reclaimed,
     Reclaiming,
 }
@@ -41,7 +42,7 @@ pub(crate) enum FreezeState {
 #[derive(Debug)]
 pub(super) struct Frozen {
     state: FreezeState,
-    /// Whether a slot was taken since it was marked.
+    /// Whether a slot was taken since the instance was marked.
     is_claimed: bool,
     thaw: Arc<Thaw>,
 }
@@ -49,12 +50,12 @@ pub(super) struct Frozen {
 /// One thaw, shared by all calls that take a slot before it ends.
 #[derive(Debug, Default)]
 pub(super) struct Thaw {
-    /// Cancelled when the transition has ended: a thaw must not overtake it.
+    /// Cancelled when the freeze or reclaim has finished, so that a thaw cannot overtake it.
     may_begin: CancellationToken,
     result: OnceCell<Result<(), String>>,
 }
 
-/// A freeze or a reclaim that has been decided. If it is dropped before its end, the instance's state is unknown, so it is stopped.
+/// A pending freeze or reclaim. Dropping it early leaves the instance in an unknown state, so the instance is stopped.
 #[derive(Debug)]
 pub(crate) struct Transition {
     pool: Arc<Pool>,
@@ -96,7 +97,7 @@ impl Pool {
             .collect()
     }
 
-    /// Marks a frozen instance as giving its memory back; `None` if a call has taken it.
+    /// Marks a frozen instance for memory reclaim; `None` if a call has claimed it.
     pub(crate) fn begin_reclaim(self: &Arc<Self>, id: &InstanceId) -> Option<Transition> {
         let mut slots = self.slots.lock();
         let instance = slots.find(id)?;
@@ -139,7 +140,6 @@ impl Pool {
 }
 
 impl Transition {
-    /// Freezes the instance.
     pub(crate) async fn freeze(mut self, launch: &dyn Launch) {
         let pool = &self.pool;
         let id = &self.id;
@@ -164,7 +164,7 @@ impl Transition {
                     instance.frozen = None;
                     instance.freeze_failed_at = Some(Instant::now());
                 }
-                // It still runs. No thaw has begun, so the result is not set yet.
+                // The instance is still running. No thaw has begun, so the result is not set yet.
                 let _ = self.thaw.result.set(Ok(()));
             }
             Err(_) => return pool.record_failure(id, "freeze", "timed out"),
@@ -172,7 +172,7 @@ impl Transition {
         self.has_ended = true;
     }
 
-    /// Takes memory back from the instance, and returns it to the budget.
+    /// Reclaims the instance's memory and returns it to the budget.
     pub(crate) async fn reclaim(mut self, launch: &dyn Launch) {
         let pool = &self.pool;
         let id = &self.id;
@@ -216,7 +216,7 @@ impl Drop for Transition {
             let _ = self.thaw.result.set(Err(UNKNOWN.into()));
         }
         self.thaw.may_begin.cancel();
-        // An instance that drains is not stopped during a transition.
+        // The executor may have postponed a stop because of this transition.
         self.pool.request_check();
     }
 }
@@ -227,7 +227,7 @@ impl Checkout {
         self.thaw.is_some()
     }
 
-    /// Lets the instance run again. If that fails, it takes no more work.
+    /// Thaws the instance, or drains it if that fails.
     ///
     /// # Cancel safety
     /// Safe: the instance stays marked, so the next call or the executor's sweep thaws it.
@@ -312,7 +312,7 @@ impl PooledInstance {
         }
     }
 
-    /// Reserves the whole memory of a marked instance, so that it may run; false if there is no room.
+    /// Reserves the full memory limit of a marked instance so that it may run. Returns false if that does not fit.
     pub(super) fn claim(&mut self) -> bool {
         let Some(frozen) = &mut self.frozen else {
             return false;
@@ -321,7 +321,7 @@ impl PooledInstance {
         frozen.is_claimed
     }
 
-    /// Whether no call runs on it, also none of an earlier generation.
+    /// Whether the instance is open and runs no call, including calls of an earlier generation.
     fn is_idle(&self) -> bool {
         self.state == PooledInstanceState::Open
             && self.used(Duration::ZERO) == 0

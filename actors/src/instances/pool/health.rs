@@ -1,4 +1,4 @@
-//! The health of a pool's instances: when they are checked, and whether one that fails takes work. See docs/adr/0075.
+//! Schedules health checks, and decides whether unhealthy instances receive calls. See docs/adr/0075.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,13 +13,14 @@ use super::{Pool, PooledInstanceState};
 const INTERVAL: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// An instance fails once so many checks in a row have.
+/// An instance is unhealthy after this many consecutive failed checks.
 const FAILURES_MAX: u32 = 3;
 
-/// How long a failing instance is kept without work. If all fail for one cause, every node knows by then, and they work again.
+/// How long an unhealthy instance is suspended before it drains. If all instances fail for a common cause, every node
+/// knows by then and returns them to service.
 const SUSPENDED_FOR: Duration = Duration::from_secs(15);
 
-/// What the checks of an instance have shown.
+/// The health check state of one instance.
 #[derive(Debug)]
 pub(super) struct Health {
     /// `None` while a check runs.
@@ -54,8 +55,9 @@ impl Health {
 }
 
 impl Pool {
-    /// Begins the checks that are due. A frozen instance is not woken for one. One without a free slot may be unable to answer, so
-    /// it is checked only after a timeout: otherwise waiting visitors would keep a hung server full for ever.
+    /// Begins the checks that are due, skipping frozen instances. An instance without a free slot may be unable to
+    /// respond, so it is checked only after a request has timed out. Without that exception, waiting clients would keep
+    /// a hung server full forever.
     pub(crate) fn begin_health_checks(self: &Arc<Self>, now: Instant) -> Vec<HealthCheck> {
         let mut slots = self.slots.lock();
         let able = slots.instances.iter_mut().filter(|instance| {
@@ -74,22 +76,22 @@ impl Pool {
         due.collect()
     }
 
-    /// Notes that an instance did not answer a request in time.
+    /// Records that a request to an instance timed out.
     pub(super) fn note_timeout(&self, id: &InstanceId) {
         if let Some(instance) = self.slots.lock().find(id) {
             instance.health.has_timed_out = true;
         }
     }
 
-    /// Forgets all results, as the function has no `health` any more.
+    /// Resets all failure counts, for a function that no longer has `health`.
     pub(crate) fn clear_health(&self) {
         for instance in &mut self.slots.lock().instances {
             instance.health.failures = 0;
         }
     }
 
-    /// Takes failing instances out while another one passes, here or on a peer, and back in otherwise. Returns whether one was
-    /// taken out now.
+    /// Suspends unhealthy instances while a healthy one exists on any node, and resumes them otherwise. Returns whether
+    /// it suspended one.
     pub(crate) fn apply_health(
         self: &Arc<Self>,
         now: Instant,
@@ -129,7 +131,7 @@ impl Pool {
 }
 
 impl HealthCheck {
-    /// Notes the result. Returns whether the instance began or ceased to fail with it.
+    /// Records the result, and returns whether the instance became healthy or unhealthy.
     pub(crate) fn finish(self, has_passed: bool) -> bool {
         let mut slots = self.pool.slots.lock();
         let Some(instance) = slots.find(&self.id) else {

@@ -1,4 +1,4 @@
-//! Instances with the old value of a secret. They take work until their replacements are ready.
+//! Rolling replacement of instances with an old secret value, which serve until their replacements are ready.
 
 use protocol::InstanceKey;
 use tokio::time::Instant;
@@ -6,7 +6,7 @@ use tokio::time::Instant;
 use super::{Pool, PooledInstance, PooledInstanceState};
 
 impl Pool {
-    /// Moves the pool to another key. Its instances are outdated from now on, and take work until `until` at most.
+    /// Moves the pool to another key and marks its instances as outdated, with a drain deadline of `until`.
     pub(crate) fn move_to(&self, key: InstanceKey, until: Instant) {
         *self.key.lock() = key;
         // A pending request names the old key.
@@ -40,7 +40,7 @@ impl Pool {
         }
     }
 
-    /// Drains the outdated instances whose time is over.
+    /// Drains the outdated instances whose deadline has passed.
     pub(crate) fn drain_overdue(&self, now: Instant) {
         for instance in &mut self.slots.lock().instances {
             if instance.outdated_until.is_some_and(|until| now >= until) {

@@ -1,4 +1,4 @@
-//! What a pool reports of itself and its instances.
+//! Status snapshots of a pool and its instances.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -13,24 +13,24 @@ use crate::instances::budget::Reservation;
 use crate::instances::history::History;
 use crate::outlier::CallStats;
 
-/// A pool at one moment.
+/// A snapshot of a pool's counters.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PoolStatus {
     /// Slots free now.
     pub free_slots: u32,
     /// Slots in use.
     pub busy: u32,
-    /// Instances that take work.
+    /// Instances that accept calls.
     pub open: u32,
-    /// Those of them that are frozen.
+    /// Open instances that are frozen.
     pub frozen: u32,
-    /// Those of them that have given memory back.
+    /// Open instances whose memory was reclaimed.
     pub reclaimed: u32,
-    /// Those of them that fail their health check.
+    /// Open instances that fail their health check.
     pub failing: u32,
-    /// Instances that are up.
+    /// All instances, including suspended and draining ones.
     pub up: u32,
-    /// Those of them that have a call.
+    /// Instances that are running a call.
     pub working: u32,
     /// Instances that are starting.
     pub starting: u32,
@@ -40,7 +40,7 @@ pub struct PoolStatus {
     pub is_closed: bool,
 }
 
-/// An instance at one moment, for the executor.
+/// A snapshot of one instance, for the executor.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct InstanceStatus {
     pub(crate) id: InstanceId,
@@ -50,7 +50,7 @@ pub(crate) struct InstanceStatus {
     pub(crate) is_failing: bool,
     pub(crate) idle_since: Instant,
     pub(crate) freeze: FreezeState,
-    /// Its share of the budget, and whether that is less than its limit.
+    /// The reserved memory, which is below the instance's limit if `is_reclaimed`.
     pub(crate) memory_mb: u64,
     pub(crate) is_reclaimed: bool,
     pub(crate) stop_reason: Option<&'static str>,
@@ -65,7 +65,7 @@ impl PoolStatus {
 }
 
 impl Pool {
-    /// The pool at this moment.
+    /// Takes a snapshot of the pool's counters.
     pub fn status(&self) -> PoolStatus {
         let slots = self.slots.lock();
         let now = Instant::now();
@@ -100,7 +100,7 @@ impl Pool {
         status
     }
 
-    /// The instances at this moment.
+    /// Takes a snapshot of each instance.
     pub(crate) fn instances(&self) -> Vec<InstanceStatus> {
         let instance_status = |instance: &PooledInstance| InstanceStatus {
             id: instance.id.clone(),
@@ -122,7 +122,7 @@ impl Pool {
             .collect()
     }
 
-    /// Whether an instance still works on a call that it has answered.
+    /// Whether an instance is still running a call after sending its response.
     pub(crate) fn has_unfinished_calls(&self) -> bool {
         let is_working = |instance: &PooledInstance| instance.used(Duration::ZERO) > instance.busy;
         self.slots.lock().instances.iter().any(is_working)
@@ -133,17 +133,17 @@ impl Pool {
         reservation.copy = Some(Arc::clone(&self.copies));
     }
 
-    /// The copies of a worker that start, run or stop.
+    /// Counts the starting, running and stopping instances of a worker or a function with volumes.
     pub(crate) fn copies(&self) -> u32 {
         u32::try_from(Arc::strong_count(&self.copies) - 1).unwrap_or(u32::MAX)
     }
 
-    /// Its recent calls.
+    /// Statistics about the pool's recent calls.
     pub(crate) fn stats(&self) -> &CallStats {
         &self.stats
     }
 
-    /// Whether a call should look at the peers although a slot may be free here. It takes no lock.
+    /// Whether a call should consider peers even if a local slot is free. Lock-free.
     pub(crate) fn shares_calls(&self, is_saturated: bool) -> bool {
         (is_saturated && self.is_spread.load(Ordering::Relaxed)) || self.stats.is_marked()
     }
@@ -161,7 +161,7 @@ impl Pool {
         &self.history
     }
 
-    /// What the executor expected at its last decision.
+    /// The executor's latest forecast.
     pub(crate) fn forecast(&self) -> Option<ScalingForecast> {
         self.slots.lock().forecast.clone()
     }

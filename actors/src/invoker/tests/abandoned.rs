@@ -1,4 +1,4 @@
-//! Callers that leave: which calls go on, and which instances stay.
+//! Which calls continue and which instances survive when a caller disconnects.
 
 use protocol::invocation::Chain;
 use serde_json::Value;

@@ -6,8 +6,8 @@ use tokio_util::task::TaskTracker;
 use super::*;
 use crate::invoker::decline::is_declined;
 
-/// Makes one call through a node that runs nothing itself. Its peers have a free slot each, and all decline. Returns
-/// what each forwarded call allowed.
+/// Makes one call through a node without a provider. Each peer has a free slot but declines. Returns whether each
+/// forwarded call allowed a decline.
 async fn allowed_declines(peers: usize, is_saturated: bool) -> Vec<bool> {
     let node = node_without_provider().await;
     let key = node.register("echo", json!({})).await;

@@ -1,4 +1,4 @@
-//! Lines of the node in the output of functions.
+//! The notices that the node writes to a function's log.
 
 use futures_util::StreamExt;
 use protocol::{FunctionId, Space};
@@ -6,7 +6,7 @@ use providers::output::Line;
 
 use super::*;
 
-/// The lines of the node about a function, with the instance and the invocations that they name.
+/// The node's notices about a function, each with its instance and invocations.
 async fn notices(node: &TestNode, id: &str) -> Vec<(String, String, Vec<String>)> {
     let space = Space::default_space();
     let id: FunctionId = id.parse().unwrap();

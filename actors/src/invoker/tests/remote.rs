@@ -7,7 +7,7 @@ use catalog::registry::RegisteredFunction;
 use super::*;
 use crate::fixtures::registry;
 
-/// An invoker that knows one function, which `cloud` answers for.
+/// An invoker with one remote function, which `cloud` serves.
 fn invoker_of(node: &TestNode, cloud: &FakeProvider, record: &serde_json::Value) -> Invoker {
     let registered = crate::fixtures::registered("f", record);
     let registry: Registry = registry(&[&registered as &Arc<RegisteredFunction>]);

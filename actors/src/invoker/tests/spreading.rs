@@ -8,7 +8,7 @@ use crate::router::site_reader::slots_of;
 use crate::router::slots::Counts;
 use crate::view::Readiness;
 
-/// A node with one idle instance of `echo`, which has these further fields.
+/// A node with one idle instance of `echo`, whose record has `more` fields.
 async fn warm_node(more: serde_json::Value) -> (TestNode, InstanceKey) {
     let node = TestNode::start().await;
     let key = node.register("echo", more).await;

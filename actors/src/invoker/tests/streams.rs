@@ -1,4 +1,4 @@
-//! Streaming answers: which resources are in use until their end.
+//! Which resources a streaming response holds until it finishes.
 
 use futures_util::StreamExt;
 use parking_lot::Mutex;
@@ -93,7 +93,7 @@ async fn broken_stream_recycles_an_instance_that_does_not_listen() {
     assert_eq!(invocations, 1, "nothing is tried again");
 }
 
-/// A peer that answers with what is sent.
+/// A peer that streams whatever the test sends on the returned channel.
 fn streaming_peer() -> (
     PeerStep,
     tokio::sync::mpsc::UnboundedSender<Result<Bytes, Failure>>,

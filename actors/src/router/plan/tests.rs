@@ -51,7 +51,7 @@ fn no_calls(site: &mut Site) {
     site.free_slots = site.instances;
 }
 
-/// More calls than the node's instances and processors can take.
+/// Gives a node more calls than its instances and CPUs can serve.
 fn overload(site: &mut Site) {
     site.busy = site.instances * 2;
     (site.asked, site.is_saturated) = (site.instances.into(), site.instances > 0);

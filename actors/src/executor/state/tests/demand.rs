@@ -4,7 +4,7 @@ use super::*;
 
 const HOUR: u64 = 3600;
 
-/// Sweeps once a second until a moment, and finishes the starts. Returns how many instances started and stopped.
+/// Sweeps once a second `until` a deadline, completing all starts. Returns how many instances started and stopped.
 fn sweep_until(fixture: &mut StateFixture, until: Instant) -> (usize, usize) {
     let mut total = (0, 0);
     while fixture.now < until {
@@ -23,7 +23,7 @@ fn sweep_until(fixture: &mut StateFixture, until: Instant) -> (usize, usize) {
     total
 }
 
-/// Makes a call that ends at once; true if an instance was ready.
+/// Makes an instant call, and returns whether it was warm.
 async fn call(fixture: &mut StateFixture, record: &RegisteredFunction) -> bool {
     let warm = fixture.pool(record).try_checkout();
     let is_warm = warm.is_some();

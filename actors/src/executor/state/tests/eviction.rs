@@ -1,4 +1,4 @@
-//! Which idle instances stop to make room for others.
+//! Which idle instances are evicted on a full node.
 
 use super::super::stops::STOP_TIMEOUT;
 use super::*;

@@ -1,4 +1,4 @@
-//! Instances that wait for a check, or for a switch.
+//! Instances that wait for a health check, or for their release to go live.
 
 use catalog::registry::Role;
 

@@ -3,7 +3,7 @@
 use super::*;
 use crate::instances::WaitError;
 
-/// The functions of which an instance starts.
+/// The pools for which the actions start an instance.
 fn started_keys(actions: &[Action]) -> Vec<InstanceKey> {
     let keys = actions.iter().filter_map(|action| match action {
         Action::Start { id, .. } => Some(id.key()),

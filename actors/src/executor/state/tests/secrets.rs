@@ -62,7 +62,7 @@ async fn only_servers_and_workers_that_may_overlap_keep_an_old_secret() {
         (worker(2), Some("1"), 0),
         (worker(1), Some("1"), 1),
         (json!({}), Some("1"), 1),
-        // Forced, and set after a version that this node has missed.
+        // A forced value, and a value whose predecessor this node never saw.
         (json!({"health": "/up"}), None, 1),
         (json!({"health": "/up"}), Some("2"), 1),
     ] {

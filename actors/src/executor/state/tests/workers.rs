@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// The view of a node whose turn for `scaling.min` is the second.
+/// The view of the node that is second in line to start `scaling.min` instances.
 struct SecondInTurn {
     sees_copy: bool,
 }

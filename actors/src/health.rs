@@ -20,7 +20,8 @@ const WRONG_STATUS_PATIENCE: Duration = Duration::from_secs(2);
 
 const PAUSES: Backoff = Backoff::capped(Duration::from_millis(20), Duration::from_millis(500));
 
-const EVICTED: &str = "it was not ready when another space needed its room on the node";
+const EVICTED: &str =
+    "it was evicted before it became ready, because another space needed capacity on the node";
 
 /// The health check of a function.
 #[derive(Debug, Clone)]

@@ -453,7 +453,7 @@ impl Invoker {
         let bytes_max = limits.body_bytes;
         if let Some(bytes_max) = bytes_max.filter(|bytes_max| bytes > *bytes_max as usize) {
             let message = format!(
-                "the payload has {bytes} bytes, limits.bodyBytes of the function is {bytes_max}"
+                "the payload has {bytes} bytes, but the function's limits.bodyBytes is {bytes_max}"
             );
             return Err(refusal(
                 ErrorCode::PayloadTooLarge,

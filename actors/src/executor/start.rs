@@ -58,7 +58,7 @@ impl Incarnation {
             let ready_by = now + start_limit(record.start_timeout(start_timeout));
             let started = async {
                 let launch = launch.ok_or_else(|| ProviderError::EngineUnavailable {
-                    why: "this node has no provider for the type".into(),
+                    why: "this node has no provider for the function's type".into(),
                 })?;
                 let spec = LaunchSpec {
                     function: Arc::clone(&record),

@@ -880,7 +880,7 @@ impl State {
 /// The error for an instance that would not fit even on an empty node.
 fn too_large(memory_mb: u32, max_mb: u64) -> Failure {
     let message = format!(
-        "an instance needs {memory_mb} MiB, but all instances of this node may have only {max_mb} MiB together"
+        "an instance needs {memory_mb} MiB, but this node's memory limit for all instances is {max_mb} MiB"
     );
     Failure::new(
         ErrorCode::Overloaded,

@@ -189,7 +189,7 @@ pub(super) fn shed(why: ShedReason, registered: &RegisteredFunction) -> Failure 
         ShedReason::NoRoom => {
             let memory_mb = function.limits().memory_mb;
             let message = format!(
-                "no node has room for an instance of function {id} in space {space} ({memory_mb} MiB)"
+                "no node has capacity for an instance of function {id} in space {space} ({memory_mb} MiB)"
             );
             refusal(ErrorCode::Overloaded, Component::Provider, message).retry_after_ms(1000)
         }

@@ -42,7 +42,7 @@ impl Invoker {
         let pools = self.parts.pools.load();
         let here = site_reader.slots_here(pools.get(registered.key)?);
         is_overloaded(&here, &site_reader.needs(&registered.function)).then(|| {
-            let message = "the node has more calls of the function than its processors can serve";
+            let message = "the node has more calls to the function than its CPUs can serve";
             refusal(ErrorCode::Overloaded, Component::Peer, message).retry_after_ms(100)
         })
     }

@@ -59,7 +59,7 @@ impl Invoker {
             Choice::Peer(id) if local.site.free_slots > 0 => (
                 "peer",
                 name(id),
-                "this node has no processor time to spare, and that peer has fewer calls for each processor",
+                "this node's CPUs are saturated, and that peer has fewer calls per CPU",
             ),
             Choice::Peer(id) => (
                 "peer",
@@ -86,7 +86,9 @@ impl Invoker {
                 None,
                 "every instance is busy and no more invocations may wait",
             ),
-            Choice::Shed(ShedReason::NoRoom) => ("shed", None, "no node has room for an instance"),
+            Choice::Shed(ShedReason::NoRoom) => {
+                ("shed", None, "no node has capacity for an instance")
+            }
             Choice::Shed(ShedReason::NoSite) => (
                 "shed",
                 None,

@@ -254,6 +254,6 @@ fn not_started() -> Failure {
     refusal(
         ErrorCode::Overloaded,
         Component::Queue,
-        "the queue of the job did not let it start",
+        "the job's queue did not allow it to start",
     )
 }

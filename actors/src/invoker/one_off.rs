@@ -156,16 +156,18 @@ impl Invoker {
             .call
             .as_ref()
             .and_then(|call| call.one_off.as_deref());
-        let body = match one_off.ok_or_else(|| invalid("the call asks for no instance"))? {
+        let body = match one_off
+            .ok_or_else(|| invalid("the call does not request a one-off instance"))?
+        {
             OneOff::CheckSecrets => {
                 let secrets: Vec<SecretRecord> = serde_json::from_slice(&invocation.payload)
-                    .map_err(|_| invalid("the payload is no list of secrets"))?;
+                    .map_err(|_| invalid("the payload is not a list of secrets"))?;
                 self.check_secrets(registered, &secrets).await?;
                 Body::default()
             }
             OneOff::Command(command) => {
                 let record = registered.function.with_user_command(command).ok_or_else(|| {
-                    invalid("the function has no image and is no process, so it cannot run a command")
+                    invalid("the function is neither a container with an image nor a process, so it cannot run a command")
                 })?;
                 let mut hold = None;
                 if Workload::of(&record).is_pinned() {
@@ -245,10 +247,10 @@ impl Invoker {
         };
         let reservation = budget.reserve_one_off(key, request).await.map_err(|refused| {
             let why = match refused {
-                OneOffRefusal::NoRoom => format!("the node has no room for one more instance of {memory_mb} MiB"),
+                OneOffRefusal::NoRoom => format!("the node has no capacity for another instance of {memory_mb} MiB"),
                 OneOffRefusal::SpaceLimit => format!(
-                    "the node runs at most {PER_SPACE_MAX} {} of a space at once, in half of its memory; wait for one to end",
-                    if is_check { "checks of secrets" } else { "commands" }
+                    "the node runs at most {PER_SPACE_MAX} {} per space at once, using up to half of its memory; wait for one to finish",
+                    if is_check { "secret checks" } else { "commands" }
                 ),
             };
             refusal(ErrorCode::Overloaded, Component::Provider, why).retry_after_ms(1000)

@@ -48,7 +48,9 @@ fn cut_when_retired(
         let next = ready!(pieces.poll_next_unpin(context));
         Poll::Ready(next.or_else(|| {
             pieces.take_result()?;
-            let why = format!("the response went on for {grace:?} after its instance was replaced");
+            let why = format!(
+                "the response was still streaming {grace:?} after its instance was replaced"
+            );
             Some(Err(Failure::new(
                 ErrorCode::Interrupted,
                 Component::Gateway,
@@ -115,7 +117,7 @@ pub(super) fn check_contract(function: &Function) -> Result<(), Failure> {
     if function.contract() == Some(Contract::Http) {
         return Ok(());
     }
-    let message = "the function was replaced by one that takes no streamed requests";
+    let message = "the function was replaced by one that does not accept streamed requests";
     Err(refusal(ErrorCode::Overloaded, Component::Gateway, message).retry_after_ms(100))
 }
 

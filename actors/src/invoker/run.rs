@@ -188,8 +188,9 @@ impl Invoker {
     ) -> Result<(), Failure> {
         let unreachable = |why| refusal(ErrorCode::Unreachable, Component::Provider, why);
         let launch = self.parts.launchers.get(Kind::of(&registered.function));
-        let launch =
-            launch.ok_or_else(|| unreachable("this node has no provider for the type".into()))?;
+        let launch = launch.ok_or_else(|| {
+            unreachable("this node has no provider for the function's type".into())
+        })?;
         // Leaves time to start a replacement.
         let timeout = THAW_TIMEOUT.min(self.parts.start_timeout / 2);
         let begun = Instant::now();
@@ -220,7 +221,7 @@ impl Invoker {
             return AttemptOutcome::Failed(refusal(
                 ErrorCode::EngineUnavailable,
                 Component::Provider,
-                "this node has no provider for the type",
+                "this node has no provider for the function's type",
             ));
         };
         let (span, trace) = self.span(

@@ -73,7 +73,7 @@ async fn run(prepared: OneOffLaunch, invocation: Invocation, output: mpsc::Sende
     let last = loop {
         tokio::select! {
             ended = &mut command => break ended.map_or_else(|error| RunOutput::Error(error.to_string()), RunOutput::Exit),
-            () = sleep_until(until) => break RunOutput::Error("the command was killed after 24 hours, the limit".to_owned()),
+            () = sleep_until(until) => break RunOutput::Error("the command was killed because it reached the limit of 24 hours".to_owned()),
             read = &mut reading, if !is_read => {
                 is_read = true;
                 if let Err(why) = read {

@@ -76,7 +76,7 @@ impl Invoker {
         let hold = self.parts.volumes.hold(
             &function.space,
             &function.function_id,
-            "a command has its volumes",
+            "a command is using its volumes",
         )?;
         match timeout_at(until, hold.stopped()).await {
             Ok(()) => Ok(hold),
@@ -235,7 +235,7 @@ impl Invoker {
         let function = &target.function;
         let active = registry.active_record(&function.space, &function.function_id);
         if active.is_some_and(|record| record.key != target.key) {
-            return Some("a release has its volumes");
+            return Some("a release is using its volumes");
         }
         self.parts.volumes.hold_reason(function)
     }

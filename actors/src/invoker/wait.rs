@@ -68,7 +68,7 @@ impl Attempt {
     pub(super) fn on_returned(&mut self) -> AttemptOutcome {
         (self.has_returned, self.is_forwarded) = (true, false);
         let message =
-            "the first instance on the node still starts, and another node has a free slot";
+            "the node's first instance is still starting, and another node has a free slot";
         let failure = refusal(ErrorCode::FunctionBusy, Component::Function, message);
         AttemptOutcome::Retry(failure.retry_after_ms(100))
     }

@@ -34,7 +34,7 @@ impl Invoker {
             None => Err(refusal(
                 ErrorCode::Draining,
                 Component::Gateway,
-                "this node runs no workflows now",
+                "this node is not running workflows at the moment",
             )),
         };
         outcome.map_err(|failure| self.failed(failure, Attempt::new(Mode::Call), None))

@@ -188,8 +188,8 @@ impl Cluster<'_> {
     }
 
     fn for_peer(&self) -> Option<(u32, &'static str)> {
-        let replacements = (self.replacements(), "a node that has instances leaves");
-        let relief = (self.relief(), "a node that has calls lacks processor time");
+        let replacements = (self.replacements(), "a node with instances is leaving");
+        let relief = (self.relief(), "another node is short of CPU for its calls");
         let wanted = [replacements, relief].into_iter();
         (wanted.map(|(count, reason)| (count.min(self.room), reason))).find(|(count, _)| *count > 0)
     }
@@ -270,7 +270,7 @@ impl Cluster<'_> {
             return Some((above_share.min(self.excess), reason));
         }
         let reason =
-            "this node lacks processor time, and another one takes its share of scaling.max";
+            "this node is short of CPU, so another node takes over its share of scaling.max";
         let count_max = above_share.min(here.instances / 2);
         (here.is_saturated && here.busy > 0).then(|| (self.movable(count_max), reason))
     }
@@ -319,18 +319,16 @@ impl Cluster<'_> {
             .filter(|(_, site)| site.can_run);
         match nodes.max_by_key(|(_, site)| site.rank) {
             None | Some((0, _)) => "this is the function's home node",
-            Some((_, home)) if home.is_leaving => "the home node leaves",
+            Some((_, home)) if home.is_leaving => "the home node is leaving",
             Some((_, home)) if home.has_problem => "starts fail on the home node",
             Some((_, home)) if !home.has_room || home.memory_load >= self.needs.pack_until => {
                 "the home node is short of memory"
             }
-            Some((_, home)) if home.is_saturated => "the home node has no processor time to spare",
+            Some((_, home)) if home.is_saturated => "the home node's CPUs are saturated",
             Some((_, home)) if self.sites[0].has_image && !home.has_image => {
                 "the home node lacks the image"
             }
-            Some(_) => {
-                "the home node's processors are taken by busy instances, or it refused the call"
-            }
+            Some(_) => "the home node's CPUs are taken by busy instances, or it rejected the call",
         }
     }
 }

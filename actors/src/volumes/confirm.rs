@@ -117,7 +117,7 @@ impl LocalVolumes {
     ) -> Result<(), String> {
         let disks = self
             .disks()
-            .ok_or("the node's container runtime has no volumes")?;
+            .ok_or("the node's container runtime does not support volumes")?;
         mount.volume.is_initialized = true;
         disks
             .create(mount, function)

@@ -71,7 +71,7 @@ impl LocalVolumes {
             });
         }
         if self.parts.condition.is_leaving() {
-            report.available_bytes = Err("it is drained, or shuts down".to_owned());
+            report.available_bytes = Err("it is drained or shutting down".to_owned());
         }
         report
     }

@@ -19,7 +19,8 @@ use crate::instances::{Budget, Kind};
 /// A function that uses at least `1 / OWN_SHARE` of the node's memory or instance limit evicts nothing.
 const OWN_SHARE: u64 = 2;
 
-const EVICTED: &str = "the node is short of room, and this idle instance was the least valuable";
+const EVICTED: &str =
+    "the node is short of capacity, and this idle instance was the least valuable";
 
 #[derive(Debug)]
 pub(super) struct Capacity {

@@ -13,8 +13,8 @@ use protocol::Workload;
 const SERVER_GRACE: Duration = Duration::from_secs(2);
 
 const DISPLACED: &str = "a release starts its next version, which must run alone";
-const NODE_LEAVES: &str = "the node leaves, and the worker must run alone";
-const OTHER_VERSION: &str = "another version gets its volumes";
+const NODE_LEAVES: &str = "the node is leaving, and the worker must run alone";
+const OTHER_VERSION: &str = "another version needs its volumes";
 const NODE_DRAINED: &str = "the node is drained";
 const HUNG: &str = "it fails its health check";
 

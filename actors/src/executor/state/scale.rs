@@ -120,7 +120,7 @@ impl IdlePolicy {
         } else {
             (
                 open > self.forecast,
-                "another call is not likely enough for the memory",
+                "another call is too unlikely to justify the memory",
             )
         };
         (is_due && open > self.kept).then_some(reason)

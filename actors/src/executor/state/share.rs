@@ -11,7 +11,7 @@ use super::{Inventory, PoolEntry, StartId};
 use crate::instances::pool::Transition;
 use crate::instances::{Budget, Kind, PoolKind};
 
-const DISPLACED: &str = "the node is short of room, and this space has more than its share";
+const DISPLACED: &str = "the node is short of capacity, and this space has more than its share";
 
 /// How long a start is protected from eviction.
 const START_PATIENCE: Duration = Duration::from_secs(10);

@@ -199,7 +199,7 @@ impl Transition {
 
 impl Drop for Transition {
     fn drop(&mut self) {
-        const UNKNOWN: &str = "a freeze or a reclaim of the instance did not end";
+        const UNKNOWN: &str = "freezing the instance or reclaiming its memory did not finish";
         if let Some(instance) = self.pool.slots.lock().find(&self.id) {
             if let Some(frozen) = &mut instance.frozen {
                 frozen.state = match frozen.state {

@@ -233,7 +233,7 @@ impl PoolEntry {
     pub(crate) fn on_start_withdrawn(&mut self, now: Instant) {
         self.stop_first.on_start_withdrawn(now);
         if let Some(pool) = self.pool() {
-            let reason = "the start is withdrawn, since another node has a copy of the worker";
+            let reason = "the start was cancelled because another node has a replica of the worker";
             pool.history().record(Step::Stop, None, reason);
         }
     }
@@ -312,7 +312,7 @@ impl PoolEntry {
         let busy = instances.find(|instance| instance.is_draining && instance.busy > 0);
         let is_due = self.stop_first.poll_drain_timeout(busy.is_some(), now);
         let id = busy.filter(|_| is_due)?.id;
-        let reason = "its volumes are needed, and its calls have not ended";
+        let reason = "its volumes are needed, and its calls did not finish in time";
         pool.history().record(Step::Stop, Some(&id), reason);
         let reservation = pool.remove(&id);
         Some((id, reservation))

@@ -184,6 +184,7 @@ fn request(function: &str, payload: String) -> Result<Request> {
         call: None,
         trace: TraceContext::default(),
         begun: None,
+        is_from_release: false,
     })
 }
 

@@ -174,6 +174,7 @@ impl DeliveryInvoker {
             call: Some(Arc::new(encoded.call)),
             trace: trace_of(event),
             begun: None,
+            is_from_release: false,
         })
     }
 

@@ -271,6 +271,7 @@ fn build_request(
         call: None,
         trace: TraceContext::default(),
         begun: None,
+        is_from_release: false,
     };
     Ok(ParsedInvokeRequest { request, qualifier })
 }

@@ -140,6 +140,7 @@ impl FunctionCall<'_> {
                 ..TraceContext::default()
             },
             begun: self.begun,
+            is_from_release: false,
         };
         let span = spans::open_span(self.shared, &mut request, self.fields);
         let invoking = match http {

@@ -153,6 +153,7 @@ impl ProxyRequest<'_> {
             call: Some(Arc::new(self.call(stream))),
             trace: TraceContext::default(),
             begun: target.begun,
+            is_from_release: false,
         };
         let span = spans::open_span(shared, &mut request, fields);
         let listed = HttpRequest {

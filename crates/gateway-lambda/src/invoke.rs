@@ -297,6 +297,7 @@ pub(crate) fn request(
             ..TraceContext::default()
         },
         begun: None,
+        is_from_release: false,
     })
 }
 

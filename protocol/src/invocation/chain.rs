@@ -28,9 +28,6 @@ pub struct Chain {
     /// The release in which synchronous calls without a qualifier stay. The delivery of a job or an event drops it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub release: Option<ReleaseId>,
-    /// Whether a release itself makes the call, which no limit of ordinary work may hold up.
-    #[serde(skip)]
-    pub is_of_release: bool,
     /// The deadline of the call that waits for this one. A queue drops it.
     #[serde(skip)]
     pub caller_deadline: Option<Deadline>,
@@ -50,7 +47,6 @@ impl Chain {
     pub fn of_release(release: ReleaseId) -> Self {
         Self {
             release: Some(release),
-            is_of_release: true,
             ..Self::default()
         }
     }

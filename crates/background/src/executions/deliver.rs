@@ -156,6 +156,7 @@ fn request(
         call: None,
         trace: submitted.trace.clone(),
         begun: None,
+        is_from_release: false,
     })
 }
 

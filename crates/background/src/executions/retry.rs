@@ -46,6 +46,7 @@ pub async fn retry(
         call: None,
         trace: TraceContext::default(),
         begun: None,
+        is_from_release: false,
     };
     let options = Options {
         // Concurrent retries get one execution. No client's key is equal to this one, as a header has no line break.

@@ -105,6 +105,7 @@ async fn send_with(
         call: None,
         trace: TraceContext::default(),
         begun: None,
+        is_from_release: false,
     };
     let options = Options {
         start,

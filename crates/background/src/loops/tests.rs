@@ -140,6 +140,7 @@ async fn execution_beyond_the_limit_fails_unless_it_is_delayed() {
                 ..TraceContext::default()
             },
             begun: None,
+            is_from_release: false,
         };
         let options = Options {
             start: start_at,

@@ -127,6 +127,7 @@ impl Target {
             }),
             trace: TraceContext::default(),
             begun: None,
+            is_from_release: false,
         }
     }
 

@@ -144,6 +144,7 @@ impl Shop {
             call: None,
             trace: TraceContext::default(),
             begun: None,
+            is_from_release: false,
         };
         let options = Options {
             key: Some(key.to_owned()),

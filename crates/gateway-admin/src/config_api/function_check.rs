@@ -48,6 +48,7 @@ pub(super) async fn check(
         call: Some(Arc::new(get_call(path)?)),
         trace: TraceContext::default(),
         begun: None,
+        is_from_release: false,
     };
     let outcome = shared.node.invoke(request).await;
     shared.invocations.record(&outcome);

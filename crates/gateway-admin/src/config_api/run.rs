@@ -134,6 +134,7 @@ pub(super) fn one_off_request(
         call: Some(Arc::new(call)),
         trace: TraceContext::default(),
         begun: None,
+        is_from_release: false,
     }
 }
 

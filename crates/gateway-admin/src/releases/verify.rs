@@ -209,11 +209,13 @@ fn request(function: &Function, call: Option<Call>, payload: Option<&Value>) -> 
         call: call.map(Arc::new),
         trace: TraceContext::default(),
         begun: None,
+        is_from_release: false,
     }
 }
 
 fn in_release(mut request: Request, release: ReleaseId) -> Request {
     request.trace.chain = Some(Arc::new(Chain::of_release(release)));
+    request.is_from_release = true;
     request
 }
 

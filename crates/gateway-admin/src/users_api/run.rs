@@ -246,6 +246,7 @@ async fn invoke(
         call,
         trace: TraceContext::default(),
         begun: None,
+        is_from_release: false,
     };
     let span = open_span(shared, &mut request, fields);
     // Only a job is stopped on a warm instance when its execution is cancelled.

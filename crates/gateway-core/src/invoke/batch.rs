@@ -124,6 +124,7 @@ fn check(
             call: None,
             trace: trace.clone(),
             begun: None,
+            is_from_release: false,
         };
         if let Some(qualifier) = &qualifier {
             resolve_version(shared, &mut request, qualifier, fields)?;

@@ -348,6 +348,7 @@ impl Run<'_> {
                 call: call.map(Arc::new),
                 trace: trace_of(state),
                 begun: None,
+                is_from_release: false,
             },
             invocation,
             timeout: limits.map(|it| it.timeout).unwrap_or_default(),

@@ -136,7 +136,7 @@ impl Workflows {
         let name = new.name.clone();
         let input = Arc::clone(&new.input);
         let created = match self.usage.admit_start(space) {
-            Err(full) if !caller.is_some_and(|chain| chain.is_of_release) => Err(full),
+            Err(full) if !request.is_from_release => Err(full),
             _ => self.create(self.new_state(new)).await,
         };
         let (Some(name), Err(Error::Full(_) | Error::Store(StoreError::Precondition { .. }))) =

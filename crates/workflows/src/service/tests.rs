@@ -89,6 +89,7 @@ impl Node {
             call: None,
             trace: TraceContext::default(),
             begun: None,
+            is_from_release: false,
         };
         let start = StartOptions {
             name: name.map(str::to_owned),

@@ -85,6 +85,7 @@ async fn send(
         call: None,
         trace: TraceContext::default(),
         begun: None,
+        is_from_release: false,
     };
     let submitted = Box::pin(submit(node, (request, None), &options, WEEK));
     Ok(submitted.await?.0)

@@ -1,8 +1,8 @@
 //! The executor owns this node's instances and publishes [`Pools`].
 //!
-//! It reacts to changes of the registry, providers' events, pools that request a check, and timers. Tracked tasks start, adopt
-//! and stop instances and send their outcome back. What is kept of functions that are gone is deleted. Taking a slot never
-//! involves the executor.
+//! It reacts to registry changes, provider events, check requests from pools, and timers. Tracked tasks start, adopt
+//! and stop instances, and report back. The executor also deletes the local state of deleted functions. Taking a slot
+//! never involves it.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -45,7 +45,7 @@ use crate::tasks::{AckGuard, Mailbox, MailboxDepth};
 use crate::volumes::LocalVolumes;
 use placement::Routes;
 use pool_checks::PoolChecks;
-use state::{Action, Dependencies, FreezerTask, State};
+use state::{Action, Dependencies, FreezerTask, Shutdown, StartId, State};
 
 /// The executor's dependencies; each incarnation gets a copy.
 #[derive(Debug, Clone)]
@@ -54,7 +54,7 @@ pub(crate) struct Args {
     pub(crate) generation: Generation,
     pub(crate) settings: ExecutorSettings,
     pub(crate) start_timeout: Duration,
-    /// Until when gossip may not have reported all peers, as this node has just started.
+    /// The time by which gossip should have reported all peers after this node's start.
     pub(crate) joined_by: Option<Instant>,
     pub(crate) launchers: Launchers,
     pub(crate) budget: Budget,
@@ -81,20 +81,20 @@ pub(crate) struct Args {
 pub(crate) enum Message {
     RegistryChanged(AckGuard),
     PoolChecksRequested(HashSet<InstanceKey>, AckGuard),
-    RoomFreed(AckGuard),
+    CapacityFreed(AckGuard),
     SweepDue(AckGuard),
     PeerLeaves(AckGuard),
     ReconcileDue(AckGuard),
     ProviderUpdated(Kind, ProviderEvent, AckGuard),
-    /// It waits for its first health check to pass.
-    InstanceListens(InstanceKey),
+    /// An instance accepts connections, and waits for its first health check to pass.
+    InstanceListens(StartId),
     InstanceStarted(
-        InstanceKey,
+        StartId,
         Box<Result<LaunchedInstance, Failure>>,
         budget::Reservation,
     ),
-    /// A worker that must run alone was not started, since a peer has a copy.
-    StartWithdrawn(InstanceKey, budget::Reservation),
+    /// An exclusive worker was not started, because a peer has a replica.
+    StartWithdrawn(StartId, budget::Reservation),
     InstanceStopped(InstanceId),
     MemoryReclaimed,
     InstancesListed(
@@ -114,7 +114,7 @@ pub(crate) struct Incarnation {
     mailbox: Mailbox<Message>,
     state: State,
     is_listing: HashSet<Kind>,
-    /// Whether `state` knows the functions. A listing that ended before would remove all instances instead of adopting them.
+    /// Whether `state` knows the functions. Until then, a listing would remove all instances instead of adopting them.
     has_registry: bool,
     token: CancellationToken,
     _stops_tasks: DropGuard,
@@ -217,9 +217,9 @@ fn listen(mailbox: &Mailbox<Message>, args: &Args, token: &CancellationToken) {
         let mut freed = Box::pin(budget.freed());
         while is_alive {
             freed.as_mut().await;
-            // Subscribe again before sending, so that room freed while the message is handled is noticed.
+            // Subscribe again before sending, to notice capacity that is freed while the message is handled.
             freed.set(budget.freed());
-            is_alive = executor.send(Message::RoomFreed).await;
+            is_alive = executor.send(Message::CapacityFreed).await;
         }
     }));
     for (kind, launch) in args.launchers.iter() {
@@ -266,7 +266,7 @@ impl Incarnation {
                 self.state.on_registry(&registry, now, &placement)
             }
             Message::PoolChecksRequested(keys, _) => self.state.check_pools(keys, now, &placement),
-            Message::RoomFreed(_) | Message::MemoryReclaimed => {
+            Message::CapacityFreed(_) | Message::MemoryReclaimed => {
                 self.state.on_capacity_freed(now, &placement)
             }
             Message::SweepDue(_) => {
@@ -294,22 +294,22 @@ impl Incarnation {
                 tracing::debug!(?kind, "provider unreachable");
                 Vec::new()
             }
-            Message::InstanceListens(key) => {
-                self.state.on_listening(key);
+            Message::InstanceListens(id) => {
+                self.state.on_listening(id);
                 self.state.on_capacity_freed(now, &placement)
             }
-            Message::InstanceStarted(key, result, reservation) => {
+            Message::InstanceStarted(id, result, reservation) => {
                 self.state
-                    .on_started(key, *result, reservation, now, &placement)
+                    .on_started(id, *result, reservation, now, &placement)
             }
-            Message::StartWithdrawn(key, reservation) => {
+            Message::StartWithdrawn(id, reservation) => {
                 drop(reservation);
-                self.state.on_start_withdrawn(key, now);
+                self.state.on_start_withdrawn(id, now);
                 self.state.on_capacity_freed(now, &placement)
             }
             Message::InstanceStopped(id) => {
                 let mut actions = self.state.on_stopped(&id);
-                // No more room is made while an instance stops.
+                // Eviction pauses while an instance stops, so blocked pools must try again now.
                 actions.extend(self.state.on_capacity_freed(now, &placement));
                 actions
             }
@@ -322,8 +322,12 @@ impl Incarnation {
                     .on_adopted(kind, &found, result, (now, SystemTime::now()), &placement)
             }
             Message::Drain => {
-                self.state.keeps_volumes = self.args.volumes.is_kept_running();
-                self.state.on_drain(now)
+                let shutdown = if self.args.volumes.is_kept_running() {
+                    Shutdown::KeepPinned
+                } else {
+                    Shutdown::StopAll
+                };
+                self.state.on_drain(shutdown, now)
             }
             Message::Remaining(reply) => {
                 // When the port is closed, the caller no longer waits.
@@ -370,12 +374,12 @@ impl Incarnation {
                 self.args.remotes.forget(&space, &id);
             }
             Action::Start {
-                key,
+                id,
                 registered,
                 reservation,
                 is_for_min,
                 cancel,
-            } => self.start(key, registered, reservation, is_for_min, cancel),
+            } => self.start(id, registered, reservation, is_for_min, cancel),
             Action::Stop {
                 kind,
                 id,
@@ -450,7 +454,8 @@ impl Incarnation {
         });
     }
 
-    /// Spawns a task that ends with this incarnation. The next one lists the instances to find what such tasks left.
+    /// Spawns a task that is cancelled when the executor stops. After a restart, a listing finds the instances that it
+    /// left behind.
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.args
             .tracker

@@ -78,7 +78,7 @@ pub(crate) fn instance_id(text: &str) -> InstanceId {
     text.parse().unwrap()
 }
 
-/// An instance that answers with the payload.
+/// An instance that responds with the payload.
 #[derive(Debug)]
 pub(crate) struct Echo;
 
@@ -125,7 +125,7 @@ impl StateAnnouncer for RecordedState {
     }
 }
 
-/// Processors that a test sets; at first there are many, and all are idle.
+/// A CPU meter that tests control. By default it reports many idle CPUs.
 #[derive(Debug)]
 pub(crate) struct FakeMeter(pub(crate) Mutex<CpuSample>);
 
@@ -274,15 +274,12 @@ impl TestNode {
             call: None,
             trace: TraceContext::default(),
             begun: None,
+            is_from_release: false,
         }
     }
 }
 
 /// Waits until a condition holds; fails after [`BOUND`].
-pub(crate) async fn until(what: &str, mut is_done: impl FnMut() -> bool) {
-    let bound = Instant::now() + BOUND;
-    while !is_done() {
-        assert!(Instant::now() < bound, "timed out waiting until {what}");
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
+pub(crate) async fn until(what: &str, is_done: impl FnMut() -> bool) {
+    support::testing::until_within(what, BOUND, is_done).await;
 }

@@ -11,15 +11,17 @@ use support::Backoff;
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-/// How long an instance that has passed may take to answer.
+/// The timeout for checking a running instance.
 pub(crate) const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a new instance may give a wrong answer other than 502, 503 or 504, which mean that it is not ready yet.
+/// How long a new instance may return an unexpected status. 502, 503 and 504 are exempt, since they mean that it is not
+/// ready yet.
 const WRONG_STATUS_PATIENCE: Duration = Duration::from_secs(2);
 
 const PAUSES: Backoff = Backoff::capped(Duration::from_millis(20), Duration::from_millis(500));
 
-const GAVE_WAY: &str = "it was not ready when another space needed its room on the node";
+const EVICTED: &str =
+    "it was evicted before it became ready, because another space needed capacity on the node";
 
 /// The health check of a function.
 #[derive(Debug, Clone)]
@@ -41,8 +43,8 @@ impl HealthRequest {
         let path = function.health.as_deref()?;
         let of_domain = || {
             let domains = registry.table::<Domain>().of_space(function.space.as_str());
-            let own = domains.filter(|it| it.record.function_id == function.function_id);
-            own.map(|it| it.record.name.host()).min()
+            let own = domains.filter(|domain| domain.record.function_id == function.function_id);
+            own.map(|domain| domain.record.name.host()).min()
         };
         let host = function.health_host.as_deref().or_else(of_domain);
         Some(Self {
@@ -122,10 +124,11 @@ impl HealthRequest {
     }
 }
 
-/// Starts an instance. With a health check, it is ready only once it has passed that, by `until`. `cancel` makes it give way.
+/// Starts an instance and waits `until` a deadline for its health check to pass, if it has one. `cancel` evicts the
+/// start.
 ///
 /// # Errors
-/// Why it did not start, and the instance if it runs all the same: the caller stops it.
+/// Returns the cause, and the instance if it is running. The caller must stop that instance.
 pub(crate) async fn start_healthy(
     launch: &dyn Launch,
     spec: LaunchSpec,
@@ -135,7 +138,7 @@ pub(crate) async fn start_healthy(
     on_listening: impl FnOnce(),
 ) -> Result<LaunchedInstance, (Error, Option<Box<LaunchedInstance>>)> {
     let Some(started) = cancel.run_until_cancelled(launch.start(spec)).await else {
-        let why = GAVE_WAY.to_owned();
+        let why = EVICTED.to_owned();
         return Err((Error::StartFailed { why }, None));
     };
     let mut launched = started.map_err(|error| (error, None))?;
@@ -147,7 +150,7 @@ pub(crate) async fn start_healthy(
     let passed = cancel
         .run_until_cancelled(health.wait_until_passed(&*launched.invoke, until))
         .await;
-    if let Err(why) = passed.unwrap_or_else(|| Err(GAVE_WAY.to_owned())) {
+    if let Err(why) = passed.unwrap_or_else(|| Err(EVICTED.to_owned())) {
         return Err((
             Error::NotReady {
                 cause: why.clone(),

@@ -16,7 +16,7 @@ use limits::{LimitExceeded, RateLimitStatus};
 use protocol::invocation::{Body, RequestStream, StartKind, TraceContext};
 use protocol::{
     Component, Deadline, Effect, ErrorCode, Failure, Function, FunctionId, InstanceId, Invocation,
-    InvocationId, NodeId, Reply, Space, Version,
+    InvocationId, NodeId, Reply, Space, Version, Workload,
 };
 use providers::Outputs;
 use tokio::time::Instant;
@@ -30,6 +30,7 @@ mod detach;
 mod explain;
 mod forward;
 mod job;
+mod job_tracker;
 mod nested;
 mod one_off;
 mod open_pool;
@@ -44,8 +45,8 @@ mod workflow;
 
 use self::attempt::{Attempt, Mode};
 use self::detach::Detach;
-use self::job::{Job, Jobs};
 pub use self::job::{OpenGate, StartGate};
+use self::job_tracker::{Job, JobTracker};
 pub use self::request_stream::close_when_retired;
 pub use self::workflow::WorkflowRunner;
 use crate::function_log;
@@ -73,21 +74,16 @@ pub trait TracePropagator: Send + Sync + fmt::Debug + 'static {
 /// The invoker's dependencies.
 #[derive(Debug)]
 pub struct InvokerArgs {
-    /// This node's id.
     pub node_id: NodeId,
-    /// This node's name.
     pub node_name: Arc<str>,
-    /// The functions.
     pub registry: Reader<Registry>,
     /// This node's instances.
     pub pools: Reader<Pools>,
-    /// The peers.
     pub routes: Reader<RouteTable>,
     /// This node's pooled providers.
     pub launchers: Launchers,
-    /// Opens the secrets of functions.
+    /// Decrypts the secrets of functions.
     pub(crate) secrets: SecretResolver,
-    /// The volumes of this node.
     pub(crate) volumes: LocalVolumes,
     /// Describes this node and its peers.
     pub(crate) site_reader: SiteReader,
@@ -95,11 +91,11 @@ pub struct InvokerArgs {
     pub remotes: RemoteProviders,
     /// Calls peers.
     pub client: Arc<dyn PeerClient>,
-    /// How long an instance may take until it is ready, unless its function says so.
+    /// The start timeout for functions that do not set their own.
     pub start_timeout: Duration,
     /// How long a WebSocket or an event stream stays open after its instance began to drain.
     pub stream_grace: Duration,
-    /// Peers tried after a refusal, besides the first.
+    /// How many more peers are tried after the first one rejects a call.
     pub refusals_max: u32,
     /// Rate and concurrency limits; `None` for no limits.
     pub quotas: Option<Quotas>,
@@ -109,7 +105,7 @@ pub struct InvokerArgs {
     pub outputs: Outputs,
     /// Whether the node drains.
     pub is_draining: Arc<AtomicBool>,
-    /// Until when gossip may not have reported all peers, as this node has just started; `None` if it looks for none.
+    /// The time by which gossip should have reported all peers after this node's start; `None` if it expects no peers.
     pub joined_by: Option<Instant>,
     /// Connects spans with trace context.
     pub propagate: Option<Arc<dyn TracePropagator>>,
@@ -121,8 +117,8 @@ pub struct InvokerArgs {
 #[derive(Debug, Clone)]
 pub struct Invoker {
     parts: Arc<InvokerArgs>,
-    jobs: Arc<Jobs>,
-    /// Weak, since it has the queue, which closes when it is dropped.
+    jobs: Arc<JobTracker>,
+    /// Weak, because the runner owns the queue, which closes only when dropped.
     workflows: Arc<OnceLock<Weak<dyn WorkflowRunner>>>,
 }
 
@@ -135,37 +131,45 @@ enum AttemptOutcome {
 }
 
 impl Invoker {
-    /// Creates the invoker of a node.
     pub fn new(parts: InvokerArgs) -> Self {
         Self {
+            jobs: Arc::new(JobTracker::new(
+                parts.routes.clone(),
+                Arc::clone(&parts.client),
+            )),
             parts: Arc::new(parts),
-            jobs: Arc::default(),
             workflows: Arc::default(),
         }
     }
 
-    /// Runs a function once and waits for its answer, at most its `timeoutMs` plus its start timeout. A streaming body
-    /// continues after the future completes, usually until the same deadline. The slot and the permits of the invocation are held until
-    /// its end.
+    /// Runs a function once and waits for its response, for at most its `timeoutMs` plus its start timeout. A streaming
+    /// body continues after the future completes, usually under the same deadline, and holds the slot and permits until
+    /// it finishes.
     ///
     /// # Errors
-    /// [`FailedInvocation`], with the code to answer with.
+    /// Returns a [`FailedInvocation`] with the error code for the client.
     ///
     /// # Cancel safety
-    /// Dropping the future, or a streaming body, never costs the instance. It closes the connection to the function, or lets the
-    /// call go on in a task: see docs/adr/0062.
+    /// Dropping the future or a streaming body never stops the instance. Either the connection to the function is
+    /// closed, or the call continues in a task. See docs/adr/0062.
     pub fn invoke(
         &self,
         mut request: Request,
     ) -> impl Future<Output = Result<CompletedInvocation, Box<FailedInvocation>>> {
         let chain = request.trace.chain.as_deref();
-        let is_admitted = chain.is_some_and(|chain| chain.is_of_release);
-        if let (None, Some(release)) = (request.version, chain.and_then(|it| it.release.as_ref())) {
+        let is_admitted = request.is_from_release;
+        if let (None, Some(release)) = (
+            request.version,
+            chain.and_then(|chain| chain.release.as_ref()),
+        ) {
             let registry = self.parts.registry.load();
             request.version = registry.version_in(release, &request.space, &request.function_id);
         }
         let registered = self.registered(&request.space, &request.function_id, request.version);
-        if registered.as_ref().is_ok_and(|it| it.function.is_durable()) {
+        if registered
+            .as_ref()
+            .is_ok_and(|record| record.function.is_durable())
+        {
             return Either::Right(Either::Left(Box::pin(self.run_workflow(request))));
         }
         let detach = registered.as_ref().ok().and_then(|registered| {
@@ -208,12 +212,15 @@ impl Invoker {
         };
         let rate_limit_status = admitted.rate_limit_status;
         attempt.holds_permit = admitted.holds_permit();
+        attempt.is_from_release = request.is_from_release;
         let version = request.version;
         let begun = request.begun.unwrap_or(attempt.begun);
         let mut invocation = request.into_invocation(begun);
         attempt.has_request_stream = invocation.request_stream().is_some();
         let outcome = loop {
-            if let Err(failure) = self.apply_limits(&registered, &mut invocation, begun) {
+            if let Err(failure) =
+                self.apply_limits(&registered, &mut invocation, begun, attempt.is_from_release)
+            {
                 break Err(failure);
             }
             let invocation = &mut invocation;
@@ -324,14 +331,14 @@ impl Invoker {
         self.registered(&invocation.space, &invocation.function_id, version)
     }
 
-    /// Makes one attempt for which this node took no free slot at once.
+    /// Makes one attempt after the fast path found no local slot.
     async fn route(
         &self,
         registered: &Arc<RegisteredFunction>,
         invocation: &mut Invocation,
         attempt: &mut Attempt,
     ) -> AttemptOutcome {
-        if registered.function.has_volumes() {
+        if Workload::of(&registered.function).is_pinned() {
             Box::pin(self.route_to_volumes(registered, invocation, attempt)).await
         } else {
             self.route_by_load(registered, invocation, attempt).await
@@ -377,7 +384,7 @@ impl Invoker {
                 self.forward(&id, true, registered, invocation, attempt)
                     .await
             }
-            // The failure of the last attempt says more than that no node is left.
+            // The last attempt's failure is more informative than "no node is left".
             Choice::Shed(why) => {
                 attempt.phases.route = None;
                 let last = attempt.last_failure.take().map(|failure| *failure);
@@ -424,14 +431,13 @@ impl Invoker {
         registered: &RegisteredFunction,
         invocation: &mut Invocation,
         begun: Instant,
+        is_from_release: bool,
     ) -> Result<(), Failure> {
         if invocation.request_stream().is_some() {
             request_stream::check_contract(&registered.function)?;
         }
         // A release calls a worker to learn whether it stays up.
-        if registered.function.worker
-            && !(invocation.trace.chain.as_ref()).is_some_and(|it| it.is_of_release)
-        {
+        if !Workload::of(&registered.function).takes_calls() && !is_from_release {
             let message = format!(
                 "function {} is a worker, which takes no calls",
                 invocation.function_id
@@ -447,7 +453,7 @@ impl Invoker {
         let bytes_max = limits.body_bytes;
         if let Some(bytes_max) = bytes_max.filter(|bytes_max| bytes > *bytes_max as usize) {
             let message = format!(
-                "the payload has {bytes} bytes, limits.bodyBytes of the function is {bytes_max}"
+                "the payload has {bytes} bytes, but the function's limits.bodyBytes is {bytes_max}"
             );
             return Err(refusal(
                 ErrorCode::PayloadTooLarge,

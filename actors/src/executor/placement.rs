@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use catalog::Reader;
 use catalog::registry::RegisteredFunction;
-use protocol::{Function, InstanceKey};
+use protocol::{Function, InstanceKey, Workload};
 
 use super::Message;
 use super::state::InstancePlacement;
@@ -32,7 +32,7 @@ impl InstancePlacement for Routes<'_> {
     fn plan(&self, registered: &RegisteredFunction, pool: &PoolKind, adopting: u32) -> Plan {
         let site_reader = self.site_reader;
         let function = &registered.function;
-        if function.has_volumes() {
+        if Workload::of(function).is_pinned() {
             let min = function.scaling().min.min(1);
             let status = pool.status();
             return Plan {
@@ -45,7 +45,7 @@ impl InstancePlacement for Routes<'_> {
         let mut sites = site_reader.sites(registered, pool, self.routes);
         let here = &mut sites[0];
         here.starting = here.starting.saturating_add(adopting);
-        // As the peers see it, so that all compute the same shares.
+        // Use the value that the peers see, so that all nodes compute the same shares.
         here.has_room = (site_reader.budget).has_room(registered.key, function.limits().memory_mb);
         let mut plan = plan(&sites, &site_reader.needs(function));
         // The instances of a peer that this node cannot reach still count.
@@ -54,10 +54,10 @@ impl InstancePlacement for Routes<'_> {
     }
 
     fn allows(&self, registered: &RegisteredFunction) -> bool {
-        if registered.function.has_volumes() {
+        if Workload::of(&registered.function).is_pinned() {
             return registered
                 .placed_volume()
-                .is_some_and(|it| it.node_id == self.site_reader.node_id);
+                .is_some_and(|volume| volume.node_id == self.site_reader.node_id);
         }
         registered.function.may_run_on(&self.site_reader.labels)
     }
@@ -115,7 +115,8 @@ impl InstancePlacement for Routes<'_> {
     }
 }
 
-/// Tells the executor of each change of the routes while a peer waits for replacements, so that they start before the next sweep.
+/// Notifies the executor of route changes while a peer waits for replacements, so that they start before the next
+/// sweep.
 pub(super) async fn report_leaving_peers(routes: Reader<RouteTable>, executor: Mailbox<Message>) {
     let mut changes = routes.changes();
     while changes.changed().await.is_ok() {

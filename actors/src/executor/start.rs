@@ -6,24 +6,24 @@ use std::time::Duration;
 use catalog::registry::RegisteredFunction;
 use cluster::PeerClient;
 use futures_util::future::join_all;
-use protocol::{Deadline, Failure, Function, InstanceId, InstanceKey};
+use protocol::{Deadline, Failure, Function, InstanceId, Workload};
 use providers::{Error as ProviderError, Launch, LaunchSpec};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
-use super::{Incarnation, Kind, Message, budget, state};
+use super::{Incarnation, Kind, Message, StartId, budget, state};
 use crate::function_log;
 use crate::health::{HealthRequest, start_healthy};
 use crate::router::RouteTable;
 
-/// How long a peer may take to say whether it has a copy of a worker. It may be overloaded.
+/// How long a peer, which may be overloaded, has to report its replicas of a worker.
 const COPIES_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Incarnation {
     pub(super) fn start(
         &self,
-        key: InstanceKey,
+        id: StartId,
         registered: Arc<RegisteredFunction>,
         reservation: budget::Reservation,
         is_for_min: bool,
@@ -46,9 +46,10 @@ impl Incarnation {
         let volumes = self.args.volumes.clone();
         let grace = state::short_grace(&self.args.settings);
         let task = async move {
-            if record.is_single_worker() && has_copy_on_peer(&*client, &routes, &record).await {
-                cancel.cancel();
-                actor.cast(Message::StartWithdrawn(key, reservation));
+            if Workload::of(&record).is_exclusive_worker()
+                && has_copy_on_peer(&*client, &routes, &record).await
+            {
+                actor.cast(Message::StartWithdrawn(id, reservation));
                 return;
             }
             let now = Instant::now();
@@ -57,11 +58,11 @@ impl Incarnation {
             let ready_by = now + start_limit(record.start_timeout(start_timeout));
             let started = async {
                 let launch = launch.ok_or_else(|| ProviderError::EngineUnavailable {
-                    why: "this node has no provider for the type".into(),
+                    why: "this node has no provider for the function's type".into(),
                 })?;
                 let spec = LaunchSpec {
                     function: Arc::clone(&record),
-                    key,
+                    key: id.key(),
                     secrets: secret_resolver.open(&registered).await?,
                     deadline,
                     is_for_min,
@@ -70,12 +71,13 @@ impl Incarnation {
                 };
                 let health = HealthRequest::of(&record, &registry.load());
                 let on_listening = || {
-                    actor.cast(Message::InstanceListens(key));
+                    actor.cast(Message::InstanceListens(id));
                 };
                 let started =
                     start_healthy(&*launch, spec, health, ready_by, &cancel, on_listening).await;
                 started.map_err(|(error, unhealthy)| {
-                    // Those who wait learn the cause at once. If the stop fails, the next listing finds the instance.
+                    // Stop in the background, so that waiting calls fail at once. If the stop fails, the next listing
+                    // finds the instance.
                     if let Some(launched) = unhealthy {
                         tracker
                             .spawn(async move { stop_within(&*launch, &launched.id, grace).await });
@@ -101,14 +103,13 @@ impl Incarnation {
             }
             condition.note_start(&record, result.as_ref().err());
             let result = result.map_err(|error| Failure::from(&error));
-            cancel.cancel();
-            actor.cast(Message::InstanceStarted(key, Box::new(result), reservation));
+            actor.cast(Message::InstanceStarted(id, Box::new(result), reservation));
         };
         self.spawn(task.instrument(span));
     }
 }
 
-/// Stops an instance that has never served. Its room is already free for others, so it does not get a long stop time.
+/// Stops an instance that never served. Its reservation is already released, so the grace period is short.
 async fn stop_within(
     launch: &dyn Launch,
     id: &InstanceId,
@@ -122,8 +123,9 @@ async fn stop_within(
     stopped.and(killed)
 }
 
-/// Asks the peers for copies of a worker, since the gossip of a live but overloaded node can be many seconds old. This node's copy
-/// counts already, so of two nodes that ask at once, at least one finds the other's. For a peer that does not answer, gossip decides.
+/// Asks the peers for replicas of a worker, since the gossip of an overloaded node can be many seconds old. This node
+/// already counts its own start, so if two nodes ask at once, at least one sees the other. Gossip decides for peers
+/// that do not respond.
 async fn has_copy_on_peer(client: &dyn PeerClient, routes: &RouteTable, worker: &Function) -> bool {
     let deadline = Deadline::at((Instant::now() + COPIES_TIMEOUT).into_std());
     let calls = routes.peers.values().map(|route| async move {

@@ -32,7 +32,7 @@ pub struct Runs {
     is_check_requested: AtomicBool,
 }
 
-/// The right to run once; returns its share of the budget when dropped.
+/// A permit for one run. Dropping it releases its reservation.
 #[derive(Debug)]
 pub struct RunPermit {
     runs: Arc<Runs>,
@@ -41,9 +41,9 @@ pub struct RunPermit {
 }
 
 /// Counts one waiting invocation until it is dropped.
-struct Waiting<'a>(&'a AtomicUsize);
+struct WaiterGuard<'a>(&'a AtomicUsize);
 
-impl<'a> Waiting<'a> {
+impl<'a> WaiterGuard<'a> {
     fn count(count: &'a AtomicUsize) -> Self {
         count.fetch_add(1, Ordering::AcqRel);
         Self(count)
@@ -84,7 +84,7 @@ impl Runs {
     /// # Cancel safety
     /// Dropping the future gives up the place in the queue.
     pub async fn permit(self: &Arc<Self>, until: Instant) -> Result<RunPermit, WaitError> {
-        let _waiting = Waiting::count(&self.waiting);
+        let _waiting = WaiterGuard::count(&self.waiting);
         if self.waiting() > self.waiters_max {
             return Err(WaitError::Full);
         }
@@ -117,19 +117,19 @@ impl Runs {
         if let Some(reservation) = self.budget.reserve_for(self.key, self.memory_mb) {
             return (permit, reservation);
         }
-        let _without_budget = Waiting::count(&self.without_budget);
+        let _without_budget = WaiterGuard::count(&self.without_budget);
         loop {
             let freed = self.budget.freed();
             if let Some(reservation) = self.budget.reserve_for(self.key, self.memory_mb) {
                 return (permit, reservation);
             }
-            // The executor stops idle instances of other functions to make room.
+            // Ask the executor to evict idle instances of other functions.
             self.pool_checks.request(self.key);
             freed.await;
         }
     }
 
-    /// Runs that may begin at once.
+    /// How many more runs may begin now.
     pub fn free(&self) -> u32 {
         u32::try_from(self.permits.available_permits()).unwrap_or(u32::MAX)
     }
@@ -139,7 +139,7 @@ impl Runs {
         self.running.load(Ordering::Acquire)
     }
 
-    /// Invocations that wait for the right to run.
+    /// Invocations that wait for a permit.
     pub fn waiting(&self) -> usize {
         self.waiting.load(Ordering::Acquire)
     }
@@ -167,7 +167,8 @@ impl Runs {
             && !self.budget.has_room(self.key, self.memory_mb)
     }
 
-    /// Makes the next invocation request a check. Those before it are visible in [`Runs::waiting`] or [`Runs::running`] afterwards.
+    /// Makes the next invocation request a check. Earlier invocations are then visible in [`Runs::waiting`] or
+    /// [`Runs::running`].
     pub(crate) fn clear_check_request(&self) {
         self.is_check_requested.swap(false, Ordering::AcqRel);
     }
@@ -195,12 +196,12 @@ impl Runs {
         }
     }
 
-    /// Takes no more runs: the function was replaced or deleted.
+    /// Rejects further runs, because the function was replaced or deleted.
     pub(crate) fn close(&self) {
         self.is_closed.send_replace(true);
     }
 
-    /// Takes runs again: the function's earlier record was restored.
+    /// Accepts runs again after the record was restored.
     pub(crate) fn reopen(&self) {
         self.is_closed.send_replace(false);
     }
@@ -227,7 +228,7 @@ impl Drop for RunPermit {
     }
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for WaiterGuard<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::AcqRel);
     }

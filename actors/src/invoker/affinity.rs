@@ -1,4 +1,5 @@
-//! `affinity = "cookie"`: a visitor's cookie names a node and one of its instances. Both are hashes, which tell the visitor nothing.
+//! Sticky sessions for `affinity = "cookie"`. The cookie identifies a node and an instance by hashes that are opaque to
+//! the client.
 
 use std::hash::BuildHasher;
 use std::sync::Arc;
@@ -11,23 +12,23 @@ use tokio::time::Instant;
 use super::{Attempt, AttemptOutcome, Invoker};
 use crate::instances::Checkout;
 
-/// How long a visitor waits for a slot of its own instance before it gets another one.
+/// How long a client waits for a slot on its instance before it moves to another one.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// The value of a cookie.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Place {
+struct AffinityCookie {
     node: u64,
     instance: u64,
 }
 
-/// Whether an invocation stays with an instance.
+/// Whether an invocation belongs to a sticky session.
 pub(super) fn is_sticky(function: &Function, invocation: &Invocation) -> bool {
     function.affinity.is_some() && invocation.is_visit()
 }
 
 impl Invoker {
-    /// Makes one attempt on the visitor's instance or, if that is gone, on any.
+    /// Makes one attempt on the client's instance or, if that is gone, on any other.
     pub(super) async fn attempt_sticky(
         &self,
         registered: &Arc<RegisteredFunction>,
@@ -38,11 +39,11 @@ impl Invoker {
             attempt.routed();
             return self.run(checkout, registered, invocation, attempt).await;
         }
-        let peer = place_of(&registered.function, invocation).and_then(|place| {
+        let peer = read_cookie(&registered.function, invocation).and_then(|cookie| {
             let routes = self.parts.routes.load();
             let mut peers = routes.peers.iter().filter(|(_, route)| route.is_usable());
             let (id, _) =
-                peers.find(|(id, _)| node_hash(&registered.function, id) == place.node)?;
+                peers.find(|(id, _)| node_hash(&registered.function, id) == cookie.node)?;
             (!attempt.refused_by.contains(id) && !attempt.without_slot.contains(id))
                 .then(|| id.clone())
         });
@@ -54,21 +55,21 @@ impl Invoker {
             .await
     }
 
-    /// Takes a slot of the visitor's instance, if that is on this node.
+    /// Takes a slot on the client's instance, if that is on this node.
     pub(super) async fn sticky_slot(
         &self,
         registered: &RegisteredFunction,
         invocation: &Invocation,
     ) -> Option<Checkout> {
-        let place = place_of(&registered.function, invocation)?;
+        let cookie = read_cookie(&registered.function, invocation)?;
         let pool = Arc::clone(self.parts.pools.load().get(registered.key)?.pool()?);
-        let is_here = place.node == node_hash(&registered.function, &self.parts.node_id);
-        let is_match = |id: &InstanceId| is_here && instance_hash(id) == place.instance;
+        let is_here = cookie.node == node_hash(&registered.function, &self.parts.node_id);
+        let is_match = |id: &InstanceId| is_here && instance_hash(id) == cookie.instance;
         pool.checkout_matching(is_match, Instant::now() + WAIT_MAX)
             .await
     }
 
-    /// Sets the cookie, unless the request has it.
+    /// Sets the cookie, unless the request already carries the same value.
     pub(super) fn set_cookie(
         &self,
         function: &Function,
@@ -78,7 +79,7 @@ impl Invoker {
     ) {
         let node = node_hash(function, &self.parts.node_id);
         let instance = instance_hash(id);
-        if place_of(function, invocation) == Some(Place { node, instance }) {
+        if read_cookie(function, invocation) == Some(AffinityCookie { node, instance }) {
             return;
         }
         let scheme = invocation
@@ -97,29 +98,30 @@ impl Invoker {
     }
 }
 
-/// Each function has its own, since several may share a host.
+/// Each function has its own cookie name, since several functions may share a host.
 fn cookie_name(function: &Function) -> String {
     format!("hearth-{:.8}", function.copies_key().to_string())
 }
 
-fn place_of(function: &Function, invocation: &Invocation) -> Option<Place> {
+fn read_cookie(function: &Function, invocation: &Invocation) -> Option<AffinityCookie> {
     let headers = &invocation.call.as_ref()?.headers;
     let name = cookie_name(function);
     let lines = headers.iter().filter(|(header, _)| *header == "cookie");
     let mut cookies = lines.flat_map(|(_, line)| line.split(|byte| *byte == b';'));
-    let value = cookies.find_map(|it| {
-        it.trim_ascii()
+    let value = cookies.find_map(|cookie| {
+        cookie
+            .trim_ascii()
             .strip_prefix(name.as_bytes())?
             .strip_prefix(b"=")
     })?;
     let (node, instance) = std::str::from_utf8(value).ok()?.split_once('.')?;
-    Some(Place {
+    Some(AffinityCookie {
         node: u64::from_str_radix(node, 16).ok()?,
         instance: u64::from_str_radix(instance, 16).ok()?,
     })
 }
 
-/// The same on all nodes and in all versions.
+/// This hash must be stable across nodes and Hearth versions.
 fn node_hash(function: &Function, node: &NodeId) -> u64 {
     let key = InstanceKey::hash([function.space.as_str().as_bytes(), node.as_str().as_bytes()]);
     key.as_bytes()

@@ -1,17 +1,18 @@
-//! Lets an overloaded node decline forwarded calls. In a large cluster, gossip tells of its load too late: until then all nodes
-//! would go on sending it their calls.
+//! Lets an overloaded node decline forwarded calls. In a large cluster, gossip reports its load too late, and all nodes
+//! would keep sending it calls in the meantime.
 
 use catalog::registry::RegisteredFunction;
-use protocol::{Component, ErrorCode, Failure, NodeId};
+use protocol::{Component, ErrorCode, Failure, NodeId, Workload};
 
 use super::{Attempt, Invoker, refusal};
 use crate::router::pick::is_overloaded;
 
-/// How many peers may decline one invocation. That counts towards no limit of retries: each of them would have served it.
+/// How many peers may decline one invocation. Declines do not count as retries, since each peer could have served the
+/// call.
 pub(super) const DECLINES_MAX: usize = 2;
 
 impl Invoker {
-    /// Whether an invocation has a better place to hope for if this peer declines it.
+    /// Whether the invocation might find a better node if this peer declines it.
     pub(super) fn may_decline(
         &self,
         peer: &NodeId,
@@ -28,26 +29,26 @@ impl Invoker {
         };
         routes.is_gossip_slow()
             && registered.function.affinity.is_none()
-            && !registered.function.has_volumes()
+            && !Workload::of(&registered.function).is_pinned()
             && attempt.declined_by.len() < DECLINES_MAX
             && !attempt.declined_by.contains(peer)
             && (routes.peers.values()).any(|route| !route.state.processors.is_saturated)
             && (!may_start || is_below_max())
     }
 
-    /// The refusal of a forwarded invocation, if this node is overloaded with its function.
+    /// Rejects a forwarded invocation if this node is overloaded with calls to its function.
     pub(super) fn decline(&self, registered: &RegisteredFunction) -> Option<Failure> {
         let site_reader = &self.parts.site_reader;
         let pools = self.parts.pools.load();
         let here = site_reader.slots_here(pools.get(registered.key)?);
         is_overloaded(&here, &site_reader.needs(&registered.function)).then(|| {
-            let message = "the node has more calls of the function than its processors can serve";
+            let message = "the node has more calls to the function than its CPUs can serve";
             refusal(ErrorCode::Overloaded, Component::Peer, message).retry_after_ms(100)
         })
     }
 }
 
-/// Whether a peer's failure is that of [`Invoker::decline`].
+/// Whether a peer's failure came from [`Invoker::decline`].
 pub(super) fn is_declined(failure: &Failure) -> bool {
     failure.code == ErrorCode::Overloaded && failure.component == Component::Peer
 }

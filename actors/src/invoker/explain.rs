@@ -59,7 +59,7 @@ impl Invoker {
             Choice::Peer(id) if local.site.free_slots > 0 => (
                 "peer",
                 name(id),
-                "this node has no processor time to spare, and that peer has fewer calls for each processor",
+                "this node's CPUs are saturated, and that peer has fewer calls per CPU",
             ),
             Choice::Peer(id) => (
                 "peer",
@@ -86,7 +86,9 @@ impl Invoker {
                 None,
                 "every instance is busy and no more invocations may wait",
             ),
-            Choice::Shed(ShedReason::NoRoom) => ("shed", None, "no node has room for an instance"),
+            Choice::Shed(ShedReason::NoRoom) => {
+                ("shed", None, "no node has capacity for an instance")
+            }
             Choice::Shed(ShedReason::NoSite) => (
                 "shed",
                 None,
@@ -102,7 +104,7 @@ impl Invoker {
             let in_flight = routes
                 .peers
                 .get(&peer.id)
-                .map_or(0, |it| it.health.in_flight());
+                .map_or(0, |route| route.health.in_flight());
             inputs.insert(
                 format!("peer {}", name(&peer.id).unwrap_or_default()),
                 remote_json(peer, in_flight),

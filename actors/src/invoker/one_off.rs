@@ -10,7 +10,7 @@ use protocol::invocation::Body;
 use protocol::one_off::OneOff;
 use protocol::{
     Component, Deadline, Effect, ErrorCode, Failure, Feature, Function, InstanceKey, Invocation,
-    NodeId, Reply, SecretRecord,
+    NodeId, Reply, SecretRecord, Workload,
 };
 use providers::{Launch, LaunchSpec};
 use tokio::time::Instant;
@@ -26,28 +26,30 @@ use crate::instances::budget::one_off::{
 use crate::router::pick::ShedReason;
 use crate::volumes::VolumeHold;
 
-/// How much longer than a start the node waits for a peer.
+/// Added to the start timeout when waiting for a peer.
 const REPLY_MARGIN: Duration = Duration::from_secs(5);
 
 const NO_VOLUMES: &str = "note: the function's volumes are not mounted; `hearth run --volumes` stops its instance and mounts them";
 
-/// All that a start needs.
-pub(super) struct Prepared {
+/// Everything needed to start a one-off instance.
+pub(super) struct OneOffLaunch {
     pub(super) launch: Arc<dyn Launch>,
     pub(super) spec: LaunchSpec,
     pub(super) reservation: OneOffReservation,
-    /// Keeps the function's instance stopped, if the command has its volumes.
+    /// Keeps the function's instance stopped while the command uses its volumes.
     pub(super) hold: Option<VolumeHold>,
 }
 
 impl Invoker {
-    /// Does what [`protocol::invocation::Call::one_off`] asks for. Another node is tried only while nothing has started.
+    /// Runs the command or check in [`protocol::invocation::Call::one_off`]. Another node is tried only if nothing has
+    /// started.
     ///
     /// # Errors
-    /// When no node has room, or the instance fails its check. The failure of a command is in its reply.
+    /// Fails if no node has capacity, or the instance fails its check. A command's own failure is reported in the
+    /// reply.
     ///
     /// # Cancel safety
-    /// Dropping the future, or the body of the reply, removes the instance.
+    /// Dropping the future or the reply's body removes the instance.
     pub async fn run_one_off(&self, request: Request) -> Result<Reply, Failure> {
         let registered = self.registered(&request.space, &request.function_id, request.version)?;
         let mut attempt = Attempt::new(Mode::Call);
@@ -79,7 +81,9 @@ impl Invoker {
                     AttemptOutcome::Failed(failure) | AttemptOutcome::Retry(failure) => failure,
                 },
             };
-            let has_started = invocation.request_stream().is_some_and(|it| it.is_taken());
+            let has_started = invocation
+                .request_stream()
+                .is_some_and(|stream| stream.is_taken());
             if has_started || last.effect != Effect::Refused || last.code == ErrorCode::StartFailed
             {
                 break;
@@ -88,13 +92,13 @@ impl Invoker {
         Err(last)
     }
 
-    /// The node for a command that gets the function's volumes; `None` is this one.
+    /// The node on which a command can mount the function's volumes; `None` means this node.
     fn node_with_volumes(
         &self,
         registered: &RegisteredFunction,
     ) -> Result<Option<NodeId>, Failure> {
         let function = &registered.function;
-        if !function.has_volumes() {
+        if !Workload::of(function).is_pinned() {
             let why = format!(
                 "volumes is true, expected false: function {} has no volume",
                 function.function_id
@@ -129,7 +133,7 @@ impl Invoker {
                 .peers
                 .get(id)
                 .into_iter()
-                .flat_map(|it| &it.state.features);
+                .flat_map(|route| &route.state.features);
             features.any(|name| name == Feature::OneOffInstances.name())
         };
         let peers = peers.into_iter().filter(|peer| is_supported(&peer.id));
@@ -152,23 +156,26 @@ impl Invoker {
             .call
             .as_ref()
             .and_then(|call| call.one_off.as_deref());
-        let body = match one_off.ok_or_else(|| invalid("the call asks for no instance"))? {
+        let body = match one_off
+            .ok_or_else(|| invalid("the call does not request a one-off instance"))?
+        {
             OneOff::CheckSecrets => {
                 let secrets: Vec<SecretRecord> = serde_json::from_slice(&invocation.payload)
-                    .map_err(|_| invalid("the payload is no list of secrets"))?;
+                    .map_err(|_| invalid("the payload is not a list of secrets"))?;
                 self.check_secrets(registered, &secrets).await?;
                 Body::default()
             }
             OneOff::Command(command) => {
                 let record = registered.function.with_user_command(command).ok_or_else(|| {
-                    invalid("the function has no image and is no process, so it cannot run a command")
+                    invalid("the function is neither a container with an image nor a process, so it cannot run a command")
                 })?;
                 let mut hold = None;
-                if record.has_volumes() {
+                if Workload::of(&record).is_pinned() {
                     let until = invocation.deadline.instant().into();
                     hold = Some(self.hold_for_command(&record, until).await?);
                 }
-                let lacks_volumes = registered.function.has_volumes() && hold.is_none();
+                let lacks_volumes =
+                    Workload::of(&registered.function).is_pinned() && hold.is_none();
                 let mut prepared = self.prepare(registered, Arc::new(record), false).await?;
                 (prepared.spec.terminal, prepared.hold) = (command.terminal, hold);
                 let notice = lacks_volumes.then_some(NO_VOLUMES);
@@ -192,10 +199,10 @@ impl Invoker {
             .iter()
             .filter(|secret| secret.space == registered.function.space);
         let new = of_space.map(|secret| Versioned::new(secret.clone(), registered.revision));
-        // The first of a name counts.
+        // Prepend the new values, since the first secret with a given name wins.
         candidate.secrets.splice(..0, new);
         let function = &registered.function;
-        let Prepared {
+        let OneOffLaunch {
             launch,
             spec,
             reservation,
@@ -207,7 +214,10 @@ impl Invoker {
         let started = start_healthy(&*launch, spec, health, until, &never, || ()).await;
         let (launched, outcome) = match started {
             Ok(launched) => (Some(launched.id), Ok(())),
-            Err((error, launched)) => (launched.map(|it| it.id), Err(Failure::from(&error))),
+            Err((error, launched)) => (
+                launched.map(|instance| instance.id),
+                Err(Failure::from(&error)),
+            ),
         };
         if let Some(id) = launched {
             // If this fails, or the future was dropped before, the executor's next listing finds the instance.
@@ -224,7 +234,7 @@ impl Invoker {
         registered: &RegisteredFunction,
         function: Arc<Function>,
         is_check: bool,
-    ) -> Result<Prepared, Failure> {
+    ) -> Result<OneOffLaunch, Failure> {
         let launch = self.parts.launchers.get(Kind::of(&function)).cloned();
         let launch = launch.ok_or_else(|| shed(ShedReason::NoSite, registered))?;
         let key = InstanceKey::hash([rand::random::<[u8; 16]>().as_slice()]);
@@ -237,10 +247,10 @@ impl Invoker {
         };
         let reservation = budget.reserve_one_off(key, request).await.map_err(|refused| {
             let why = match refused {
-                OneOffRefusal::NoRoom => format!("the node has no room for one more instance of {memory_mb} MiB"),
+                OneOffRefusal::NoRoom => format!("the node has no capacity for another instance of {memory_mb} MiB"),
                 OneOffRefusal::SpaceLimit => format!(
-                    "the node runs at most {PER_SPACE_MAX} {} of a space at once, in half of its memory; wait for one to end",
-                    if is_check { "checks of secrets" } else { "commands" }
+                    "the node runs at most {PER_SPACE_MAX} {} per space at once, using up to half of its memory; wait for one to finish",
+                    if is_check { "secret checks" } else { "commands" }
                 ),
             };
             refusal(ErrorCode::Overloaded, Component::Provider, why).retry_after_ms(1000)
@@ -262,7 +272,7 @@ impl Invoker {
             terminal: None,
             volumes: volumes.map_err(|error| Failure::from(&error))?,
         };
-        Ok(Prepared {
+        Ok(OneOffLaunch {
             launch,
             spec,
             reservation,

@@ -70,7 +70,7 @@ impl Invoker {
         if checkout.is_frozen()
             && let Err(failure) = Box::pin(self.thaw(&mut checkout, registered, attempt)).await
         {
-            // Each frozen instance fails only once, so these retries end by themselves.
+            // Each frozen instance can fail only once, which bounds these retries.
             checkout.finish(false);
             return AttemptOutcome::Retry(failure);
         }
@@ -82,7 +82,7 @@ impl Invoker {
             return AttemptOutcome::Retry(Failure::from(&error));
         }
         if attempt.job.is_some()
-            && let Err(failure) = Box::pin(self.start_job(invocation, attempt)).await
+            && let Err(failure) = Box::pin(self.jobs.start(invocation, attempt)).await
         {
             return AttemptOutcome::Failed(failure);
         }
@@ -92,7 +92,8 @@ impl Invoker {
         );
         let caller_trace = std::mem::replace(&mut invocation.trace, trace);
         checkout.mark_payload_sent();
-        // A runtime of Lambda takes no other call while it works, and cannot be told that its caller has left.
+        // A Lambda runtime accepts no other call while it is busy, and cannot be told that its caller has
+        // disconnected.
         if attempt.job.is_none() && registered.function.contract() == Some(Contract::Http) {
             checkout.keep_instance_on_drop(caller_trace.caller_deadline());
         }
@@ -163,8 +164,8 @@ impl Invoker {
                     ProviderError::StillWorking => AttemptOutcome::Retry(failure),
                     ProviderError::Unreachable { .. } => {
                         tracing::info!(%instance, %error, "instance unreachable, trying another");
-                        // Each warm instance can be lost only once, so these retries end by themselves. One that was just started
-                        // counts.
+                        // Each warm instance can be lost only once, which bounds these retries. Only new instances
+                        // count towards the limit.
                         attempt.local_failures += u32::from(start == StartKind::Cold);
                         AttemptOutcome::Retry(failure)
                     }
@@ -187,8 +188,9 @@ impl Invoker {
     ) -> Result<(), Failure> {
         let unreachable = |why| refusal(ErrorCode::Unreachable, Component::Provider, why);
         let launch = self.parts.launchers.get(Kind::of(&registered.function));
-        let launch =
-            launch.ok_or_else(|| unreachable("this node has no provider for the type".into()))?;
+        let launch = launch.ok_or_else(|| {
+            unreachable("this node has no provider for the function's type".into())
+        })?;
         // Leaves time to start a replacement.
         let timeout = THAW_TIMEOUT.min(self.parts.start_timeout / 2);
         let begun = Instant::now();
@@ -197,7 +199,7 @@ impl Invoker {
         result.map_err(unreachable)
     }
 
-    /// Runs once, in an instance that takes only this invocation.
+    /// Runs the invocation in a single-use instance.
     async fn run_once(
         &self,
         runs: &Arc<Runs>,
@@ -212,14 +214,14 @@ impl Invoker {
             Err(error) => return attempt.on_wait_error(error, registered, micros(begun.elapsed())),
         };
         attempt.phases.queue = Some(micros(begun.elapsed()));
-        if let Err(failure) = self.start_job(invocation, attempt).await {
+        if let Err(failure) = self.jobs.start(invocation, attempt).await {
             return AttemptOutcome::Failed(failure);
         }
         let Some(launch) = self.parts.launchers.get(Kind::of(&registered.function)) else {
             return AttemptOutcome::Failed(refusal(
                 ErrorCode::EngineUnavailable,
                 Component::Provider,
-                "this node has no provider for the type",
+                "this node has no provider for the function's type",
             ));
         };
         let (span, trace) = self.span(
@@ -282,7 +284,8 @@ impl Invoker {
     }
 }
 
-/// Whether an instance stays in service after a call that broke: it listens, and has overrun no deadline but that of a visitor.
+/// Whether an instance stays in service after a failed call. It must still be listening, and timeouts are tolerated
+/// only for web requests.
 fn survives(checkout: &Checkout, failure: &Failure, is_visit: bool) -> bool {
     let is_lost = match failure.code {
         ErrorCode::DeadlineExceeded => {
@@ -392,8 +395,8 @@ impl Attempt {
         }
     }
 
-    /// A start that failed because of this node may work on another one, and an image that it cannot get may be on another one.
-    /// A program that does not start here starts nowhere.
+    /// Retries elsewhere if this node's engine failed or lacks the image. A program that fails to start would fail on
+    /// every node.
     fn on_start_error(&mut self, failure: Failure) -> AttemptOutcome {
         match failure.code {
             ErrorCode::EngineUnavailable | ErrorCode::ImageNotFound => {

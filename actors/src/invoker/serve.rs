@@ -1,4 +1,4 @@
-//! Runs an invocation that a peer forwarded, or refuses it.
+//! Runs or rejects an invocation that a peer forwarded.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -9,7 +9,9 @@ use catalog::registry::RegisteredFunction;
 use protocol::invocation::{Body, BodyStream, StartKind};
 use protocol::peer::{InvokeHead, ReplyHead, ReplyOutcome, StreamHead};
 use protocol::time::duration_ms;
-use protocol::{Component, Deadline, ErrorCode, Failure, Hop, Invocation, Reply, Version};
+use protocol::{
+    Component, Deadline, ErrorCode, Failure, Hop, Invocation, Reply, Version, Workload,
+};
 use tokio::time::Instant;
 use tracing::Instrument;
 
@@ -22,10 +24,10 @@ use crate::router::pick::{Choice, Local, PickRequest, pick};
 const REMAINING_MAX: Duration = Duration::from_secs(2 * 86_400);
 
 impl Invoker {
-    /// Runs an invocation that a peer forwarded, or refuses it. The reply has this node's current free slots.
+    /// Runs or rejects an invocation that a peer forwarded. The reply includes this node's current free slots.
     ///
     /// # Cancel safety
-    /// As [`Invoker::invoke`], or as [`Invoker::invoke_job`] for a job.
+    /// The same as for [`Invoker::invoke`], or [`Invoker::invoke_job`] for a job.
     pub async fn serve(&self, mut head: InvokeHead, payload: Bytes) -> (ReplyHead, Body) {
         if let Some(chain) = &mut head.trace.chain {
             let deadline = |remaining_ms| deadline_after(Instant::now(), remaining_ms);
@@ -73,7 +75,9 @@ impl Invoker {
             hop: Hop::Forwarded(head.from),
             trace,
         };
-        let is_taken = head.job.map_or(Ok(()), |_| self.check_takes_jobs());
+        let is_taken = head
+            .job
+            .map_or(Ok(()), |_| self.jobs.check_accepts_forwarded());
         let registered = is_taken.and_then(|()| self.forwarded(&invocation, version, key));
         let declinable = registered.as_ref().ok().filter(|_| head.may_decline);
         let declined = declinable.and_then(|registered| self.decline(registered));
@@ -146,11 +150,14 @@ impl Invoker {
             let why = "the method, path or headers of the forwarded call are not valid HTTP";
             return Err(refusal(ErrorCode::InvalidRequest, Component::Peer, why));
         }
-        // A node of an earlier version names the current record, although the version in service is equal to it.
+        // An older peer asks for the unversioned record even if it is identical to the version in service.
         let space = &invocation.space;
         let id = &invocation.function_id;
         let registry = self.parts.registry.load();
-        if let Some(named) = registry.at(space, id, version).filter(|it| it.key == key) {
+        if let Some(named) = registry
+            .at(space, id, version)
+            .filter(|record| record.key == key)
+        {
             return Ok(Arc::clone(named));
         }
         let registered = self.registered(space, id, version)?;
@@ -188,7 +195,7 @@ impl Invoker {
             };
             let step = match sticky.or_else(|| self.free_slot(registered)) {
                 Some(checkout) => self.run(checkout, registered, invocation, attempt).await,
-                None if registered.function.has_volumes() => {
+                None if Workload::of(&registered.function).is_pinned() => {
                     Box::pin(self.route_to_volumes(registered, invocation, attempt)).await
                 }
                 None => match self

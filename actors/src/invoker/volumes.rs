@@ -1,18 +1,22 @@
-//! Sends a call to the node of its function's volumes, and holds it there while the one instance is replaced. See docs/adr/0085.
+//! Routes a call to the node that stores its function's volumes, and holds it while the only instance is replaced. See
+//! docs/adr/0085.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use catalog::registry::{RegisteredFunction, Registry};
 use protocol::invocation::RequestStream;
-use protocol::{Component, Effect, ErrorCode, Failure, Function, Hop, Invocation, Volume};
+use protocol::{
+    Component, Effect, ErrorCode, Failure, Function, Hop, Invocation, Volume, Workload,
+};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{Attempt, AttemptOutcome, Invoker, micros, refusal};
 use crate::instances::{PoolKind, WaitError};
 use crate::volumes::VolumeHold;
 
-/// How often a call is routed again while two nodes know different records, or the node of the volumes pauses or restarts.
+/// How many times a call is rerouted while nodes disagree about the record, or the volume's node is paused or
+/// restarting.
 const LOOKUPS_MAX: u32 = 100;
 const LOOKUP_PAUSE: Duration = Duration::from_millis(50);
 
@@ -26,13 +30,17 @@ impl Invoker {
     ) -> AttemptOutcome {
         let is_forwarded = matches!(invocation.hop, Hop::Forwarded(_));
         if is_forwarded {
-            mark_call_of_release(&self.parts.registry.load(), &called.function, invocation);
+            attempt.is_from_release |=
+                is_forwarded_by_release(&self.parts.registry.load(), &called.function, invocation);
         }
         attempt.routed();
         let mut last = outdated(&called.function);
         for _ in 0..LOOKUPS_MAX {
-            let Some(target) = target_of(&self.parts.registry.load(), &called.function, invocation)
-            else {
+            let Some(target) = target_of(
+                &self.parts.registry.load(),
+                &called.function,
+                attempt.is_from_release,
+            ) else {
                 break;
             };
             let outcome = match target.placed_volume() {
@@ -45,7 +53,9 @@ impl Invoker {
                     self.forward_to_volumes(&target, volume, invocation, attempt)
                         .await
                 }
-                None if target.function.has_volumes() => Err(unplaced(&target.function)),
+                None if Workload::of(&target.function).is_pinned() => {
+                    Err(unplaced(&target.function))
+                }
                 None => Ok(Box::pin(self.route_by_load(&target, invocation, attempt)).await),
             };
             match outcome {
@@ -66,7 +76,7 @@ impl Invoker {
         let hold = self.parts.volumes.hold(
             &function.space,
             &function.function_id,
-            "a command has its volumes",
+            "a command is using its volumes",
         )?;
         match timeout_at(until, hold.stopped()).await {
             Ok(()) => Ok(hold),
@@ -77,7 +87,7 @@ impl Invoker {
         }
     }
 
-    /// Checks that the node of a function's volumes takes work.
+    /// Checks that the volume's node is reachable and not drained.
     pub(super) fn check_volume_node(
         &self,
         function: &Function,
@@ -90,15 +100,15 @@ impl Invoker {
             let route = routes
                 .peers
                 .get(&volume.node_id)
-                .filter(|it| !it.health.is_unreachable());
+                .filter(|route| !route.health.is_unreachable());
             route
-                .ok_or_else(|| away(function, volume, "does not answer"))?
+                .ok_or_else(|| node_unavailable(function, volume, "does not answer"))?
                 .state
                 .drain
                 .is_some()
         };
         if is_drained {
-            return Err(away(function, volume, "is drained"));
+            return Err(node_unavailable(function, volume, "is drained"));
         }
         Ok(())
     }
@@ -119,14 +129,14 @@ impl Invoker {
                 .load()
                 .peers
                 .get(&volume.node_id)
-                .is_some_and(|it| it.state.drain.is_some());
+                .is_some_and(|route| route.state.drain.is_some());
             return if is_drained {
                 Ok(AttemptOutcome::Failed(failure))
             } else {
                 Err(failure)
             };
         }
-        // No other node could serve it sooner.
+        // The call must keep waiting on that peer, since no other node can serve it.
         attempt.has_returned = true;
         let failure = match self
             .forward(&volume.node_id, true, target, invocation, attempt)
@@ -144,9 +154,9 @@ impl Invoker {
             .is_some_and(RequestStream::is_taken);
         let (failure, is_final) = match (failure.code, failure.component) {
             (ErrorCode::Unreachable, Component::Peer) => {
-                (away(function, volume, "does not answer"), false)
+                (node_unavailable(function, volume, "does not answer"), false)
             }
-            (ErrorCode::Draining, _) => (away(function, volume, "is draining"), false),
+            (ErrorCode::Draining, _) => (node_unavailable(function, volume, "is draining"), false),
             (ErrorCode::FunctionBusy, _) | (ErrorCode::Overloaded, Component::Provider) => {
                 (failure, true)
             }
@@ -190,8 +200,12 @@ impl Invoker {
         let replaced = async {
             let mut changes = self.parts.registry.changes();
             let is_target = || {
-                target_of(&self.parts.registry.load(), function, invocation)
-                    .is_some_and(|it| it.key == target.key)
+                target_of(
+                    &self.parts.registry.load(),
+                    function,
+                    attempt.is_from_release,
+                )
+                .is_some_and(|record| record.key == target.key)
             };
             while is_target() && changes.changed().await.is_ok() {}
         };
@@ -220,51 +234,47 @@ impl Invoker {
         let registry = self.parts.registry.load();
         let function = &target.function;
         let active = registry.active_record(&function.space, &function.function_id);
-        if active.is_some_and(|it| it.key != target.key) {
-            return Some("a release has its volumes");
+        if active.is_some_and(|record| record.key != target.key) {
+            return Some("a release is using its volumes");
         }
         self.parts.volumes.hold_reason(function)
     }
 }
 
-/// Restores `is_of_release`, which peers do not send. They forward all other calls to the record in service.
-fn mark_call_of_release(registry: &Registry, called: &Function, invocation: &mut Invocation) {
-    let in_service = registry.in_service(&called.space, &called.function_id);
-    // This node may not have seen the release begin.
-    let application = registry.application_of(&called.space, &called.function_id);
-    let last_known = application.map_or(0, |it| it.last_release);
-    if in_service.is_none_or(|it| it.function.version != called.version)
-        && let Some(chain) = &mut invocation.trace.chain
-        && chain
-            .release
-            .as_ref()
-            .is_some_and(|it| registry.is_checking(it) || it.number > last_known)
-    {
-        Arc::make_mut(chain).is_of_release = true;
-    }
-}
-
-/// Only a release calls another record than the one in service.
-fn target_of(
+/// Infers whether a release made a forwarded call, since the peer protocol does not say. Peers forward all other calls to
+/// the record in service.
+fn is_forwarded_by_release(
     registry: &Registry,
     called: &Function,
     invocation: &Invocation,
+) -> bool {
+    let in_service = registry.in_service(&called.space, &called.function_id);
+    // This node may not have seen the release begin.
+    let application = registry.application_of(&called.space, &called.function_id);
+    let last_known = application.map_or(0, |application| application.last_release);
+    let chain = invocation.trace.chain.as_deref();
+    let release = chain.and_then(|chain| chain.release.as_ref());
+    in_service.is_none_or(|record| record.function.version != called.version)
+        && release
+            .is_some_and(|release| registry.is_checking(release) || release.number > last_known)
+}
+
+/// Selects the record to run. Only a release may call a version that is not in service.
+fn target_of(
+    registry: &Registry,
+    called: &Function,
+    is_from_release: bool,
 ) -> Option<Arc<RegisteredFunction>> {
     let space = &called.space;
     let id = &called.function_id;
-    if invocation
-        .trace
-        .chain
-        .as_ref()
-        .is_some_and(|it| it.is_of_release)
-    {
+    if is_from_release {
         registry.at(space, id, called.version).cloned()
     } else {
         registry.in_service(space, id).cloned()
     }
 }
 
-fn away(function: &Function, volume: &Volume, state: &str) -> Failure {
+fn node_unavailable(function: &Function, volume: &Volume, state: &str) -> Failure {
     let id = &function.function_id;
     let space = &function.space;
     let name = &volume.name;

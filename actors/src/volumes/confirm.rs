@@ -1,5 +1,5 @@
-//! Asks the store whether this node owns a volume, before each start. Without the store, its answer holds until the next boot: a
-//! volume is restored elsewhere only while its machine is off.
+//! Verifies with the store, before each start, that this node owns a volume. If the store is unavailable, a
+//! confirmation since the last boot suffices, because a volume is restored elsewhere only while its machine is off.
 
 use std::io;
 use std::path::PathBuf;
@@ -29,11 +29,15 @@ impl LocalVolumes {
             let failed = |why: &str| Error::StartFailed {
                 why: format!("volume {name} on node {}: {why}", self.parts.node_name),
             };
-            // The executor may have decided on the start just before the hold began. Commands have the hold themselves.
+            // The executor may have decided on this start just before the hold began. A command is exempt, since it
+            // owns the hold.
             if let Some(reason) = self.hold_reason(function).filter(|_| function.is_pooled()) {
                 return Err(failed(reason));
             }
-            let known = registered.volumes.iter().find(|it| it.record.name == *name);
+            let known = registered
+                .volumes
+                .iter()
+                .find(|volume| volume.record.name == *name);
             let known =
                 known.ok_or_else(|| failed("it has no record, or belongs to another function"))?;
             let mount = Box::pin(self.mount(&known.record, &spec.path, function));
@@ -46,12 +50,12 @@ impl LocalVolumes {
         Ok(mounts)
     }
 
-    /// Forgets that the store has confirmed a disk, so that nothing starts on it while the store is away.
+    /// Deletes a disk's confirmation, so that nothing starts on it while the store is unavailable.
     ///
     /// # Errors
-    /// When the data directory cannot be changed.
+    /// Fails if the data directory is not writable.
     pub async fn revoke(&self, disk: &DiskId) -> io::Result<()> {
-        // No flush is needed: a power failure ends all confirmations.
+        // No flush is needed, because a reboot invalidates all confirmations.
         match fs::remove_file(self.confirmation_path(disk)).await {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             removed => removed,
@@ -82,14 +86,13 @@ impl LocalVolumes {
                 ));
             }
         };
-        let stored = entry
-            .and_then(|entry| Some((serde_json::from_slice::<Volume>(&entry.value).ok()?, entry)));
-        let is_own = |it: &Volume| {
-            it.node_id == self.parts.node_id
-                && it.disk == known.disk
-                && it.function_id == known.function_id
+        let stored = entry.and_then(|entry| Some((entry.decode::<Volume>().ok()?, entry)));
+        let is_own = |volume: &Volume| {
+            volume.node_id == self.parts.node_id
+                && volume.disk == known.disk
+                && volume.function_id == known.function_id
         };
-        let Some((stored, entry)) = stored.filter(|(it, _)| is_own(it)) else {
+        let Some((stored, entry)) = stored.filter(|(volume, _)| is_own(volume)) else {
             self.revoke(&known.disk)
                 .await
                 .map_err(|error| error.to_string())?;
@@ -114,7 +117,7 @@ impl LocalVolumes {
     ) -> Result<(), String> {
         let disks = self
             .disks()
-            .ok_or("the node's container runtime has no volumes")?;
+            .ok_or("the node's container runtime does not support volumes")?;
         mount.volume.is_initialized = true;
         disks
             .create(mount, function)

@@ -28,9 +28,6 @@ pub struct Chain {
     /// The release to which unqualified synchronous calls are pinned. Cleared when a job or event is delivered.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub release: Option<ReleaseId>,
-    /// Whether a release itself makes the call, which then bypasses the limits on ordinary work.
-    #[serde(skip)]
-    pub is_of_release: bool,
     /// The deadline of the waiting parent call. Not preserved in queues.
     #[serde(skip)]
     pub caller_deadline: Option<Deadline>,
@@ -50,7 +47,6 @@ impl Chain {
     pub fn of_release(release: ReleaseId) -> Self {
         Self {
             release: Some(release),
-            is_of_release: true,
             ..Self::default()
         }
     }

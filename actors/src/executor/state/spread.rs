@@ -1,106 +1,94 @@
-//! Moves instances between nodes: starts some for the calls of peers, and gives up those that belong elsewhere.
+//! Rebalances instances between nodes: starts some for the calls of peers, and drains those that belong elsewhere.
 
 use std::time::Duration;
 
-use protocol::InstanceKey;
+use catalog::registry::RegisteredFunction;
 use tokio::time::Instant;
 
-use super::{Action, InstancePlacement, PoolEntry, State};
+use super::InstancePlacement;
 use crate::instances::PoolKind;
 use crate::router::plan::Plan;
 
 /// How long calls wait before a node starts more instances than its share in `scaling.max`. By then gossip has told it what the
 /// other nodes started in the same burst.
 const BEYOND_QUOTA_AFTER: Duration = Duration::from_millis(500);
-/// The same on a saturated node, which leaves the others time to take their shares.
+/// The delay is longer on a saturated node, so that the other nodes can start their shares first.
 const SATURATED_BEYOND_QUOTA_AFTER: Duration = Duration::from_secs(3);
-/// For how long a node that gave up instances leaves their room to the others.
-const ROOM_LEFT_FOR: Duration = Duration::from_secs(5);
+/// How long a node that drained surplus instances leaves that part of `scaling.max` to other nodes.
+const REBALANCE_COOLDOWN: Duration = Duration::from_secs(5);
 /// Calls that wait again within this time count as having waited all along.
 const SHORTAGE_GAP_MAX: Duration = Duration::from_secs(2);
-/// How long each node has to start what is missing of `scaling.min`, before the next one does.
+/// How long each node has to start the instances missing from `scaling.min`, before the next node tries.
 const MIN_TURN: Duration = Duration::from_secs(5);
-/// For how long a node that made up for another one keeps those instances out of the way of `scaling.min`.
-const MADE_UP_FOR: Duration = Duration::from_secs(600);
-/// The most functions for which a node begins to help its peers at once. Its load shows before it takes more.
-const HELPED_MAX: usize = 8;
+/// How long instances that were started in place of another node's are exempt from rebalancing for `scaling.min`.
+const SUBSTITUTE_GRACE: Duration = Duration::from_secs(600);
+/// How many functions a node takes on for its peers at once, so that it can observe the added load before taking more.
+pub(super) const HELPED_MAX: usize = 8;
 
-/// How the instances of one pool move.
+/// The rebalancing state of one pool.
 #[derive(Debug, Default)]
 pub(super) struct Spread {
-    /// Whether the last sweep found a surplus. One alone may stem from outdated gossip.
+    /// Whether the last sweep found a surplus. A single observation may be due to stale gossip.
     had_surplus: bool,
     gave_up_at: Option<Instant>,
-    /// From when to when calls have waited for instances beyond this node's share.
+    /// The first and last time that calls waited for instances beyond this node's share.
     shortage: Option<(Instant, Instant)>,
     below_min_since: Option<Instant>,
-    made_up_at: Option<Instant>,
-    /// Until when no copy of a worker starts, since a peer reported one.
-    pub(super) withdrawn_until: Option<Instant>,
+    substituted_at: Option<Instant>,
     /// Instances to start for the calls of a peer, and why.
-    pub(super) for_peer: Option<(u32, &'static str)>,
+    for_peer: Option<(u32, &'static str)>,
 }
 
-impl State {
-    /// What this node should do about a pool, by what it knows of its peers.
-    pub(super) fn plan_of(&self, key: InstanceKey, placement: &dyn InstancePlacement) -> Plan {
-        self.entries.get(&key).map_or_else(Plan::default, |entry| {
-            let adopting = self.coming(&key).saturating_sub(entry.starting);
-            placement.plan(&entry.registered, &entry.pool, adopting)
-        })
-    }
-
-    /// Drains the instances of a pool that belong on other nodes, and decides about more for the calls of peers.
-    pub(super) fn spread(
+impl Spread {
+    /// Drains the instances that belong on other nodes, and notes how many to start for the calls of peers.
+    pub(super) fn rebalance(
         &mut self,
-        key: InstanceKey,
+        registered: &RegisteredFunction,
+        kind: &PoolKind,
+        adopting: u32,
         now: Instant,
         placement: &dyn InstancePlacement,
     ) {
-        let Some(entry) = self.entries.get(&key).filter(|entry| entry.is_current) else {
-            return;
-        };
-        let status = entry.pool.status();
-        let pool = match &entry.pool {
-            PoolKind::Pool(pool) if status.open > 0 => pool.clone(),
-            // Nothing is known of runs before they are over, so each node keeps to its share until calls wait.
+        let status = kind.status();
+        let pool = match kind {
+            PoolKind::Pool(pool) if status.open > 0 => pool,
+            // Runs finish before gossip reports them, so each node keeps to its share until calls wait.
             PoolKind::Runs(runs) if status.calls() > 0 => {
-                let plan = self.plan_of(key, placement);
+                let plan = placement.plan(registered, kind, adopting);
                 let unused = match status.waiters {
                     0 => 0,
-                    _ => (entry.registered.function.scaling().max).saturating_sub(plan.on_peers),
+                    _ => registered
+                        .function
+                        .scaling()
+                        .max
+                        .saturating_sub(plan.on_peers),
                 };
                 return runs.set_max(plan.quota.max(unused).max(1));
             }
             _ => return,
         };
-        pool.set_spread(placement.instances(key) > 0);
-        let plan = self.plan_of(key, placement);
-        let surplus = match placement.allows(&entry.registered) {
-            _ if placement.is_drained() && status.waiters == 0 => {
-                Some((status.open, "the node is drained"))
-            }
-            true if plan.is_in_way_of_min
-                && !is_within(entry.spread.made_up_at, MADE_UP_FOR, now) =>
-            {
-                plan.surplus
-                    .or(Some((1, "scaling.min spreads to another node")))
-            }
-            true => plan.surplus,
-            false => Some((
+        pool.set_spread(placement.instances(registered.key) > 0);
+        let plan = placement.plan(registered, kind, adopting);
+        let surplus = if placement.is_drained() && status.waiters == 0 {
+            Some((status.open, "the node is drained"))
+        } else if !placement.allows(registered) {
+            Some((
                 status.open,
                 "the node lacks a label of the function's placement",
-            )),
+            ))
+        } else if plan.is_in_way_of_min && !is_within(self.substituted_at, SUBSTITUTE_GRACE, now) {
+            plan.surplus
+                .or(Some((1, "scaling.min spreads to another node")))
+        } else {
+            plan.surplus
         };
-        let Some(spread) = self.entries.get_mut(&key).map(|entry| &mut entry.spread) else {
-            return;
-        };
-        spread.for_peer = plan.for_peer;
-        let was_found = std::mem::replace(&mut spread.had_surplus, surplus.is_some());
+        self.for_peer = plan.for_peer;
+        let was_found = std::mem::replace(&mut self.had_surplus, surplus.is_some());
         let Some((count, reason)) = surplus.filter(|_| was_found) else {
             return;
         };
-        (spread.had_surplus, spread.gave_up_at) = (false, Some(now));
+        self.had_surplus = false;
+        self.gave_up_at = Some(now);
         let mut instances = pool.instances();
         instances.retain(|instance| instance.is_open);
         instances.sort_by_key(|instance| (instance.busy, !instance.freeze.is_frozen()));
@@ -109,45 +97,14 @@ impl State {
         }
     }
 
-    /// Starts instances for the calls of peers that leave or lack processor time.
-    pub(in crate::executor) fn help_peers(
-        &mut self,
-        now: Instant,
-        placement: &dyn InstancePlacement,
-    ) -> Vec<Action> {
-        let mut actions = Vec::new();
-        let mut helped = 0;
-        for key in placement.keys_of_peers_in_need() {
-            let Some(for_peer) = self.plan_of(key, placement).for_peer else {
-                continue;
-            };
-            let entry = self.entries.get_mut(&key);
-            let Some(entry) = entry.filter(|entry| entry.pool.pool().is_some()) else {
-                continue;
-            };
-            entry.spread.for_peer = Some(for_peer);
-            self.activate(key);
-            let started = self.scale(key, now, placement);
-            helped += usize::from(!started.is_empty());
-            actions.extend(started);
-            if helped == HELPED_MAX {
-                break;
-            }
-        }
-        actions
+    pub(super) fn request_for_peer(&mut self, starts: (u32, &'static str)) {
+        self.for_peer = Some(starts);
     }
-}
 
-impl PoolEntry {
-    /// Lets the router and the peers know how many instances start.
-    pub(super) fn report_starting(&self) {
-        if let Some(pool) = self.pool.pool() {
-            pool.set_starting(self.starting);
-        }
+    pub(super) fn take_for_peer(&mut self) -> Option<(u32, &'static str)> {
+        self.for_peer.take()
     }
-}
 
-impl Spread {
     /// How many of the instances that waiting calls need may start now, beside `local` ones.
     pub(super) fn within_quota(
         &mut self,
@@ -156,7 +113,7 @@ impl Spread {
         plan: &Plan,
         now: Instant,
     ) -> u32 {
-        if is_within(self.gave_up_at, ROOM_LEFT_FOR, now) {
+        if is_within(self.gave_up_at, REBALANCE_COOLDOWN, now) {
             return wanted.min(u32::from(local == 0));
         }
         let allowed = plan.quota.max(1).saturating_sub(local);
@@ -188,11 +145,11 @@ impl Spread {
         if now < since + MIN_TURN * (earlier_nodes + 1) {
             return plan.for_min;
         }
-        self.made_up_at = Some(now);
+        self.substituted_at = Some(now);
         missing.max(plan.for_min)
     }
 
-    /// Forgets since when instances of `scaling.min` are missing.
+    /// Resets the timer by which nodes take turns to start missing `scaling.min` instances.
     pub(super) fn restart_turns(&mut self) {
         self.below_min_since = None;
     }

@@ -2,6 +2,7 @@
 
 use std::io;
 
+use aws_smithy_xml::decode::{Document, ScopedDecoder, try_data};
 use bytes::{Bytes, BytesMut};
 use futures_util::stream::{BoxStream, TryStreamExt};
 
@@ -36,11 +37,10 @@ impl S3 {
         for _ in 0..PAGES_MAX {
             let page = self.send("GET", &path, Bytes::new(), PAGE_BYTES_MAX);
             let page = String::from_utf8_lossy(&page.await?).into_owned();
-            if !page.contains("<ListBucketResult") {
-                return Err(malformed("ListBucketResult"));
-            }
-            names.extend(listed_names(&page, prefix));
-            let Some(token) = text(&page, "NextContinuationToken").filter(|it| !it.is_empty())
+            let listed = listed_names(&page, prefix);
+            names.extend(listed.ok_or_else(|| malformed("ListBucketResult"))?);
+            let Some(token) =
+                text(&page, "NextContinuationToken").filter(|token| !token.is_empty())
             else {
                 return Ok(names);
             };
@@ -171,35 +171,58 @@ impl Parts {
     }
 }
 
-fn listed_names(page: &str, prefix: &str) -> Vec<(String, Option<u64>)> {
-    let name = |element: &str, tag: &str| {
-        let key = text(element, tag)?;
-        Some(key.strip_prefix(prefix)?.trim_end_matches('/').to_owned())
+/// Returns the objects and prefixes of one page, or `None` if the page is not a valid listing.
+fn listed_names(page: &str, prefix: &str) -> Option<Vec<(String, Option<u64>)>> {
+    // The decoder stops silently at a syntax error, which would look like a shorter listing.
+    if document(page).any(|token| token.is_err()) {
+        return None;
+    }
+    let mut document = document(page);
+    let mut root = document.root_element().ok()?;
+    if !root.start_el().matches("ListBucketResult") {
+        return None;
+    }
+    let mut names = Vec::new();
+    while let Some(mut element) = root.next_tag() {
+        names.extend(listed_name(&mut element, prefix));
+    }
+    Some(names)
+}
+
+/// Reads a `Contents` or `CommonPrefixes` element. Returns `None` for any other element.
+fn listed_name(element: &mut ScopedDecoder<'_, '_>, prefix: &str) -> Option<(String, Option<u64>)> {
+    let is_object = match element.start_el().local() {
+        "Contents" => true,
+        "CommonPrefixes" => false,
+        _ => return None,
     };
-    let objects = elements(page, "Contents").into_iter().filter_map(|object| {
-        let size = text(object, "Size")?.parse::<u64>().ok()?;
-        Some((name(object, "Key")?, Some(size)))
-    });
-    let prefixes = elements(page, "CommonPrefixes").into_iter();
-    let prefixes = prefixes.filter_map(|common| Some((name(common, "Prefix")?, None)));
-    objects.chain(prefixes).collect()
+    let mut key = None;
+    let mut size = None;
+    while let Some(mut field) = element.next_tag() {
+        if matches!(field.start_el().local(), "Key" | "Prefix") {
+            key = try_data(&mut field).ok();
+        } else if field.start_el().matches("Size") {
+            size = try_data(&mut field).ok()?.parse::<u64>().ok();
+        }
+    }
+    let name = key?.strip_prefix(prefix)?.trim_end_matches('/').to_owned();
+    let size = if is_object { Some(size?) } else { None };
+    Some((name, size))
 }
 
-/// The contents of all elements with a name.
-fn elements<'a>(xml: &'a str, tag: &str) -> Vec<&'a str> {
-    let open = format!("<{tag}>");
-    let close = format!("</{tag}>");
-    let rests = xml.split(open.as_str()).skip(1);
-    let contents = rests.filter_map(|rest| Some(rest.split_once(close.as_str())?.0));
-    contents.collect()
-}
-
-/// The text of the first element with a name.
+/// Returns the unescaped text of the first element named `tag`.
 fn text(xml: &str, tag: &str) -> Option<String> {
-    let escaped = elements(xml, tag).into_iter().next()?;
-    let text = escaped.replace("&lt;", "<").replace("&gt;", ">");
-    let text = text.replace("&quot;", "\"").replace("&apos;", "'");
-    Some(text.replace("&amp;", "&"))
+    let mut document = document(xml);
+    let start =
+        std::iter::from_fn(|| document.next_start_element()).find(|start| start.matches(tag))?;
+    let mut element = document.scoped_to(start);
+    let text = try_data(&mut element).ok()?;
+    Some(text.into_owned())
+}
+
+/// Skips leading whitespace, which servers may send as a keep-alive but XML forbids before the declaration.
+fn document(xml: &str) -> Document<'_> {
+    Document::new(xml.trim_start())
 }
 
 fn malformed(missing: &str) -> RequestError {
@@ -240,6 +263,30 @@ mod tests {
             request_lines(&mut requests)[1],
             "GET /bucket?list-type=2&delimiter=%2F&prefix=p%2F&continuation-token=a%2Bb"
         );
+    }
+
+    #[test]
+    fn numeric_entities_are_decoded_once() {
+        let page = r#"
+            <?xml version="1.0" encoding="UTF-8"?>
+            <ListBucketResult xmlns="http://s3.amazonaws.com/doc/2006-03-01/">
+                <StartAfter/>
+                <Contents><Key>p/a&#39;b&#x26;lt;</Key><Owner><ID>1</ID></Owner><Size>3</Size></Contents>
+                <CommonPrefixes><Prefix>p/a&#43;b/</Prefix></CommonPrefixes>
+                <NextContinuationToken>a&#x3D;</NextContinuationToken>
+            </ListBucketResult>"#;
+        assert_eq!(
+            listed_names(page, "p/").unwrap(),
+            [("a'b&lt;".to_owned(), Some(3)), ("a+b".to_owned(), None)]
+        );
+        assert_eq!(text(page, "NextContinuationToken").unwrap(), "a=");
+    }
+
+    #[test]
+    fn invalid_listing_is_rejected() {
+        for page in ["", "<html/>", "<ListBucketResult><<</ListBucketResult>"] {
+            assert_eq!(listed_names(page, ""), None, "{page}");
+        }
     }
 
     #[tokio::test]

@@ -299,12 +299,12 @@ impl Shared {
     pub(super) fn log_foreign_caller(&self, from: IpAddr) {
         let function = self.function.as_str();
         if self.has_warned.swap(true, Ordering::Relaxed) {
-            tracing::debug!(function, %from, "refused another Runtime API request")
+            tracing::debug!(function, %from, "refused another Runtime API request");
         } else {
             tracing::warn!(
                 function, %from,
                 "refused a Runtime API request from another address than the instance's"
-            )
+            );
         }
     }
 

@@ -337,9 +337,9 @@ mod tests {
             state.request_next(1, 1);
             state.begin(7, 70).unwrap();
             if is_broken {
-                state.mark_broken("it sent nonsense")
+                state.mark_broken("it sent nonsense");
             } else {
-                state.end()
+                state.end();
             }
             assert_eq!(state.broken(), is_broken.then_some("it sent nonsense"));
             state.mark_broken("again");

@@ -231,8 +231,9 @@ pub(crate) fn on_own_thread<T: Send>(
 
 fn check_rights() -> Result<(), Error> {
     let own = rustix::thread::capabilities(None).context("reading the node's capabilities")?;
-    let has =
-        |name: &str| CapabilitySet::from_name(name).is_some_and(|it| own.effective.contains(it));
+    let has = |name: &str| {
+        CapabilitySet::from_name(name).is_some_and(|capability| own.effective.contains(capability))
+    };
     let lack = match REQUIRED_CAPABILITIES.into_iter().find(|name| !has(name)) {
         _ if !rustix::process::geteuid().is_root() => "does not run as root".to_owned(),
         Some(name) => format!("lacks CAP_{name}"),

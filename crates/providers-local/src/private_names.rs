@@ -214,7 +214,7 @@ impl Drop for Registration {
         if let Some(address) = self.1.address.get()
             && clients
                 .get(address)
-                .is_some_and(|it| Arc::ptr_eq(it, &self.1))
+                .is_some_and(|client| Arc::ptr_eq(client, &self.1))
         {
             clients.remove(address);
         }
@@ -222,7 +222,7 @@ impl Drop for Registration {
 }
 
 fn describe_unavailable(entries: &[HostEntry], why: &str) -> String {
-    let names: Vec<_> = entries.iter().map(|it| &*it.name).collect();
+    let names: Vec<_> = entries.iter().map(|entry| &*entry.name).collect();
     format!(
         "private names ({}) are unavailable: {why}",
         names.join(", ")

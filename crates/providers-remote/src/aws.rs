@@ -153,10 +153,16 @@ impl Aws {
         let endpoint =
             |recorded: &'a Option<String>| recorded.as_deref().or(self.endpoint.as_deref());
         match &function.provider {
-            Provider::AwsLambda(it) => lambda::call(it, endpoint(&it.endpoint), payload),
-            Provider::AwsKinesis(it) => kinesis::call(it, endpoint(&it.endpoint), payload),
-            Provider::AwsFirehose(it) => firehose::call(it, endpoint(&it.endpoint), payload),
-            Provider::AwsSqs(it) => sqs::call(it, endpoint(&it.endpoint), invocation),
+            Provider::AwsLambda(target) => {
+                lambda::call(target, endpoint(&target.endpoint), payload)
+            }
+            Provider::AwsKinesis(target) => {
+                kinesis::call(target, endpoint(&target.endpoint), payload)
+            }
+            Provider::AwsFirehose(target) => {
+                firehose::call(target, endpoint(&target.endpoint), payload)
+            }
+            Provider::AwsSqs(target) => sqs::call(target, endpoint(&target.endpoint), invocation),
             _ => Err(crate::http::unreachable(format!(
                 "a function of type {} does not run on AWS",
                 function.type_name()

@@ -118,7 +118,8 @@ mod tests {
             (r#"Basic service="x", bearer Service=s, a=b"#, Some("s")),
             (r#"Basic service="x""#, None),
         ] {
-            let found = after(header, "bearer ").and_then(|it| parameter(it, "service"));
+            let found =
+                after(header, "bearer ").and_then(|challenge| parameter(challenge, "service"));
             assert_eq!(found, expected, "{header}");
         }
     }

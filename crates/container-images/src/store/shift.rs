@@ -50,9 +50,9 @@ impl Store {
         let missing = image
             .diff_ids
             .iter()
-            .filter(|it| !state.shifted.contains(*it));
+            .filter(|diff_id| !state.shifted.contains(*diff_id));
         missing
-            .filter_map(|it| Some((it.clone(), Arc::clone(state.layers.get(it)?))))
+            .filter_map(|diff_id| Some((diff_id.clone(), Arc::clone(state.layers.get(diff_id)?))))
             .collect()
     }
 

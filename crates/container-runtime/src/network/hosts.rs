@@ -34,7 +34,10 @@ pub fn add_hosts(dir: &Path, lines: &[String]) -> io::Result<()> {
     (&file).take(READ_BYTES_MAX).read_to_end(&mut text)?;
     let present: HashSet<_> = text.split(|byte| *byte == b'\n').collect();
     let mut added = String::from(if text.ends_with(b"\n") { "" } else { "\n" });
-    for line in lines.iter().filter(|it| !present.contains(it.as_bytes())) {
+    for line in lines
+        .iter()
+        .filter(|line| !present.contains(line.as_bytes()))
+    {
         added.extend([line, "\n"]);
     }
     file.write_all(added.as_bytes())

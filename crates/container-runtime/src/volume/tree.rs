@@ -113,7 +113,7 @@ impl Tree {
         };
         let outcome = (0..ATTEMPTS_MAX)
             .map(open)
-            .find(|it| !matches!(it, Err(Errno::AGAIN)));
+            .find(|result| !matches!(result, Err(Errno::AGAIN)));
         outcome
             .unwrap_or(Err(Errno::AGAIN))
             .map_err(|errno| io::Error::new(errno.kind(), format!("opening {path:?}: {errno}")))

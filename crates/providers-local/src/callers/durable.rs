@@ -32,7 +32,7 @@ pub(super) fn variables(
     let is_set = |name: &str| {
         let mut secrets = function.secrets().iter();
         function.env().is_some_and(|env| env.contains_key(name))
-            || secrets.any(|it| it.env.as_deref() == Some(name))
+            || secrets.any(|secret| secret.env.as_deref() == Some(name))
     };
     if !is_set(ENDPOINT) {
         variables.push((ENDPOINT, endpoint()));

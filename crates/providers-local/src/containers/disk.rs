@@ -103,16 +103,16 @@ pub(crate) async fn enforce<C: DiskUser>(
         last_durations = [last_durations[1], began.elapsed()];
         let short = disk().filter(|_| is_short);
         let room = short.map(|disk| (disk.free_bytes, disk.reserve_bytes(reserve)));
-        let culprits = culprits(measured, room);
+        let containers_to_stop = containers_to_stop(measured, room);
         // The next instance may fill the disk to the same level.
-        free_before = free_before.filter(|_| culprits.is_empty());
-        join_all(culprits.into_iter().map(stop)).await;
+        free_before = free_before.filter(|_| containers_to_stop.is_empty());
+        join_all(containers_to_stop.into_iter().map(stop)).await;
     }
 }
 
 /// The containers to stop, each with the cause. `room` is the free space and the reserve of a disk that is short. If something else
 /// has filled it, the containers together keep as much as is free.
-fn culprits<C: DiskUser>(
+fn containers_to_stop<C: DiskUser>(
     mut measured: Vec<(C, u64)>,
     room: Option<(u64, u64)>,
 ) -> Vec<(C, String)> {
@@ -120,10 +120,12 @@ fn culprits<C: DiskUser>(
     let exceeded = |container: &C, bytes: u64| {
         (container.limit_mb()).filter(|limit_mb| bytes >> 20 > u64::from(*limit_mb))
     };
-    measured.sort_by_key(|(it, bytes)| std::cmp::Reverse((exceeded(it, *bytes).is_some(), *bytes)));
+    measured.sort_by_key(|(container, bytes)| {
+        std::cmp::Reverse((exceeded(container, *bytes).is_some(), *bytes))
+    });
     let (mut free, reserve) = room.unwrap_or_default();
     let mut written = (measured.iter()).fold(0, |sum: u64, (_, bytes)| sum.saturating_add(*bytes));
-    let mut culprits = Vec::new();
+    let mut containers_to_stop = Vec::new();
     for (container, bytes) in measured {
         let cause = match exceeded(&container, bytes) {
             Some(limit_mb) => format!("over limits.diskMb of {limit_mb} MiB"),
@@ -134,9 +136,9 @@ fn culprits<C: DiskUser>(
             None => break,
         };
         (free, written) = (free.saturating_add(bytes), written.saturating_sub(bytes));
-        culprits.push((container, out_of_disk(&cause)));
+        containers_to_stop.push((container, out_of_disk(&cause)));
     }
-    culprits
+    containers_to_stop
 }
 
 async fn stop<C: DiskUser>((container, why): (C, String)) {
@@ -196,11 +198,11 @@ mod tests {
             .map(|(limit, mb, _)| Fake(*limit, *mb, Arc::default()))
             .collect();
         let running = || -> Vec<Fake> {
-            let running = all.iter().filter(|it| it.2.lock().is_none());
+            let running = all.iter().filter(|container| container.2.lock().is_none());
             running.cloned().collect()
         };
         let disk = || {
-            let used_mb = other_mb + running().iter().map(|it| it.1).sum::<u64>();
+            let used_mb = other_mb + running().iter().map(|container| container.1).sum::<u64>();
             Some(Disk {
                 size_bytes: 1000 << 20,
                 free_bytes: (1000 - used_mb) << 20,

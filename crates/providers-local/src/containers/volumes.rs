@@ -290,7 +290,10 @@ impl<S: Storage> Disks for NodeDisks<S> {
     async fn available_bytes(&self) -> Result<u64, Error> {
         let room = self.0.available_bytes().await.map_err(volume_error)?;
         let states = self.0.store().states().map_err(volume_error)?;
-        let largest = states.iter().map(|it| u64::from(it.size_mb) << 20).max();
+        let largest = states
+            .iter()
+            .map(|state| u64::from(state.size_mb) << 20)
+            .max();
         // A backup needs room for a copy of the largest disk, which may be the new one.
         Ok(room.saturating_sub(largest.unwrap_or(0)).min(room / 2))
     }

@@ -60,7 +60,8 @@ impl WorkerInstance {
     ) -> Result<(), E> {
         self.ready_by = Some(until);
         // An engine accepts at a published port whether or not the worker listens.
-        let Some((_, address)) = self.port.filter(|(_, it)| !it.ip().is_loopback()) else {
+        let Some((_, address)) = self.port.filter(|(_, address)| !address.ip().is_loopback())
+        else {
             return wait_until_steady(until, ended).await;
         };
         match wait_ready(address, until.min(Instant::now() + STEADY_AFTER), ended).await {

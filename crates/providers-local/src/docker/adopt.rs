@@ -73,9 +73,9 @@ async fn inspect_running(
     let name = inspected
         .name
         .as_deref()
-        .map(|it| it.trim_start_matches('/'));
-    if let Some(sandbox) =
-        sandbox::name_of(&inspected).and_then(|it| Sandbox::own(docker, it, name))
+        .map(|name| name.trim_start_matches('/'));
+    if let Some(sandbox) = sandbox::name_of(&inspected)
+        .and_then(|sandbox_name| Sandbox::own(docker, sandbox_name, name))
     {
         docker.shared.instances.set_sandbox(&found.id, sandbox);
     }

@@ -92,7 +92,7 @@ pub(super) fn body(
     mounts.extend(
         spec.volumes
             .iter()
-            .map(|it| volumes::mount(&it.volume.disk, &it.path)),
+            .map(|mount| volumes::mount(&mount.volume.disk, &mount.path)),
     );
     // It may outlive the node, and then the engine stops it at a shutdown.
     let stop_timeout = function.stop_timeout().filter(|_| function.has_volumes());

@@ -9,7 +9,7 @@ use sha2::{Digest, Sha256};
 
 /// What selects an engine: the variables and files of Docker's client, and sockets.
 #[derive(Debug, Default)]
-pub(super) struct Surroundings {
+pub(super) struct ClientEnvironment {
     /// `DOCKER_HOST`, a URL.
     docker_host: Option<String>,
     /// `DOCKER_CONTEXT`, the name of a context.
@@ -22,7 +22,7 @@ pub(super) struct Surroundings {
     sockets: Vec<PathBuf>,
 }
 
-impl Surroundings {
+impl ClientEnvironment {
     /// Those of this process.
     pub(super) fn of_process() -> Self {
         let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
@@ -49,7 +49,7 @@ impl Surroundings {
 
 /// An engine that was found.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Found {
+pub(super) struct DiscoveredEngine {
     /// Its URL.
     pub(super) host: String,
     /// Why the selected engine cannot be used, if this is another one.
@@ -61,22 +61,22 @@ pub(super) struct Found {
 ///
 /// # Errors
 /// When there is none. The text says for each why it cannot be used.
-pub(super) fn find(surroundings: &Surroundings) -> Result<Found, String> {
-    let selected = selected_by_variable(surroundings).or_else(|| selected_by_context(surroundings));
+pub(super) fn find(environment: &ClientEnvironment) -> Result<DiscoveredEngine, String> {
+    let selected = selected_by_variable(environment).or_else(|| selected_by_context(environment));
     let unusable = match selected {
         None => None,
         Some(Ok(host)) => {
             let unusable = None;
-            return Ok(Found { host, unusable });
+            return Ok(DiscoveredEngine { host, unusable });
         }
         Some(Err(why)) => Some(why),
     };
     let mut missing = Vec::from_iter(unusable.clone());
-    for socket in &surroundings.sockets {
+    for socket in &environment.sockets {
         match check_socket(socket) {
             Ok(()) => {
                 let host = format!("unix://{}", socket.display());
-                return Ok(Found { host, unusable });
+                return Ok(DiscoveredEngine { host, unusable });
             }
             Err(why) => missing.push(why),
         }
@@ -85,16 +85,16 @@ pub(super) fn find(surroundings: &Surroundings) -> Result<Found, String> {
 }
 
 /// The engine of `DOCKER_HOST`, or why it cannot be used.
-fn selected_by_variable(surroundings: &Surroundings) -> Option<Result<String, String>> {
-    let host = surroundings.docker_host.as_ref()?;
-    let usable = check_url(host, surroundings.uses_tls);
+fn selected_by_variable(environment: &ClientEnvironment) -> Option<Result<String, String>> {
+    let host = environment.docker_host.as_ref()?;
+    let usable = check_url(host, environment.uses_tls);
     Some(usable.map_err(|why| format!("DOCKER_HOST is {host}: {why}")))
 }
 
 /// The engine of the current context, or why it cannot be used. The context `default` stands for the usual sockets.
-fn selected_by_context(surroundings: &Surroundings) -> Option<Result<String, String>> {
-    let dir = surroundings.config_dir.as_ref()?;
-    let selected = surroundings.docker_context.clone();
+fn selected_by_context(environment: &ClientEnvironment) -> Option<Result<String, String>> {
+    let dir = environment.config_dir.as_ref()?;
+    let selected = environment.docker_context.clone();
     let name = selected.or_else(|| current_context(dir))?;
     if name == "default" {
         return None;
@@ -210,32 +210,32 @@ mod tests {
             format!("unix://{}", self.0.path().join(socket).display())
         }
 
-        fn surroundings(&self) -> Surroundings {
-            Surroundings {
+        fn environment(&self) -> ClientEnvironment {
+            ClientEnvironment {
                 config_dir: Some(self.0.path().join("config")),
                 sockets: ["docker.sock", "podman.sock"]
                     .map(|name| self.0.path().join(name))
                     .into(),
-                ..Surroundings::default()
+                ..ClientEnvironment::default()
             }
         }
 
         /// Checks which socket is found.
         #[track_caller]
         fn check(&self, expected: &str) {
-            assert_eq!(host(&self.surroundings()), self.url(expected));
+            assert_eq!(host(&self.environment()), self.url(expected));
         }
     }
 
-    fn host(surroundings: &Surroundings) -> String {
-        find(surroundings).unwrap().host
+    fn host(environment: &ClientEnvironment) -> String {
+        find(environment).unwrap().host
     }
 
     #[test]
     fn first_usual_socket_is_found() {
         Machine::new(&["docker.sock", "podman.sock"]).check("docker.sock");
         Machine::new(&["podman.sock"]).check("podman.sock");
-        let missing = find(&Machine::new(&[]).surroundings()).unwrap_err();
+        let missing = find(&Machine::new(&[]).environment()).unwrap_err();
         assert!(missing.contains("docker.sock: No such file"), "{missing}");
         assert!(missing.contains("podman.sock: No such file"), "{missing}");
     }
@@ -248,13 +248,13 @@ mod tests {
         machine.check("docker.sock");
         machine.select_context("desktop");
         machine.check("desktop.sock");
-        let by_variable = |name: &str| Surroundings {
+        let by_variable = |name: &str| ClientEnvironment {
             docker_context: Some(name.to_owned()),
-            ..machine.surroundings()
+            ..machine.environment()
         };
         assert_eq!(host(&by_variable("other")), machine.url("other.sock"));
         assert_eq!(host(&by_variable("default")), machine.url("docker.sock"));
-        let by_host = Surroundings {
+        let by_host = ClientEnvironment {
             docker_host: Some("tcp://10.0.0.9:2375".to_owned()),
             ..by_variable("other")
         };
@@ -281,7 +281,7 @@ mod tests {
             ("unknown", "meta.json: No such file"),
         ] {
             machine.select_context(name);
-            let missing = find(&machine.surroundings()).unwrap_err();
+            let missing = find(&machine.environment()).unwrap_err();
             assert!(
                 missing.starts_with(&format!("docker context {name}: ")),
                 "{missing}"
@@ -289,7 +289,7 @@ mod tests {
             assert!(missing.contains(why), "{missing}");
         }
         machine.write("docker.sock", "");
-        let found = find(&machine.surroundings()).unwrap();
+        let found = find(&machine.environment()).unwrap();
         assert_eq!(found.host, machine.url("docker.sock"));
         assert!(found.unusable.unwrap().contains("context unknown"));
     }
@@ -301,12 +301,12 @@ mod tests {
             ("/var/run/docker.sock", false, "nodes connect only to"),
             ("tcp://example.com:2376", true, "engines with TLS"),
         ] {
-            let surroundings = Surroundings {
+            let environment = ClientEnvironment {
                 docker_host: Some(host.to_owned()),
                 uses_tls,
-                ..Surroundings::default()
+                ..ClientEnvironment::default()
             };
-            let missing = find(&surroundings).unwrap_err();
+            let missing = find(&environment).unwrap_err();
             assert!(
                 missing.starts_with(&format!("DOCKER_HOST is {host}: ")),
                 "{missing}"

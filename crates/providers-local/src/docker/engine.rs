@@ -10,7 +10,7 @@ use config::settings::DockerSettings;
 use http::HeaderValue;
 use tokio::sync::{Notify, Semaphore, watch};
 
-use super::discovery::{self, Found, Surroundings};
+use super::discovery::{self, ClientEnvironment, DiscoveredEngine};
 use crate::Error;
 
 /// One engine.
@@ -35,7 +35,7 @@ pub(crate) struct Engine {
 /// The client of an engine.
 #[derive(Debug)]
 struct Client {
-    engine: Found,
+    engine: DiscoveredEngine,
     docker: bollard::Docker,
 }
 
@@ -175,8 +175,9 @@ impl Engine {
         if self.cpus.get().is_none() {
             let info = client.info().await.map_err(failed)?;
             let mut options = info.security_options.iter().flatten();
-            self.remaps_users
-                .get_or_init(|| options.any(|it| it == "name=userns" || it == "name=rootless"));
+            self.remaps_users.get_or_init(|| {
+                options.any(|option| option == "name=userns" || option == "name=rootless")
+            });
             if let Some(dir) = &info.docker_root_dir {
                 self.dir.get_or_init(|| dir.into());
             }
@@ -306,11 +307,13 @@ impl Engine {
             return Ok(&client.docker);
         }
         let engine = match &self.host {
-            Some(host) => Found {
+            Some(host) => DiscoveredEngine {
                 host: host.clone(),
                 unusable: None,
             },
-            None => discovery::find(&Surroundings::of_process()).map_err(ProbeError::NotFound)?,
+            None => {
+                discovery::find(&ClientEnvironment::of_process()).map_err(ProbeError::NotFound)?
+            }
         };
         let host = &engine.host;
         let version = bollard::API_DEFAULT_VERSION;

@@ -116,7 +116,10 @@ impl Instances {
     /// The id and the name of the container that has joined a network sandbox.
     pub(super) fn user_of(&self, sandbox: &str) -> Option<(InstanceId, String)> {
         self.up.lock().iter().find_map(|(id, up)| {
-            let joined = up.sandbox.as_ref().filter(|it| it.name == sandbox)?;
+            let joined = up
+                .sandbox
+                .as_ref()
+                .filter(|joined| joined.name == sandbox)?;
             Some((id.clone(), joined.user.clone()?))
         })
     }

@@ -169,7 +169,7 @@ pub(super) async fn create(
         let parameters = ContainerParameters {
             image: image.clone(),
             network: network.id.clone(),
-            sandbox: sandbox.as_ref().map(|it| it.name.as_str()),
+            sandbox: sandbox.as_ref().map(|sandbox| sandbox.name.as_str()),
             published,
             hosts: &hosts,
             instance_token: instance_token.as_ref(),

@@ -20,7 +20,9 @@ pub async fn remove_leftovers(setup: Setup) {
         let (_, probed) = engine.probe(engine.call_timeout()).await;
         probed.map_err(CallError::from)?;
         let containers = list(&engine, &setup).await?;
-        let ids = containers.iter().filter_map(|it| it.id.as_deref());
+        let ids = containers
+            .iter()
+            .filter_map(|container| container.id.as_deref());
         let removed = join_all(ids.map(async |id| {
             // With cgroup v1, not every OCI runtime can kill a frozen process. The removal reports what fails.
             let _ = thaw_inherited(&engine, id).await;

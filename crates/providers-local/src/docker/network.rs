@@ -225,7 +225,11 @@ async fn engine_seed(engine: &Engine) -> Result<Vec<String>, CallError> {
     let networks = engine.call("listing networks", |docker| {
         docker.list_networks(Some(options))
     });
-    let mut ids: Vec<String> = networks.await?.into_iter().filter_map(|it| it.id).collect();
+    let mut ids: Vec<String> = networks
+        .await?
+        .into_iter()
+        .filter_map(|network| network.id)
+        .collect();
     ids.sort_unstable();
     if ids.is_empty() {
         ids.push(random_seed());

@@ -64,11 +64,11 @@ impl NameRuntime for Docker {
         };
         let present = inspected
             .host_config
-            .and_then(|it| it.extra_hosts)
+            .and_then(|config| config.extra_hosts)
             .unwrap_or_default();
         let missing = entries
             .iter()
-            .filter(|it| !present.contains(&extra_host(it)));
+            .filter(|entry| !present.contains(&extra_host(entry)));
         let arguments: Vec<_> = missing.map(HostEntry::line).collect();
         if arguments.is_empty() {
             return Ok(());
@@ -95,7 +95,7 @@ impl NameRuntime for Docker {
             |client| client.inspect_container(id.as_str(), None),
         );
         match inspected.await {
-            Ok(inspected) => inspected.state.and_then(|it| it.running) != Some(true),
+            Ok(inspected) => inspected.state.and_then(|state| state.running) != Some(true),
             Err(error) => matches!(error, CallError::Answered { status: 404, .. }),
         }
     }

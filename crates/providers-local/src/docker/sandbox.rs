@@ -124,7 +124,9 @@ pub(super) async fn remove_orphans(
     is_owned: impl Fn(&str) -> bool,
 ) -> Result<(), Error> {
     let listed = leftovers::list_labelled(engine, sandbox_labels(setup)).await?;
-    let names = listed.iter().filter_map(|it| it.names.as_ref()?.first());
+    let names = listed
+        .iter()
+        .filter_map(|container| container.names.as_ref()?.first());
     let names = names.map(|name| name.trim_start_matches('/'));
     let mut orphans: HashSet<_> = names.filter(|name| !is_owned(name)).collect();
     if orphans.is_empty() {
@@ -154,7 +156,7 @@ async fn program_for(engine: &Engine) -> Result<Option<Vec<u8>>, Error> {
         .components
         .iter()
         .flatten()
-        .any(|it| it.name.contains("Podman"));
+        .any(|component| component.name.contains("Podman"));
     let runtime = info.default_runtime.unwrap_or_default();
     let is_supported = !is_podman && SHARING_RUNTIMES.contains(&runtime.as_str());
     Ok(image::program(&info.architecture.unwrap_or_default()).filter(|_| is_supported))

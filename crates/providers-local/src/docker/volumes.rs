@@ -68,8 +68,8 @@ pub(super) async fn check_mounts(
             .into_iter()
             .flatten();
         let mut paths = others
-            .filter(|it| !is_disk(it))
-            .filter_map(|it| it.destination);
+            .filter(|mount| !is_disk(mount))
+            .filter_map(|mount| mount.destination);
         if let Some(inner) = paths.find(|path| Path::new(path).starts_with(&mount.path)) {
             return Err(volume_error(format!(
                 "volumes.{}.path is {:?}, expected {inner:?}: the image has a VOLUME there, whose files an engine would keep outside of the volume",

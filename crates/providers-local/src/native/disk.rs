@@ -87,9 +87,10 @@ impl DiskUser for Arc<DiskUse> {
     }
 
     async fn written_bytes(&self) -> Option<u64> {
-        let it = Arc::clone(self);
+        let usage = Arc::clone(self);
         let measure = move || {
-            tree_bytes(&it.dir).saturating_add(deleted_bytes(&it.cgroup, &it.volume_devices))
+            tree_bytes(&usage.dir)
+                .saturating_add(deleted_bytes(&usage.cgroup, &usage.volume_devices))
         };
         Some(blocking(&self.tasks, measure).await)
     }

@@ -50,14 +50,14 @@ struct Shared {
     /// The running fetches, by space, repository and digest.
     fetches: Mutex<HashMap<String, fetch::Outcome>>,
     transfers: Semaphore,
-    present: Mutex<Present>,
+    present: Mutex<DigestCache>,
     tasks: TaskTracker,
     stop: CancellationToken,
 }
 
 /// The digests of store and engine, and the two lists from which they were merged.
 #[derive(Debug, Default)]
-struct Present {
+struct DigestCache {
     sources: [Arc<Vec<String>>; 2],
     merged: Arc<Vec<String>>,
 }
@@ -146,7 +146,7 @@ impl Images {
             let mut seen = HashSet::new();
             let all = sources.iter().flat_map(|digests| digests.iter());
             let merged = Arc::new(all.filter(|digest| seen.insert(*digest)).cloned().collect());
-            *present = Present { sources, merged };
+            *present = DigestCache { sources, merged };
         }
         Arc::clone(&present.merged)
     }

@@ -215,7 +215,8 @@ impl Instance {
         while let Some((stream, piece)) = pipes.next().await {
             let at_us = Some(now_us());
             for slice in piece.chunks(Writer::SLICE_BYTES) {
-                let pause = (self.writer.lock().as_mut()).map(|it| it.write(stream, slice, at_us));
+                let pause =
+                    (self.writer.lock().as_mut()).map(|writer| writer.write(stream, slice, at_us));
                 pause.unwrap_or_default().wait().await;
             }
         }

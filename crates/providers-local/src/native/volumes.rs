@@ -118,7 +118,7 @@ impl Storage for Native {
         // A start or a snapshot reports why it cannot be mounted.
         mounted
             .await
-            .and_then(|it| it.file_system.used_bytes())
+            .and_then(|mounted| mounted.file_system.used_bytes())
             .unwrap_or(0)
     }
 

@@ -25,8 +25,9 @@ impl Names {
         from: IpAddr,
     ) -> Option<TcpStream> {
         let original = getsockopt(&stream, sockopt::OriginalDst).ok();
-        let to = original.map(|it| SocketAddrV4::from(SockaddrIn::from(it)));
-        let Some(to) = to.filter(|it| range_of(self.args.inner_port).contains(it.ip())) else {
+        let to = original.map(|address| SocketAddrV4::from(SockaddrIn::from(address)));
+        let Some(to) = to.filter(|address| range_of(self.args.inner_port).contains(address.ip()))
+        else {
             return Some(stream);
         };
         let names = Arc::clone(self);

@@ -58,18 +58,18 @@ impl AddressTable {
     ) -> Vec<HostEntry> {
         let known = self.spaces.entry(space.clone()).or_default();
         let entries = workers.iter().filter_map(|worker| {
-            let name = Some(private_name(worker)).filter(|it| it.len() <= NAME_BYTES_MAX)?;
+            let name = Some(private_name(worker)).filter(|name| name.len() <= NAME_BYTES_MAX)?;
             if !known.contains(worker) {
                 if known.len() < NAMES_MAX {
                     known.push(worker.clone());
                 } else {
-                    *known.iter_mut().find(|it| !workers.contains(it))? = worker.clone();
+                    *known.iter_mut().find(|id| !workers.contains(id))? = worker.clone();
                 }
                 self.is_dirty = true;
             }
             let address = range
                 .hosts()
-                .nth(known.iter().position(|it| it == worker)?)?;
+                .nth(known.iter().position(|id| id == worker)?)?;
             Some(HostEntry { name, address })
         });
         entries.collect()
@@ -112,7 +112,7 @@ mod tests {
     #[test]
     fn full_table_reuses_the_address_of_a_deleted_worker() {
         let mut table = AddressTable::default();
-        let all = (0..NAMES_MAX).map(|it| it.to_string().parse().unwrap());
+        let all = (0..NAMES_MAX).map(|number| number.to_string().parse().unwrap());
         table.spaces.insert(Space::default_space(), all.collect());
         assert_eq!(
             assign(&mut table, &["new", "0"])[0],

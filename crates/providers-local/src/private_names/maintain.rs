@@ -53,7 +53,7 @@ impl Names {
                     join_all(
                         batch
                             .iter()
-                            .map(|it| self.update_hosts(&*runtime, it, &entries)),
+                            .map(|client| self.update_hosts(&*runtime, client, &entries)),
                     )
                     .await;
                 }
@@ -67,7 +67,7 @@ impl Names {
         let runtime = self.runtime.upgrade().ok_or("the node is stopping")?;
         let bridge = runtime.bridge().await?;
         let mut state = self.rule.lock().await;
-        if let Some(known) = state.as_ref().filter(|it| it.bridge == bridge)
+        if let Some(known) = state.as_ref().filter(|rules| rules.bridge == bridge)
             && (known.outcome.is_ok() || Instant::now() < known.check_at)
         {
             return known.outcome.clone();
@@ -117,7 +117,7 @@ impl Names {
         entries: &[HostEntry],
     ) {
         let mut missing = entries.to_vec();
-        missing.retain(|it| !client.hosts.lock().contains(it));
+        missing.retain(|entry| !client.hosts.lock().contains(entry));
         if missing.is_empty() || Instant::now() < *client.retry_at.lock() {
             return;
         }

@@ -101,7 +101,8 @@ impl OutputStore {
     ) {
         let key = (space.clone(), function_id.clone());
         let output = self.functions.get_mut(&key);
-        let Some(output) = output.filter(|it| it.epoch == epoch && it.lacks_earlier) else {
+        let Some(output) = output.filter(|output| output.epoch == epoch && output.lacks_earlier)
+        else {
             return;
         };
         self.reads += 1;
@@ -220,7 +221,7 @@ impl OutputStore {
     /// Drops the oldest lines of the output that was unread the longest, in the space that has the most.
     fn shrink(&mut self) {
         let mut spaces: HashMap<&Space, usize> = HashMap::new();
-        for ((space, _), output) in self.functions.iter().filter(|(_, it)| it.bytes > 0) {
+        for ((space, _), output) in self.functions.iter().filter(|(_, output)| output.bytes > 0) {
             *spaces.entry(space).or_default() += output.bytes;
         }
         let largest = spaces.into_iter().max_by_key(|(_, bytes)| *bytes);

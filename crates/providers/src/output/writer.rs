@@ -193,7 +193,13 @@ impl Writer {
 
     /// Only counts the lines that end in a piece, if they would be neither stored nor observed. Returns the rest.
     fn skip_unwanted_lines<'a>(&mut self, stream: Stream, piece: &'a [u8]) -> &'a [u8] {
-        if !self.is_window_full() || self.log.observer.get().is_some_and(|it| it.is_active()) {
+        if !self.is_window_full()
+            || self
+                .log
+                .observer
+                .get()
+                .is_some_and(|observer| observer.is_active())
+        {
             return piece;
         }
         let Some(last) = piece.iter().rposition(|byte| *byte == b'\n') else {

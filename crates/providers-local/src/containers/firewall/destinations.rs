@@ -94,14 +94,22 @@ impl Destinations {
             Tables::Ipv6 => (128, &METADATA_IPV6[..]),
         };
         let mut rules = Vec::new();
-        for exception in self.exceptions.iter().filter(|it| is_own(it.address)) {
+        for exception in self
+            .exceptions
+            .iter()
+            .filter(|exception| is_own(exception.address))
+        {
             let network = format!("{}/{}", exception.address, exception.prefix_len);
             match exception.port {
                 Some(port) => rules.extend(port_rules(&network, port.get(), "RETURN")),
                 None => rules.push(format!("-d {network} -j RETURN")),
             }
         }
-        for endpoint in self.endpoints.keys().filter(|it| is_own(it.ip())) {
+        for endpoint in self
+            .endpoints
+            .keys()
+            .filter(|endpoint| is_own(endpoint.ip()))
+        {
             let network = format!("{}/{bits}", endpoint.ip());
             rules.extend(port_rules(&network, endpoint.port(), "DROP"));
         }

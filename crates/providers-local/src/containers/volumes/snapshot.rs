@@ -57,7 +57,11 @@ impl Copies {
         &self,
         states: &[DiskState],
     ) -> io::Result<Vec<(DiskLock, DiskState)>> {
-        let cancelled = select_all(self.cancels.iter().map(|it| Box::pin(it.cancelled())));
+        let cancelled = select_all(
+            self.cancels
+                .iter()
+                .map(|cancel| Box::pin(cancel.cancelled())),
+        );
         tokio::select! {
             locked = lock_all(&self.store, states) => locked,
             _ = cancelled => Err(interrupted()),

@@ -6,10 +6,10 @@ use tokio::time::{Duration, Instant};
 
 /// Answered invocations, the oldest first. A request for `next` does not say which one has finished, so it ends the oldest.
 #[derive(Debug, Default)]
-pub(super) struct Unfinished(VecDeque<Answered>);
+pub(super) struct Unfinished(VecDeque<RespondedInvocation>);
 
 #[derive(Debug, Clone, Copy)]
-struct Answered {
+struct RespondedInvocation {
     at: Instant,
     /// The end of its timeout.
     until: Instant,
@@ -20,7 +20,7 @@ impl Unfinished {
     pub(super) fn add(&mut self, until: Instant, idle_slots: usize) {
         if self.0.len() < idle_slots {
             let at = Instant::now();
-            self.0.push_back(Answered { at, until });
+            self.0.push_back(RespondedInvocation { at, until });
         }
     }
 
@@ -49,7 +49,9 @@ impl Unfinished {
             return 0;
         }
         let now = Instant::now();
-        let counts = |answered: &&Answered| (answered.at + age_min..answered.until).contains(&now);
+        let counts = |answered: &&RespondedInvocation| {
+            (answered.at + age_min..answered.until).contains(&now)
+        };
         u32::try_from(self.0.iter().filter(counts).count()).unwrap_or(u32::MAX)
     }
 }

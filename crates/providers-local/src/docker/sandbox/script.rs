@@ -106,7 +106,7 @@ impl Script<'_> {
                 cap_add: Some(
                     self.capabilities
                         .iter()
-                        .map(|it| (*it).to_owned())
+                        .map(|argument| (*argument).to_owned())
                         .collect(),
                 ),
                 security_opt: Some(vec!["no-new-privileges".into(), "label=disable".into()]),

@@ -179,7 +179,10 @@ impl<T> Pool<T> {
 
     /// The network that lacks most of its `count` spares, and when to start one.
     fn next_start(&self, count: usize) -> Option<(String, Instant)> {
-        let (network, spares) = self.networks.iter().min_by_key(|(_, it)| it.len())?;
+        let (network, spares) = self
+            .networks
+            .iter()
+            .min_by_key(|(_, spares)| spares.len())?;
         (spares.len() < count).then(|| (network.clone(), self.paused_until))
     }
 }

@@ -104,7 +104,7 @@ pub(super) async fn remove(docker: &Docker, disk: &DiskId) -> io::Result<()> {
         for user in users(docker, disk).await? {
             let is_own = [labels::NODE, labels::SANDBOX_NODE]
                 .iter()
-                .any(|it| label(&user, it) == Some(docker.shared.setup.node.as_str()));
+                .any(|key| label(&user, key) == Some(docker.shared.setup.node.as_str()));
             if let Some(id) = user.id.filter(|_| is_own) {
                 docker
                     .remove_by_force(&id)

@@ -83,7 +83,7 @@ impl Mounts {
     ) -> io::Result<Mounted> {
         if self
             .find(&lock.disk)
-            .is_some_and(|it| !it.file_system.is_intact())
+            .is_some_and(|mounted| !mounted.file_system.is_intact())
         {
             self.release(&lock.disk);
         }

@@ -25,7 +25,7 @@ pub(super) async fn take(
     let store = storage.store();
     let trees = mounts
         .iter()
-        .map(|it| it.file_system.data())
+        .map(|mounted| mounted.file_system.data())
         .collect::<io::Result<_>>()?;
     // A clone needs as much, if the container rewrites all its files.
     if lacks_room(storage, states).await? {
@@ -49,7 +49,7 @@ pub(super) async fn take(
     }
     let cancels = mounts
         .into_iter()
-        .map(|it| it.released)
+        .map(|mounted| mounted.released)
         .chain([cancel])
         .collect();
     let copies = Copies::begin(store, trees, cancels).await?;

@@ -221,7 +221,7 @@ async fn relay(mut client: TcpStream) -> std::io::Result<()> {
     let answers = async {
         let mut bytes = Vec::with_capacity(1 << 16);
         while from_engine.read_buf(&mut bytes).await? > 0 {
-            if let Some(at) = bytes.windows(6).position(|it| it == b"\"Pid\":") {
+            if let Some(at) = bytes.windows(6).position(|window| window == b"\"Pid\":") {
                 // Clients ignore a field of another name.
                 bytes[at + 1] = b'_';
             }

@@ -66,7 +66,7 @@ async fn check_freezing(proxy: Option<String>) {
     first.stop.cancel();
     let restarted = Docker::connect(setup(2));
     let listed = restarted.list().await.unwrap();
-    let found = listed.iter().find(|it| it.id == *id).unwrap();
+    let found = listed.iter().find(|instance| instance.id == *id).unwrap();
     assert!(found.is_adoptable);
     let adopted = restarted.adopt(found, Arc::clone(&function)).await.unwrap();
     let reply = adopted

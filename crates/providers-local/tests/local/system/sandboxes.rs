@@ -132,7 +132,10 @@ async fn only_sandboxes_of_instances_outlive_their_node() {
     restarted.stop(&stopped.id).await.unwrap();
     assert_eq!(wait_for_sandboxes(&cluster, 1).await, [sandbox.as_str()]);
     let listed = restarted.list().await.unwrap();
-    let found = listed.iter().find(|it| it.id == kept.id).unwrap();
+    let found = listed
+        .iter()
+        .find(|instance| instance.id == kept.id)
+        .unwrap();
     let adopted = restarted.adopt(found, Arc::clone(&function)).await.unwrap();
     let reply = adopted
         .invoke(&function, &invocation(&function, "hello"))

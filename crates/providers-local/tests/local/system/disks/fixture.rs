@@ -113,7 +113,10 @@ impl Fixture {
     }
 
     pub(super) async fn snapshot(&self, mounts: &[&VolumeMount]) -> Vec<Vec<u8>> {
-        let disks: Vec<_> = mounts.iter().map(|it| it.volume.disk.clone()).collect();
+        let disks: Vec<_> = mounts
+            .iter()
+            .map(|mount| mount.volume.disk.clone())
+            .collect();
         let mut archives = Vec::new();
         for archive in self.disks.snapshot(&disks).await.unwrap().archives {
             archives.push(archive.try_collect::<Vec<_>>().await.unwrap().concat());
@@ -123,12 +126,14 @@ impl Fixture {
 
     pub(super) async fn status(&self, volume: &Volume) -> Option<DiskStatus> {
         let listed = self.disks.list().await.unwrap();
-        listed.into_iter().find(|it| it.volume.disk == volume.disk)
+        listed
+            .into_iter()
+            .find(|status| status.volume.disk == volume.disk)
     }
 
     pub(super) async fn wait_until_unused(&self, volume: &Volume) {
         eventually("no container has the disk", || async {
-            self.status(volume).await.filter(|it| !it.is_in_use)
+            self.status(volume).await.filter(|status| !status.is_in_use)
         })
         .await;
     }

@@ -36,9 +36,9 @@ pub struct Parts {
     pub id: String,
     /// The digests of its manifests or indexes.
     pub digests: Vec<String>,
-    /// Its configuration.
+    /// The image configuration.
     pub config: Part,
-    /// Its layers, lowest first. They may be compressed.
+    /// The layers, lowest first. They may be compressed.
     pub layers: Vec<Part>,
 }
 
@@ -64,10 +64,10 @@ struct DockerEntry {
 }
 
 impl Archive {
-    /// Writes an archive to files without a name in `scratch`, and finds its images. The caller limits the time.
+    /// Writes an archive to anonymous files in `scratch` and finds its images. The caller must apply a timeout.
     ///
     /// # Errors
-    /// Of the stream, the archive or the disk.
+    /// Fails if the stream breaks, the archive is invalid, or disk I/O fails.
     pub async fn receive(
         archive: BoxStream<'_, io::Result<Bytes>>,
         scratch: PathBuf,

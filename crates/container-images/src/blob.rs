@@ -56,7 +56,7 @@ pub(crate) fn decompress<'a>(reader: impl Read + 'a) -> Result<Box<dyn Read + 'a
     })
 }
 
-/// Copies within a budget. A failed read is the fault of the input, a failed write that of the disk.
+/// Copies within a budget. Read errors are attributed to the input, and write errors to the disk.
 pub(crate) fn copy(mut from: impl Read, mut to: impl Write, budget: &Budget) -> Result<u64, Error> {
     let mut buffer = [0; BUFFER_BYTES];
     let mut bytes = 0;

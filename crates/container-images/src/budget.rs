@@ -1,4 +1,4 @@
-//! Limits what one pull or import writes, and ends its blocking work when its future is dropped.
+//! Limits how much a pull or import writes, and cancels its blocking work when its future is dropped.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -31,7 +31,7 @@ const WHITEOUT: &[u8] = b".wh.";
 const OPAQUE: &[u8] = b".wh..opq";
 /// The extended attribute with which overlayfs does the same.
 const OPAQUE_ATTRIBUTE: &str = "trusted.overlay.opaque";
-/// What a file takes beside its content: an inode and a partly used block.
+/// Disk overhead per file: an inode and a partly used block.
 const FILE_BYTES: u64 = 4096;
 
 /// Unpacks a layer into the new directory `root`, and returns its size. No other process may write there, and no part of `root`
@@ -130,7 +130,7 @@ impl Tree<'_> {
         self.directory_times
             .insert(path.to_owned(), attributes::IMPLIED_TIME);
         if existing.is_some_and(|kind| kind.is_char_device()) {
-            // It replaces a whiteout, so the lower directory stays deleted.
+            // The directory replaces a whiteout, so the lower directory must stay deleted.
             make_opaque(path)
         } else {
             Ok(())

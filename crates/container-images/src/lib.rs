@@ -1,4 +1,10 @@
-//! Container images without an engine: pulled from registries or imported from archives, verified, and unpacked for overlayfs.
+//! Manages container images without an engine: pulls them from registries or imports them from archives, verifies them,
+//! and unpacks them for overlayfs. Start reading at `store.rs` and `layer.rs`.
+//!
+//! # Invariants
+//! - This crate knows nothing about containers, functions or engines.
+//! - An unpacked layer is never modified, because several images may share it. It keeps the image's file owners; only
+//!   `shifted/` holds the owners mapped for user namespaces.
 
 mod archive;
 mod blob;

@@ -50,7 +50,7 @@ pub(crate) struct Manifest {
 }
 
 impl Manifest {
-    /// The entry of an index for this machine. The lowest variant runs on every processor of an architecture.
+    /// Selects the index entry for this machine. The lowest variant runs on every CPU of an architecture.
     pub(crate) fn select(&self) -> Result<&Descriptor, Error> {
         if self.manifests.is_empty() {
             let why = "the manifest has neither config nor manifests, expected an OCI image or Docker's schema 2";

@@ -55,7 +55,7 @@ pub struct RegistryOptions {
     pub timeout: Duration,
 }
 
-/// What a registry accepts as a login. `Debug` hides it.
+/// Login credentials for a registry, redacted in `Debug` output.
 #[derive(Clone)]
 pub enum Credentials {
     /// No login.
@@ -110,10 +110,10 @@ impl Registry {
         Ok(registry)
     }
 
-    /// The image's digest: that of its index, if it is for several platforms.
+    /// Resolves the image's digest. For a multi-platform image, this is the digest of the index.
     ///
     /// # Errors
-    /// When the registry does not return the manifest.
+    /// Fails if the registry does not return the manifest.
     pub async fn resolve(&self) -> Result<String, Error> {
         Ok(self.manifest(&self.reference).await?.0.to_string())
     }

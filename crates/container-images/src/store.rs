@@ -46,7 +46,7 @@ pub struct Image {
     pub layers: Vec<PathBuf>,
     /// Entry point, environment, user and so on.
     pub config: Config,
-    /// Those of `layers`.
+    /// The diff ID of each entry in `layers`.
     diff_ids: Vec<Digest>,
 }
 

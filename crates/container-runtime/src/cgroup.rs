@@ -20,9 +20,9 @@ use crate::{Limits, wait};
 /// A control group. All methods block, most for microseconds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Cgroup {
-    /// Its directory for each controller.
+    /// cgroup v1: one directory per controller.
     V1(BTreeMap<String, PathBuf>),
-    /// Its only directory.
+    /// cgroup v2: a single directory.
     V2(PathBuf),
 }
 
@@ -171,7 +171,7 @@ impl Cgroup {
                 parent.write("cgroup.subtree_control", CONTROLLERS)?;
             }
             Self::V1(dirs) => {
-                // A new cpuset has no processors, unless it copies those of its parent.
+                // A new cpuset contains no CPUs until they are copied from its parent.
                 if let Some(dir) = dirs.get("cpuset") {
                     for name in ["cpuset.cpus", "cpuset.mems"] {
                         parent.write(name, root.read(name)?)?;
@@ -242,7 +242,7 @@ impl Cgroup {
         match self {
             Self::V1(_) => {
                 match self.write("cpu.cfs_quota_us", quota_us) {
-                    // Version 1 refuses a quota above that of a parent, whose quota then applies.
+                    // cgroup v1 rejects a quota above the parent's. The parent's quota applies in that case.
                     Err(error) if error.kind() == ErrorKind::InvalidInput => {}
                     written => written?,
                 }
@@ -301,7 +301,7 @@ impl Cgroup {
         }
     }
 
-    /// The path of a file whose name begins with that of its controller.
+    /// Returns the path of a control file. The prefix of `name` selects the controller.
     fn file(&self, name: &str) -> PathBuf {
         let dir = match self {
             Self::V1(dirs) => name.split('.').next().and_then(|first| dirs.get(first)),

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use crate::seccomp::Filter;
 use crate::{Cgroup, Error, Program, ReadOnlyDir, VolumeDevice, wait};
 
-/// What a container needs whatever its image is.
+/// The part of a container's setup that does not depend on its image.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Prepare {
     pub(crate) dir: PathBuf,
@@ -39,7 +39,7 @@ pub(crate) struct Mount {
     pub(crate) has_user_namespace: bool,
 }
 
-/// What a container runs.
+/// The request to start a container's program.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Start {
     pub(crate) program: Program,

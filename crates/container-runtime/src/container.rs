@@ -29,7 +29,7 @@ pub struct Container {
     pub(crate) resources: Resources,
 }
 
-/// What outlasts the processes of a container. Dropping this removes it.
+/// The resources that outlive a container's processes. They are removed on drop.
 #[derive(Debug)]
 pub(crate) struct Resources {
     pub(crate) id: String,
@@ -56,7 +56,7 @@ pub struct Exit {
     pub is_out_of_memory: bool,
 }
 
-/// What a later node needs to take a container over.
+/// The saved state that lets a restarted node adopt a container.
 #[derive(Serialize, Deserialize)]
 struct State<L> {
     pid: u32,
@@ -75,17 +75,17 @@ impl Container {
         &self.resources.id
     }
 
-    /// Its address on its bridge, if it has one.
+    /// The container's address on the bridge, if any.
     pub fn address(&self) -> Option<Ipv4Addr> {
         self.address
     }
 
-    /// Its directory, which has all files that it writes, and is removed last.
+    /// The directory that holds all files that the container writes. It is removed last.
     pub fn dir(&self) -> &Path {
         &self.resources.dir
     }
 
-    /// Its cgroup.
+    /// The container's cgroup.
     pub fn cgroup(&self) -> &Cgroup {
         &self.resources.cgroup
     }
@@ -101,7 +101,7 @@ impl Container {
             labels,
         };
         let json = serde_json::to_vec(&state).context("encoding the container's state")?;
-        // Not flushed: no container survives the machine.
+        // No fsync is needed, because containers do not survive a reboot.
         fs::write(self.resources.dir.join(STATE_FILE), json).context("saving the container's state")
     }
 
@@ -151,7 +151,7 @@ impl Container {
         let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
         let code = match waitid(WaitId::PidFd(self.pidfd.as_fd()), options) {
             Ok(status) => status.and_then(|status| status.exit_status()),
-            // It is the child of an earlier node.
+            // The container is the child of an earlier node process.
             Err(_) => fs::read_to_string(self.resources.dir.join(EXIT_FILE))
                 .ok()
                 .and_then(|text| text.parse().ok()),

@@ -4,8 +4,8 @@ use std::{fs, io};
 
 use rustix::process::Pid;
 
-/// The ID of a container's root. Files on disk have it, so it never changes. The range lies above those of `/etc/subuid` and
-/// systemd-nspawn, and below 2^31, which parts of the kernel read as negative.
+/// The host ID of a container's root user. It must never change, because files on disk are owned by it. The range lies
+/// above the ranges of `/etc/subuid` and systemd-nspawn, and below 2^31, which parts of the kernel read as negative.
 pub const ROOT_ID: u32 = 1_900_000_000;
 /// A container has the IDs below this one.
 pub const ID_COUNT: u32 = 200_000_000;

@@ -75,7 +75,7 @@ fn serve() -> Option<u8> {
         })?
     };
     let code = run(command, program);
-    // For a node that adopted the container: only the parent of a process can read its exit code.
+    // Record the exit code for a node that adopted the container, since only a parent process can read it directly.
     let _ = write!(prepared.exit_file, "{code}");
     Some(code)
 }
@@ -116,7 +116,7 @@ fn prepare(request: Prepare) -> Result<Prepared, Error> {
     Ok(prepared)
 }
 
-/// Resets what a process inherits: open files, terminal, umask, processor affinity, protection from the OOM killer.
+/// Resets inherited process state: open files, terminal, umask, CPU affinity and protection from the OOM killer.
 fn detach_from_node() -> io::Result<()> {
     let number = |entry: io::Result<fs::DirEntry>| entry.ok()?.file_name().to_str()?.parse().ok();
     let open: Vec<RawFd> = fs::read_dir("/proc/self/fd")?.filter_map(number).collect();
@@ -166,7 +166,7 @@ fn run(mut command: Command, program: Program) -> u8 {
     let reads_stdin = program.reads_stdin;
     let terminal = program.terminal;
     let extensions_api = program.extensions_api;
-    // It has the values of secrets.
+    // `program` contains secret values.
     drop(program);
     let outcome = extensions_api
         .map_or(Ok(()), |api| extensions::start(api, &command))

@@ -1,7 +1,20 @@
-//! Runs a program in a Linux container: namespaces, cgroups, overlayfs and seccomp. Knows neither functions nor registries.
+//! Runs a program in a Linux container, using namespaces, cgroups, overlayfs and seccomp. This crate knows nothing
+//! about functions or registries, and all of its calls block. Start reading at `runtime.rs`, `sandbox.rs` and
+//! `init.rs`.
 //!
-//! A start has three steps, of which the first two can be done ahead: [`Runtime::prepare`], [`Sandbox::mount`] and
-//! [`Sandbox::start`]. All functions block.
+//! A container starts in three steps: [`Runtime::prepare`], [`Sandbox::mount`] and [`Sandbox::start`]. The first two
+//! can run ahead of time.
+//!
+//! # Invariants
+//! - A container's directory is created first and removed last, so it leads to everything that a killed node left
+//!   behind.
+//! - Paths chosen by an image are used only after `pivot_root` and before `/proc`, `/sys` and `/dev` are attached, so
+//!   that symbolic links cannot reach the host.
+//! - A thread that changes its namespaces exits afterwards, so that no other work runs in them (ADR 0045).
+//! - The init process creates its user namespace last, because the earlier steps need host privileges.
+//! - Volume files are opened only through `volume/tree.rs`, because a container controls their paths and links.
+//! - A disk never has two loop devices, because two independent mounts would corrupt it.
+//! - The ID range in `id_map.rs` never changes, because files on disk are owned by those IDs (ADR 0083).
 
 mod cgroup;
 mod channel;

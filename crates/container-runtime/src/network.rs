@@ -86,12 +86,12 @@ impl Bridge {
         &self.name
     }
 
-    /// Its addresses.
+    /// The bridge's IPv4 subnet.
     pub fn subnet(&self) -> Ipv4Net {
         self.subnet
     }
 
-    /// Its addresses once it has IPv6.
+    /// The subnet that the bridge uses once IPv6 is enabled.
     pub fn ipv6_subnet(&self) -> Ipv6Net {
         Ipv6Net::new_assert(ipv6::address_of(self.subnet.network()), ipv6::PREFIX_LEN)
     }

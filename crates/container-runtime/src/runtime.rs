@@ -37,7 +37,7 @@ pub struct Runtime {
     profile: Arc<Profile>,
 }
 
-/// What building containers and unpacking images needs.
+/// The capabilities needed to create containers and unpack images.
 const REQUIRED_CAPABILITIES: [&str; 13] = [
     "SYS_ADMIN",
     "NET_ADMIN",

@@ -34,7 +34,7 @@ pub struct Started {
     pub container: Container,
     /// The non-blocking pipe to its standard input.
     pub stdin: OwnedFd,
-    /// Its output.
+    /// The program's output.
     pub output: Output,
     /// A sock_diag(7) socket of its network namespace, which shows whether it has accepted a connection.
     pub socket_diagnostics: Option<OwnedFd>,
@@ -42,11 +42,12 @@ pub struct Started {
 
 /// So many fit the options of a mount. Docker builds at most 127.
 const LAYERS_MAX: usize = 200;
-/// What a container with volumes can print while no node runs, before it blocks: the default of `fs.pipe-max-size`.
+/// How much a container with volumes can print before it blocks while the node is down. This is the default of
+/// `fs.pipe-max-size`.
 const PIPE_BYTES: i32 = 1 << 20;
 
 impl Sandbox {
-    /// Its container.
+    /// The underlying container.
     pub fn container(&self) -> &Container {
         &self.handles.container
     }
@@ -74,7 +75,7 @@ impl Sandbox {
     /// Mounts the layers of an image only to read its files.
     ///
     /// # Errors
-    /// Those of [`Sandbox::mount`].
+    /// See [`Sandbox::mount`].
     pub fn open_image(&mut self, layers: &[PathBuf]) -> Result<Tree, Error> {
         self.mount(layers, &[], false)?;
         let root = format!("/proc/{}/root", self.container().pid.as_raw_pid());

@@ -1,7 +1,8 @@
-//! The filters of system calls.
+//! Seccomp filters.
 //!
-//! Loading a long filter takes about a millisecond, so there are two. The long one lists all calls that any container may make, and is
-//! loaded ahead of a start. The short one is loaded last, and refuses those for which this container lacks the capability.
+//! Loading a long filter takes about a millisecond, so there are two. The long filter lists every system call that any
+//! container may make, and is loaded ahead of time. The short filter is loaded last, and rejects calls for which this
+//! container lacks the capability.
 
 mod calls;
 
@@ -36,7 +37,7 @@ impl Profile {
     /// Compiles the filters.
     ///
     /// # Errors
-    /// On processors other than x86-64 and 64-bit Arm.
+    /// Fails on architectures other than x86-64 and 64-bit Arm.
     pub fn compile() -> Result<Self, Error> {
         Ok(Self {
             allowed: allowed(architecture()?)?,

@@ -1,4 +1,4 @@
-//! What a container runs, and within which limits.
+//! The specification of a container: its program, mounts and resource limits.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 /// The program of a container. `Debug` shows only its arguments, since the rest holds secrets.
 #[derive(Default, Serialize, Deserialize)]
 pub struct Program {
-    /// Its name or path, and its arguments.
+    /// The program's name or path, followed by its arguments.
     pub args: Vec<String>,
     /// `NAME=VALUE`; the last one of a name counts. `PATH`, `HOME` and `HOSTNAME` have defaults.
     pub env: Vec<String>,
@@ -38,7 +38,7 @@ pub struct Program {
     pub extensions_api: Option<std::net::SocketAddr>,
 }
 
-/// What remains writable below a read-only root, besides the volumes.
+/// The paths that stay writable under a read-only root, in addition to volumes.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct WritablePaths {
     /// The size of `/tmp`, which is in memory.
@@ -48,9 +48,9 @@ pub struct WritablePaths {
 /// A directory of the machine that is mounted read-only over the image.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadOnlyDir {
-    /// Its absolute path on the machine.
+    /// The absolute path on the host.
     pub source: PathBuf,
-    /// Its path in the container, which is created if it is missing.
+    /// The mount point in the container, created if missing.
     pub target: String,
 }
 
@@ -61,7 +61,7 @@ pub struct VolumeDevice {
     pub path: PathBuf,
     /// The number of that device.
     pub number: u64,
-    /// Its path in the container, which is created if it is missing.
+    /// The mount point in the container, created if missing.
     pub target: String,
 }
 

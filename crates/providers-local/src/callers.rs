@@ -51,9 +51,9 @@ type TokenDigest = [u8; 32];
 pub struct Instance {
     /// The space of its function.
     pub space: Space,
-    /// Its function.
+    /// The function that the instance runs.
     pub function_id: FunctionId,
-    /// Its version.
+    /// The function version that the instance runs.
     pub version: Option<Version>,
     is_durable: bool,
     address: SetOnce<IpAddr>,
@@ -68,12 +68,12 @@ pub(crate) struct InstanceToken {
     token: String,
     digest: TokenDigest,
     instance: Arc<Instance>,
-    /// What AWS's clients need in an instance of a durable function.
+    /// The environment variables that AWS clients need in an instance of a durable function.
     aws_variables: Vec<(&'static str, String)>,
     names: OnceLock<Registration>,
 }
 
-/// What a later generation of the node needs to accept a token. It does not reveal the token.
+/// The data that lets a restarted node verify a token. The token cannot be recovered from it.
 #[derive(Debug, serde::Serialize, serde::Deserialize)]
 pub(crate) struct StoredToken {
     pub(crate) url: String,

@@ -1,4 +1,4 @@
-//! What the runtimes of functions of type `container` share: the engine and the native runtime.
+//! Code shared by the two runtimes for `container` functions: the Docker engine and the native runtime.
 
 #[cfg(any(feature = "docker", feature = "native"))]
 pub(crate) mod bytecode;
@@ -37,14 +37,14 @@ use crate::{AnswerLimits, Error, Lambda, LaunchSpec, Outputs, SecretDirs};
 
 pub(crate) use crate::contract::ready::micros;
 
-/// What a runtime of containers needs.
+/// The settings and dependencies of a container runtime.
 #[derive(Debug, Clone)]
 pub struct Setup {
     /// The settings of the section `docker`.
     pub settings: DockerSettings,
     /// The settings of the section `containers`.
     pub containers: ContainersSettings,
-    /// What containers must not reach on other machines.
+    /// Destinations on other machines that containers must not reach.
     pub blocked: BlockedDestinations,
     /// Receives the bridges whose firewall rules could not be set, each with the error.
     pub firewall_failures: watch::Sender<BTreeMap<String, String>>,
@@ -156,10 +156,11 @@ fn threads_of(function: &Function, default: i64, threads_max: u32) -> i64 {
     }
 }
 
-/// The variables that the node adds to those of the image, as `NAME=VALUE`. Of two with one name, the later counts.
+/// Returns the variables that the node adds to the image's environment, as `NAME=VALUE`. If a name repeats, the last
+/// entry wins.
 ///
 /// # Errors
-/// When the function has no container, or the value of a secret variable is not UTF-8.
+/// Fails if the function is not a container, or a secret variable is not UTF-8.
 pub(crate) fn environment(
     spec: &LaunchSpec,
     contract: Contract,
@@ -191,7 +192,8 @@ pub(crate) fn environment(
     Ok(env)
 }
 
-/// Removes those of the node's variables for the `lambda` contract that the function's own image sets, in `NAME=VALUE` entries.
+/// Removes the node's `lambda` contract variables that the function's own image already sets in its `NAME=VALUE`
+/// entries.
 pub(crate) fn prefer_image_variables(
     function: &Function,
     variables: &mut Vec<(&'static str, String)>,
@@ -267,7 +269,7 @@ pub(crate) fn start_failed(function: &Function, why: &str, tail: &str) -> Error 
         hints.push_str("; the sandbox may be the reason: ");
         hints.push_str(hint);
     }
-    // Not `why`, which may tell of the node's own refused connection to the container.
+    // Do not search `why`: it may mention the node's own refused connection to the container.
     protocol::hint::add_host_ports(&mut hints, function, tail);
     Error::NotReady {
         why: format!("{why}{hints}{output}"),

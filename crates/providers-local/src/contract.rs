@@ -1,4 +1,4 @@
-//! The contracts `http`, `stdio` and `lambda`: how an instance gets invocations and answers them.
+//! The `http`, `stdio` and `lambda` contracts, which define how an instance receives invocations and responds.
 
 pub(crate) mod exit;
 pub(crate) mod http;

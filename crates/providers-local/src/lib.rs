@@ -1,4 +1,18 @@
-//! The providers that run instances on the node's machine: containers, in an engine or in the native runtime, and processes.
+//! Providers that run instances on the node's machine: containers in an engine (`docker.rs`) or the native runtime
+//! (`native.rs`), and plain processes (`process.rs`). `contract.rs` implements the protocols that instances speak.
+//!
+//! A zip function is a container with two read-only mounts. Each provider runs one-off commands in its `attach.rs`.
+//! `containers/volumes.rs` manages disks, and `private_names.rs` redirects `NAME.internal` to the inner listener.
+//!
+//! # Invariants
+//! - Engine calls have a concurrency limit and a timeout, because an engine can hang.
+//! - Each container is labelled with its cluster, node and generation. A node touches only its own containers, because
+//!   nodes may share an engine.
+//! - Disk usage is measured without following links, because containers control their targets.
+//! - A disk is attached only under its lock, after all processes of the previous container have exited, so it never has
+//!   two writers (ADR 0086).
+//! - Firewall rules are set before a network's first container starts, and rechecked periodically because other
+//!   programs can remove them (ADR 0059).
 
 #![cfg_attr(
     not(all(feature = "docker", feature = "native")),

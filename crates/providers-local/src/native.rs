@@ -48,7 +48,7 @@ pub use container::init::main as init;
 /// The first argument with which the node's binary must call [`init`].
 pub const INIT_COMMAND: &str = "container-init";
 
-/// The directory of containers in that of the node.
+/// The subdirectory of the node's directory that holds containers.
 const CONTAINERS_DIR: &str = "containers";
 
 /// The native runtime. Clones share everything.

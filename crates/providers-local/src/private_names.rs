@@ -30,7 +30,7 @@ const FILE: &str = "private-names.json";
 /// A container's log gets at most one line about private names in this time.
 const NOTICE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What differs between the runtimes. Errors are messages for the function's log.
+/// The runtime-specific operations behind private names. Errors are messages for the function's log.
 #[boxed_async]
 pub(crate) trait NameRuntime: Send + Sync + 'static {
     /// The bridge of the containers that have a network.

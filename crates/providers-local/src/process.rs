@@ -50,7 +50,7 @@ pub struct Setup {
     pub callers: Callers,
     /// The directories of files with secrets.
     pub secrets: SecretDirs,
-    /// What functions of the `lambda` contract share.
+    /// State shared by functions with the `lambda` contract.
     pub lambda: Lambda,
     /// Runs its tasks.
     pub tasks: TaskTracker,

@@ -106,7 +106,7 @@ impl SecretDirs {
         names.collect()
     }
 
-    /// Removes those of the named directories that no container needs; keeps those of processes.
+    /// Removes each named directory that no container needs. Directories of processes are retained.
     pub(crate) fn remove_unused(&self, names: &[String], is_needed: impl Fn(&str) -> bool) {
         let unused = names
             .iter()
@@ -242,7 +242,7 @@ mod tests {
         let before = SecretDirs::open(parent.path(), &node);
         for name in ["process-7", "hearth-up", "hearth-gone"] {
             let dir = before.make(name, &files(), Readers::Any).unwrap();
-            // As a node that is killed leaves it.
+            // Leave the directory behind, as a killed node would.
             std::mem::forget(dir);
         }
         let dirs = SecretDirs::open(parent.path(), &node);

@@ -32,7 +32,7 @@ impl Watchers {
         receiver
     }
 
-    /// Sends an event without waiting. A watcher that has no room for it gets [`ProviderEvent::Restored`] later.
+    /// Sends an event without waiting. If the watcher's queue is full, it receives [`ProviderEvent::Restored`] later.
     pub(crate) fn notify(&self, event: ProviderEvent) {
         let mut watcher = self.watcher.lock();
         let Some(sender) = watcher.sender.clone() else {

@@ -52,9 +52,9 @@ const DOMAINS: [(&str, &str); 6] = [
 /// Calls functions of the AWS types.
 #[derive(Debug)]
 pub struct Aws {
-    /// For endpoints that a record may have chosen: with the guard, and never through a proxy.
+    /// The client for endpoints that a record may have chosen. It enforces the outbound policy and never uses a proxy.
     client: Client,
-    /// For AWS's own endpoints.
+    /// The client for AWS's own endpoints.
     node_client: Arc<Client>,
     calls: CloudCaller,
     credentials: Arc<NodeCredentials>,
@@ -85,7 +85,8 @@ struct Call<'a> {
 }
 
 impl Service {
-    /// Its name in signatures and hosts: <https://docs.aws.amazon.com/general/latest/gr/aws-service-information.html>.
+    /// The service name in signatures and host names:
+    /// <https://docs.aws.amazon.com/general/latest/gr/aws-service-information.html>.
     fn name(self) -> &'static str {
         match self {
             Self::Lambda => "lambda",
@@ -95,7 +96,7 @@ impl Service {
         }
     }
 
-    /// Its name in error messages.
+    /// The service name in error messages.
     fn title(self) -> &'static str {
         match self {
             Self::Lambda => "AWS Lambda",

@@ -1,4 +1,4 @@
-//! What calls to other clouds share: their limits and their retries.
+//! Limits and retries shared by all calls to other clouds.
 
 use std::time::Duration;
 
@@ -132,11 +132,11 @@ impl RetryPolicy {
 pub(crate) const NEW_CREDENTIAL_PAUSE_MS: u64 = 0;
 
 impl Attempts<'_> {
-    /// Waits until the next attempt, after one that failed.
+    /// Backs off after a failed attempt.
     ///
     /// # Errors
-    /// The same error if there is no next attempt: the call may have run, was refused for good, or has no time or no attempts
-    /// left.
+    /// Returns `error` if the call must not be retried: it may have run, was rejected permanently, or has no time or
+    /// attempts left.
     pub(crate) async fn pause_before_retry(&mut self, error: Error) -> Result<(), Error> {
         if !self.has_renewed && needs_new_credential(&error) {
             // Once per call, since a second new credential would be no better.

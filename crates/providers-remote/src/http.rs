@@ -118,7 +118,7 @@ impl Answer {
 #[derive(Debug)]
 enum Content {
     Whole(Bytes),
-    /// It is streamed.
+    /// The body is streamed.
     Rest(Box<Rest>),
 }
 

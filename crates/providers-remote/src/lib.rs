@@ -1,4 +1,11 @@
-//! The providers that call functions elsewhere: webhooks, and the functions, streams and queues of other clouds.
+//! Providers that call remote functions: webhooks (`http.rs`), and the functions, streams and queues of other clouds
+//! (such as `aws.rs`). This crate manages no instances.
+//!
+//! # Invariants
+//! - Errors show only the origin of a URL, because the rest may contain credentials.
+//! - Only calls that another cloud did not accept are retried here, because any other call may already have run.
+//! - AWS credentials are loaded at the first request, after its space is authorised, so a node that does not use AWS
+//!   never looks for them. The credential chain reads the `AWS_*` variables itself.
 
 #![cfg_attr(
     not(all(

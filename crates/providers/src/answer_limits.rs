@@ -1,4 +1,4 @@
-//! The limits of answers, which all providers apply.
+//! Response limits that all providers enforce.
 
 use std::time::Duration;
 

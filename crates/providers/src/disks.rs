@@ -20,7 +20,7 @@ pub type DiskArchive = BoxStream<'static, io::Result<Bytes>>;
 pub struct VolumeMount {
     /// Names the disk, and the size that it gets before the start.
     pub volume: Volume,
-    /// Its path in the container.
+    /// The mount point in the container.
     pub path: String,
 }
 
@@ -29,13 +29,13 @@ pub struct VolumeMount {
 pub struct DiskStatus {
     /// The record with which it was last created, imported, relabelled or mounted.
     pub volume: Volume,
-    /// What its files take.
+    /// The disk space used by the volume's files.
     pub used_bytes: u64,
     /// Whether a container has it.
     pub is_in_use: bool,
 }
 
-/// The content of disks at one instant. Dropping it frees its room.
+/// A point-in-time snapshot of disks. Dropping it frees its disk space.
 pub struct DiskSnapshot {
     /// One for each disk, in the order in which they were asked for.
     pub archives: Vec<DiskArchive>,
@@ -46,22 +46,24 @@ pub struct DiskSnapshot {
 /// Keeps disks. It knows no store, and removes a complete disk only when it is told to.
 #[boxed_async]
 pub trait Disks: Send + Sync + fmt::Debug + 'static {
-    /// Creates a disk with the content and owner that the function's image has at the mount's path. Succeeds if it exists.
+    /// Creates a disk, copying content and owner from the mount path in the function's image. Succeeds if the disk
+    /// already exists.
     ///
     /// # Errors
-    /// When the node or the disk has no room, or the image is missing. No disk is left then.
+    /// Fails if the node or the disk runs out of space, or the image is missing. No disk is left behind.
     async fn create(&self, mount: &VolumeMount, function: &Function) -> Result<(), Error>;
 
-    /// Creates a disk from an archive, and syncs it.
+    /// Creates a disk from an archive and syncs it.
     ///
     /// # Errors
-    /// When the disk exists, the archive is invalid or incomplete, or there is no room. No new disk is left then.
+    /// Fails if the disk exists, the archive is invalid or incomplete, or disk space runs out. No new disk is left
+    /// behind.
     async fn import(&self, volume: &Volume, archive: DiskArchive) -> Result<(), Error>;
 
-    /// Reads disks of one function as of one instant, whether a container has them or not.
+    /// Takes a point-in-time snapshot of one function's disks, whether or not a container is using them.
     ///
     /// # Errors
-    /// When one is missing, or the node has no room for a copy.
+    /// Fails if a disk is missing, or the node lacks the disk space for a copy.
     async fn snapshot(&self, disks: &[DiskId]) -> Result<DiskSnapshot, Error>;
 
     /// Replaces the record that is kept with the disk `volume.disk`, also while a container has it.

@@ -8,7 +8,7 @@ pub enum Error {
     /// The engine is missing, down or hung; nothing ran.
     #[error("the container engine cannot be used: {why}")]
     EngineUnavailable {
-        /// What was tried, and what came back.
+        /// The attempted operation and its result.
         why: String,
     },
     /// The node lacks what any start needs, such as disk space, memory, process IDs or addresses; nothing ran. Never the fault of
@@ -43,7 +43,7 @@ pub enum Error {
     /// Like [`Error::StartFailed`], of an instance whose output may say why.
     #[error("the instance did not start: {why}")]
     NotReady {
-        /// What happened, with the end of the instance's output.
+        /// The cause, followed by the tail of the instance's output.
         why: String,
         /// The same without the output.
         cause: String,
@@ -51,7 +51,7 @@ pub enum Error {
     /// Like [`Error::NotReady`], of a Lambda function whose own code or configuration is the reason.
     #[error("the instance did not start: {why}")]
     InitFailed {
-        /// What happened, with the end of the instance's output.
+        /// The cause, followed by the tail of the instance's output.
         why: String,
         /// The same without the output.
         cause: String,
@@ -67,9 +67,9 @@ pub enum Error {
     /// The instance or endpoint accepted no connection, or is ejected; nothing ran.
     #[error("the function cannot be reached: {why}")]
     Unreachable {
-        /// What was tried, and what came back.
+        /// The attempted operation and its result.
         why: String,
-        /// For how long it is ejected, in milliseconds.
+        /// How long the endpoint stays ejected, in milliseconds.
         retry_after_ms: Option<u64>,
     },
     /// The instance still works on a call that it has answered; nothing ran.
@@ -100,13 +100,13 @@ pub enum Error {
     /// The payload is larger than the platform accepts; nothing ran.
     #[error("the payload is too large: {why}")]
     PayloadTooLarge {
-        /// Its size and the limit.
+        /// The payload's size and the limit.
         why: String,
     },
     /// The platform does not accept this kind of payload; nothing ran.
     #[error("the payload cannot be sent: {why}")]
     PayloadRefused {
-        /// What it is, and what was expected.
+        /// The problem with the payload, and what was expected.
         why: String,
     },
     /// The function has as many calls in flight on this node as its limit allows; nothing ran.
@@ -284,7 +284,7 @@ impl From<&Error> for Failure {
             },
             Error::InitFailed { cause, object, .. } => Self {
                 answered: Some(Box::new(FailureResponse {
-                    // As for an error of its handler.
+                    // Use the same status as for a handler error.
                     status: 500,
                     said: object.as_ref().unwrap_or(cause).clone(),
                     retry_after_ms: None,

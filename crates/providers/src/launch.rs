@@ -20,18 +20,18 @@ use tokio::sync::mpsc;
 
 use crate::{Disks, Error, HeaderSecrets, PrivateNames, Secrets, VolumeMount};
 
-/// What an instance is started with.
+/// The parameters for starting an instance.
 #[derive(Debug, Clone)]
 pub struct LaunchSpec {
     /// The function's record.
     pub function: Arc<Function>,
-    /// Its instance key.
+    /// The function's instance key.
     pub key: InstanceKey,
     /// The secrets that it gets.
     pub secrets: Arc<Secrets>,
     /// The disks of its volumes.
     pub volumes: Vec<VolumeMount>,
-    /// By when the instance must be ready.
+    /// The deadline for the instance to become ready.
     pub deadline: Deadline,
     /// Whether it is one of the instances that `scaling.min` keeps running.
     pub is_for_min: bool,
@@ -51,7 +51,7 @@ pub struct Session {
 /// An instance that is ready.
 #[derive(Debug, Clone)]
 pub struct LaunchedInstance {
-    /// Its id.
+    /// The instance ID.
     pub id: InstanceId,
     /// Takes invocations.
     pub invoke: Arc<dyn Invoke>,
@@ -62,13 +62,13 @@ pub struct LaunchedInstance {
 /// An instance that this node started, in this generation or an earlier one, as the provider lists it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FoundInstance {
-    /// Its id.
+    /// The instance ID.
     pub id: InstanceId,
     /// The space of its function.
     pub space: Space,
-    /// Its function.
+    /// The function that the instance runs.
     pub function_id: FunctionId,
-    /// Its instance key.
+    /// The key that the instance was started with.
     pub key: InstanceKey,
     /// The generation of this node that started it.
     pub generation: Generation,
@@ -99,21 +99,21 @@ pub trait Launch: Send + Sync + fmt::Debug + 'static {
     /// Always with [`protocol::Effect::Refused`].
     async fn start(&self, spec: LaunchSpec) -> Result<LaunchedInstance, Error>;
 
-    /// Runs a `stdio` contract once: starts an instance, writes the payload, reads the result and removes the instance. The
-    /// phases are those of this run. Dropping the future removes the instance too.
+    /// Runs a `stdio` function once: starts an instance, writes the payload, reads the result and removes the instance.
+    /// Also returns the phases of this run. Dropping the future removes the instance too.
     ///
     /// # Errors
-    /// Of the start (refused) or of the run.
+    /// Fails if the instance cannot start (a refused call) or the run fails.
     async fn run(
         &self,
         spec: LaunchSpec,
         invocation: &Invocation,
     ) -> (Phases, Result<Reply, Error>);
 
-    /// Like [`Launch::run`], but with the input and output of a session, and until the command ends.
+    /// Like [`Launch::run`], but connects input and output to a session until the command exits.
     ///
     /// # Errors
-    /// Of the start, or when the provider loses the command.
+    /// Fails if the instance cannot start, or the provider loses contact with the command.
     async fn attach(
         &self,
         _spec: LaunchSpec,
@@ -146,11 +146,11 @@ pub trait Launch: Send + Sync + fmt::Debug + 'static {
     /// Gives its instances the private names of their spaces. Called once, before the first start.
     fn set_private_names(&self, _names: Arc<dyn PrivateNames>) {}
 
-    /// Freezes an idle instance: its processes get no processor time until [`Launch::thaw`]. [`Launch::stop`] and
-    /// [`Launch::adopt`] thaw an instance themselves.
+    /// Freezes an idle instance, so that it uses no CPU until [`Launch::thaw`]. [`Launch::stop`] and [`Launch::adopt`]
+    /// thaw an instance themselves.
     ///
     /// # Errors
-    /// When it cannot be frozen; it keeps running then.
+    /// Fails if the instance cannot be frozen, in which case it keeps running.
     async fn freeze(&self, _id: &InstanceId) -> Result<(), Error> {
         Err(Error::unreachable(
             "instances of this type cannot be frozen",
@@ -297,14 +297,14 @@ pub struct InstanceUsage {
 /// A running instance.
 #[boxed_async]
 pub trait Invoke: Send + Sync + fmt::Debug + 'static {
-    /// Sends one invocation and waits for the whole answer, within the function's `timeoutMs` and the deadline. If the call may
-    /// stream, this may return with the head of the answer; the body then follows within the same time.
+    /// Sends one invocation and waits for the full response, within the function's `timeoutMs` and the deadline. If the
+    /// call allows streaming, this may return after the response head; the same time limit applies to the body.
     ///
     /// # Errors
-    /// Of the run.
+    /// Returns the error that the invocation failed with.
     ///
     /// # Cancel safety
-    /// Dropping the future, or a body that streams, closes the connection; the instance may go on with the call.
+    /// Dropping the future or a streaming body closes the connection. The instance may continue to process the call.
     async fn invoke(&self, function: &Function, invocation: &Invocation) -> Result<Reply, Error>;
 
     /// Whether it is known to take further calls after one whose answer broke off or was invalid.
@@ -329,10 +329,10 @@ pub trait Invoke: Send + Sync + fmt::Debug + 'static {
     /// Sets what is called when such work ends after more than [`FINISH_GRACE`], which frees a slot.
     fn on_slot_freed(&self, _notify: Box<dyn Fn() + Send + Sync>) {}
 
-    /// Waits until it can take a call at once, so that a job does not start before.
+    /// Waits until the instance can accept a call immediately, so that a job does not start too early.
     ///
     /// # Errors
-    /// Those with which [`Invoke::invoke`] would refuse the call.
+    /// Fails if [`Invoke::invoke`] would reject the call.
     async fn wait_until_free(&self, _deadline: Deadline) -> Result<(), Error> {
         Ok(())
     }
@@ -343,17 +343,17 @@ pub trait Invoke: Send + Sync + fmt::Debug + 'static {
     }
 }
 
-/// What must succeed before a job is sent to a remote function.
+/// A step that must succeed before a job is sent to a remote function.
 pub type RemoteStartGate<'a> = BoxFuture<'a, Result<(), Error>>;
 
 /// A remote provider: it has no instances to start.
 #[boxed_async]
 pub trait Remote: Send + Sync + fmt::Debug + 'static {
-    /// Calls the function. Awaits `start` first, as soon as the call has its place among the function's calls in flight.
-    /// If the call may stream, the answer's body may follow after this returns.
+    /// Calls the function. Awaits `start` first, once the call is admitted under the function's concurrency limit. If
+    /// the call allows streaming, the response body may arrive after this returns.
     ///
     /// # Errors
-    /// Of the call, or of `start`; then nothing was sent.
+    /// Fails if the call or `start` fails. Nothing is sent if `start` fails.
     async fn invoke_after(
         &self,
         start: Option<RemoteStartGate<'_>>,
@@ -370,10 +370,10 @@ pub trait Remote: Send + Sync + fmt::Debug + 'static {
         self.invoke_after(None, function, invocation)
     }
 
-    /// Like [`Remote::invoke_after`], for a function whose headers have secrets.
+    /// Like [`Remote::invoke_after`], for a function whose headers contain secrets.
     ///
     /// # Errors
-    /// Of the call, or of `start`.
+    /// Fails if the call or `start` fails.
     async fn invoke_with_secrets(
         &self,
         _secrets: &HeaderSecrets,

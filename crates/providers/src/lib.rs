@@ -1,5 +1,15 @@
-//! What all providers share. Providers run functions: *pooled* ones start instances, which take invocations, and are in the crate
-//! `providers-local`; *remote* ones only take invocations, and are in `providers-remote`.
+//! The traits, errors and output handling shared by all providers. Start reading at `launch.rs`.
+//!
+//! A provider runs functions. *Pooled* providers (`providers-local`) start instances that serve invocations. *Remote*
+//! providers (`providers-remote`) only forward invocations. This crate knows nothing about pools, queues or specific
+//! backends.
+//!
+//! # Invariants
+//! - Dropping the future of a start or run leaves nothing behind, because that is how callers cancel.
+//! - Errors report their effect accurately, because the effect alone decides whether a call is retried.
+//! - A stream owns its connection and all resources of its run, because it outlives the call. It does not read ahead of
+//!   its client, which bounds memory use.
+//! - Output readers are throttled per space (`output/pace.rs`), so one space's logs cannot monopolise the CPU.
 
 mod answer_limits;
 mod disks;

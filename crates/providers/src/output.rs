@@ -1,5 +1,5 @@
-//! What functions write to stdout and stderr: stored by function, bounded, readable while it grows. The node adds lines about what
-//! ended an instance or an invocation. The last lines are in memory, and all are passed to the log store.
+//! Captures each function's stdout and stderr in a bounded buffer that can be followed live. The node adds lines that
+//! explain why an instance or invocation stopped. Recent lines stay in memory, and all lines go to the log store.
 
 mod instance_log;
 mod pace;

@@ -1,4 +1,4 @@
-//! What a runtime of containers needs from its node for `NAME.internal`. See docs/adr/0088.
+//! The interface through which a container runtime serves `NAME.internal`. See docs/adr/0088.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! The secrets of an instance: environment variables, and files that are in memory only. Also those of a webhook's headers.
+//! Secrets for instances (environment variables and in-memory files) and for webhook headers.
 
 use protocol::SecretName;
 use vault::Plaintext;

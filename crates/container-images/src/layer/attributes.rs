@@ -33,7 +33,7 @@ pub(super) struct Attributes {
 }
 
 impl Attributes {
-    /// Those of a directory that has no entry of its own, whatever the node's umask is.
+    /// Default attributes for a directory without a tar entry, independent of the node's umask.
     pub(super) fn of_implied_directory() -> Self {
         Self {
             uid: 0,
@@ -72,7 +72,7 @@ impl Attributes {
         Ok(attributes)
     }
 
-    /// Those of an unpacked file, with other owners. `buffer` has [`ATTRIBUTE_BYTES_MAX`] bytes.
+    /// Reads the attributes of an unpacked file and maps its owners. `buffer` must hold [`ATTRIBUTE_BYTES_MAX`] bytes.
     pub(super) fn shifted(
         path: &Path,
         metadata: &Metadata,

@@ -47,7 +47,7 @@ fn find_corrections(
     budget: &Budget,
 ) -> Result<(), Error> {
     let mut names = BTreeSet::new();
-    // What only the lowest copy has inherits nothing.
+    // Entries that exist only in the lowest layer have nothing to inherit.
     for parent in parents.iter().rev().skip(1) {
         for entry in fs::read_dir(parent)? {
             let entry = entry?;

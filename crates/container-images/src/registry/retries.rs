@@ -23,7 +23,7 @@ pub(super) struct Retries {
 }
 
 impl Retries {
-    /// For a login or a manifest.
+    /// The retry policy for login and manifest requests.
     pub(super) fn of_lookup() -> Self {
         Self {
             pauses: LOOKUP_PAUSES,

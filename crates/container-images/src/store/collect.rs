@@ -1,4 +1,4 @@
-//! Removes unused images beyond the store's limit, and what no image needs.
+//! Garbage collection: evicts unused images when the store exceeds its limit, and removes unreferenced files.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -32,7 +32,8 @@ impl Store {
                 }
             });
             let removed = removals.fold(Ok(()), io::Result::and);
-            // Last, since a full disk has no room for it before. After a crash, `open` drops the images without layers.
+            // Save the index last, because a full disk has no space for it earlier. After a crash, `open` drops images
+            // whose layers are missing.
             let saved = store.save_stale_index(&mut store.0.writer.lock());
             Ok(discarded.and(removed).and(saved)?)
         })

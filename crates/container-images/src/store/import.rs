@@ -16,12 +16,12 @@ use crate::{Error, manifest};
 /// Where an archive comes from.
 #[derive(Debug, Clone, Copy)]
 pub enum Origin<'a> {
-    /// From a user. Its images cannot be fetched again, so they stay while they have a tag.
+    /// Uploaded by a user. These images cannot be fetched again, so they are retained while tagged.
     Upload {
         /// One more tag, for an archive with one image.
         name: Option<&'a str>,
     },
-    /// From an engine, with one image. Its tags are ignored.
+    /// A single image exported by an engine. Tags in the archive are ignored.
     Engine {
         /// The digest by which the engine found the image.
         digest: &'a str,
@@ -31,17 +31,18 @@ pub enum Origin<'a> {
 /// An image that an archive added.
 #[derive(Debug)]
 pub struct Imported {
-    /// Its lease.
+    /// A lease on the imported image.
     pub image: Arc<Image>,
     /// The tags that it got, as they were written.
     pub tags: Vec<String>,
 }
 
 impl Store {
-    /// Imports all images of an archive, or none. Returns at least one. The caller limits the time.
+    /// Imports all images of an archive atomically, and returns at least one. The caller must apply a timeout.
     ///
     /// # Errors
-    /// Of the stream, the archive or the disk. [`Store::collect`] removes the layers that were finished.
+    /// Fails if the stream breaks, the archive is invalid, or disk I/O fails. [`Store::collect`] removes any layers
+    /// that were already unpacked.
     pub async fn import(
         &self,
         archive: BoxStream<'_, io::Result<Bytes>>,
@@ -51,10 +52,10 @@ impl Store {
         self.import_received(archive, origin).await
     }
 
-    /// The first half of [`Store::import`].
+    /// Receives an archive: the first half of [`Store::import`].
     ///
     /// # Errors
-    /// Of the stream, the archive or the disk.
+    /// Fails if the stream breaks, the archive is invalid, or disk I/O fails.
     pub async fn receive(
         &self,
         archive: BoxStream<'_, io::Result<Bytes>>,
@@ -62,10 +63,10 @@ impl Store {
         Archive::receive(archive, self.scratch_dir(), self.0.bytes_max).await
     }
 
-    /// The second half of [`Store::import`].
+    /// Imports a received archive: the second half of [`Store::import`].
     ///
     /// # Errors
-    /// Of the archive or the disk.
+    /// Fails if the archive is invalid or disk I/O fails.
     pub async fn import_received(
         &self,
         archive: Archive,

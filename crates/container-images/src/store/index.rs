@@ -14,11 +14,11 @@ const FILE: &str = "index.json";
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(super) struct Index {
-    /// By image id.
+    /// Image records, keyed by image ID.
     pub(super) images: BTreeMap<String, Record>,
     /// Image ids by the digests that registries and engines have for them.
     pub(super) digests: BTreeMap<String, String>,
-    /// By full name. Only imports set tags, so that a registry's tag is resolved anew each time.
+    /// Tags, keyed by full name. Only imports set tags, so a registry's tag is resolved again on each use.
     pub(super) tags: BTreeMap<String, Tag>,
 }
 

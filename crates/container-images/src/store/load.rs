@@ -13,11 +13,11 @@ use crate::digest::{Digest, HashingReader};
 use crate::manifest::{self, Configuration};
 
 impl Store {
-    /// Adds an image, which [`Store::lease`] then finds by `digest`, or by its [`private_id`] if it is that of a space. The caller
-    /// has checked that the layers of a space have their diff ids, and limits the time.
+    /// Adds an image. [`Store::lease`] then finds it by `digest`, or by its [`private_id`] if it belongs to a space.
+    /// The caller must verify that a space's layers match their diff IDs, and must apply a timeout.
     ///
     /// # Errors
-    /// Of the image or the disk.
+    /// Fails if the image is invalid or disk I/O fails.
     pub async fn load(
         &self,
         space: Option<&str>,

@@ -17,11 +17,11 @@ use crate::{Error, Registry, blob};
 const DOWNLOADS_MAX: usize = 3;
 
 impl Store {
-    /// Pulls an image, but not the layers that are present. The caller limits the time.
+    /// Pulls an image, skipping layers that are already present. The caller must apply a timeout.
     ///
     /// # Errors
-    /// Of the registry, the image or the disk. After [`Error::Unavailable`], or if the future is dropped, finished layers stay for
-    /// a while for another attempt.
+    /// Fails on a registry error, an invalid image or a disk error. After [`Error::Unavailable`], or if the future is
+    /// dropped, completed layers are retained for a while so that a retry can reuse them.
     pub async fn pull(&self, registry: &Registry) -> Result<Arc<Image>, Error> {
         let (digest, configuration, blobs) = registry.describe().await?;
         let diff_ids = configuration.diff_ids.clone();

@@ -34,7 +34,7 @@ impl Store {
         let missing: Vec<_> = self.unshifted(image).into_keys().collect();
         if !missing.is_empty() {
             let store = self.clone();
-            // It goes on if the caller gives up, so that a later one finds the result.
+            // The work continues if the caller is cancelled, so that a later caller can use the result.
             blocking(move || {
                 let _locks = locks;
                 Ok(store.shift(missing, map)?)

@@ -18,7 +18,8 @@ use crate::error::Context;
 use crate::id_map::ROOT_ID;
 use crate::{Error, Program, WritablePaths};
 
-/// Directories in that of the container: the mount point of its root, its writable layer, and the scratch space of overlayfs.
+/// Subdirectories of the container's directory: the root mount point, the writable layer, and the overlayfs work
+/// directory.
 pub(super) const ROOT: &str = "root";
 const UPPER: &str = "upper";
 const WORK: &str = "work";

@@ -12,8 +12,8 @@ use crate::Error;
 use crate::error::Context;
 use crate::id_map::{ID_COUNT, ROOT_ID};
 
-/// Takes the IDs that the container's root has on the machine, and keeps all capabilities. New files then belong to that root, and
-/// the kernel's limits for each user are not those of the machine's root.
+/// Switches to the host IDs of the container's root user while retaining all capabilities. New files then belong to
+/// that user, and the kernel's per-user limits are not shared with the host's root.
 pub(super) fn assume_root_ids() -> io::Result<()> {
     let uid = Uid::from_raw(ROOT_ID);
     let gid = Gid::from_raw(ROOT_ID);

@@ -1,4 +1,4 @@
-//! IPv6 for the containers of a machine that has no other way out. Their addresses follow from those of IPv4.
+//! IPv6 for containers on machines with no other outbound route. IPv6 addresses are derived from the IPv4 addresses.
 
 use std::fs;
 use std::io;

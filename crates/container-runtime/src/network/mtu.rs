@@ -6,8 +6,8 @@ use super::{routes, subnet};
 /// The MTU that a new interface has.
 pub(super) const ETHERNET_MTU: u32 = 1500;
 
-/// The smallest MTU of the machine's default routes, if it is below that of Ethernet. A container with a larger one asks servers
-/// for packets that some networks drop without a message.
+/// Returns the smallest MTU of the machine's default routes, if it is below Ethernet's. A container with a larger MTU
+/// would ask servers for packets that some networks silently drop.
 pub fn reduced_mtu() -> Option<u32> {
     let routes = routes().ok()?;
     let machine = Netlink::open().ok()?;

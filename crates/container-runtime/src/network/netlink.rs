@@ -65,7 +65,7 @@ impl Netlink {
         namespace: BorrowedFd<'_>,
         mtu: u32,
     ) -> io::Result<()> {
-        // The default is a queue for each processor, which takes time to set up.
+        // The default is one queue per CPU, which is slow to set up.
         let queues = [IFLA_NUM_RX_QUEUES, IFLA_NUM_TX_QUEUES];
         let queues = queues.map(|kind| attribute(kind, &1_u32.to_ne_bytes()));
         let options = [queues.concat(), attribute(IFLA_MTU, &mtu.to_ne_bytes())].concat();

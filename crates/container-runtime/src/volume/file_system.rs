@@ -31,7 +31,7 @@ pub struct FileSystem {
     device_number: u64,
 }
 
-/// A file beside the data that takes all room beyond the volume's size.
+/// A file next to the data that occupies all disk space beyond the volume's size.
 const BALLAST: &str = "ballast";
 const MIB: u64 = 1 << 20;
 const BLOCK_BYTES: u64 = 4096;
@@ -42,7 +42,7 @@ const OVERHEAD_PART: u64 = 12;
 const OVERHEAD_MB: u64 = 8;
 /// The unmount of the last container writes its cached files first.
 const DETACH_TIMEOUT: Duration = Duration::from_secs(30);
-/// Zeroing inode tables would punch holes into the image, and so give up reserved room.
+/// Zeroing inode tables would punch holes into the image and release reserved disk space.
 const MOUNT_OPTIONS: &str = "loop,nodev,nosuid,noatime,noinit_itable";
 const SYSTEM_PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin";
 
@@ -79,7 +79,7 @@ impl FileSystem {
             (size_mb / 64).clamp(4, 256)
         );
         run("mkfs.ext4", &options, &[image], lock)?;
-        // It may have punched holes.
+        // Formatting may have punched holes into the image.
         reserve(&file, size_mb)?;
         let mounted = Self::attach(image, lock)?;
         fs::create_dir(mounted.root.path().join(DATA_DIR))?;
@@ -119,7 +119,7 @@ impl FileSystem {
         reserve(&file, size_mb)
     }
 
-    /// Leaves room for exactly this much content, and flushes all files.
+    /// Limits the capacity to exactly `size_mb` of content, and flushes all files.
     pub fn limit(&self, size_mb: u32) -> io::Result<()> {
         let ballast = File::create(self.root.path().join(BALLAST))?;
         self.root.sync()?;
@@ -127,7 +127,7 @@ impl FileSystem {
         let free = fstatvfs(&self.root.0)?.f_bavail * BLOCK_BYTES;
         if free > wanted {
             match fallocate(&ballast, FallocateFlags::empty(), 0, free - wanted) {
-                // The ballast of a full volume has no room for its own index.
+                // On a full volume, there is no space for the ballast file's own index.
                 Err(error) if error.kind() == ErrorKind::StorageFull => {}
                 outcome => outcome?,
             }
@@ -149,7 +149,7 @@ impl FileSystem {
             && is_writable()
     }
 
-    /// What its files take.
+    /// Returns the disk space used by the volume's files.
     pub fn used_bytes(&self) -> io::Result<u64> {
         let usage = fstatvfs(&self.root.0)?;
         let ballast = self
@@ -181,7 +181,7 @@ impl FileSystem {
         )?)
     }
 
-    /// What a container needs to mount it at this path, while this is mounted.
+    /// Describes the device for a container to mount at `target`. Valid only while this file system is mounted.
     pub fn device(&self, target: &str) -> VolumeDevice {
         VolumeDevice {
             path: self.device.clone(),

@@ -29,7 +29,7 @@ pub(super) struct Entry {
     /// Seconds and nanoseconds.
     pub(super) ctime: (i64, i64),
     pub(super) has_other_names: bool,
-    /// Of a symbolic link.
+    /// The link target, if the entry is a symbolic link.
     pub(super) target: PathBuf,
 }
 

@@ -44,7 +44,7 @@ struct Job {
 /// A write may end after it has set the time, and a second one may get the same time.
 const SETTLE_SECONDS: i64 = 2;
 const JOB_BYTES: usize = 16 << 20;
-/// Two such buffers fit a processor's cache.
+/// Sized so that two buffers fit in the CPU cache.
 const READ_BYTES: usize = 128 << 10;
 /// The unit in which differences are written: a page of PostgreSQL.
 const WRITE_BYTES: usize = 8 << 10;
@@ -96,7 +96,7 @@ impl Mirror {
             self.files
                 .insert(self.listing.0[index].inode, CopiedFile::default());
         }
-        // Only frees room, which is not worth a longer pause.
+        // Removing these files only frees disk space, which is not worth a longer pause.
         for inode in earlier.keys().filter(|_| is_changing) {
             let _ = fs::remove_file(self.path_of(*inode));
         }
@@ -136,7 +136,7 @@ impl Mirror {
         Ok(ranges)
     }
 
-    /// Returns the files that changed too much to be read. Only a pause is worth all processors.
+    /// Returns the files that changed too much to be read. Uses all CPUs only while the container is paused.
     fn run_all(
         &self,
         tree: &Tree,

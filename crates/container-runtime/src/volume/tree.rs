@@ -20,9 +20,9 @@ pub struct Tree(pub(super) OwnedFd);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Owners {
-    /// Those that the container sees.
+    /// Owner IDs as the container sees them.
     Plain,
-    /// Those of [`crate::id_map`].
+    /// Owner IDs mapped by [`crate::id_map`].
     Shifted,
 }
 

@@ -22,7 +22,7 @@ use crate::Error;
 /// The address of Docker Hub in credentials. Engines compare it with the registry from which they pull, and pull without
 /// credentials if it is another one.
 const DEFAULT_REGISTRY_ADDRESS: &str = "https://index.docker.io/v1/";
-/// What a helper without credentials prints on standard output.
+/// The message that a credential helper prints on stdout when it finds no credentials.
 const NOT_FOUND: &str = "credentials not found";
 /// The user name by which a helper marks an identity token.
 const TOKEN_USER: &str = "<token>";

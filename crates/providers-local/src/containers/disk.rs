@@ -14,10 +14,10 @@ use crate::contract::exit::out_of_disk;
 /// A container that may write files.
 #[boxed_async]
 pub(crate) trait DiskUser: Send + Sync {
-    /// Its id, for the node's log.
+    /// The container ID, for the node's log.
     fn id(&self) -> &str;
 
-    /// Its `limits.diskMb`.
+    /// The function's `limits.diskMb`.
     fn limit_mb(&self) -> Option<u32>;
 
     /// Measures its files; `None` if that fails.
@@ -44,7 +44,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(20);
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(20);
 /// A container that wrote less is not why the disk is short.
 const CULPRIT_BYTES_MIN: u64 = 4 << 20;
-/// With less free space, a container may find no room for its own directories.
+/// Below this much free space, a container may be unable to create its own directories.
 const FULL_BYTES: u64 = 1 << 20;
 /// A free inode counts as this much space, the usual ratio of ext4.
 const INODE_BYTES: u64 = 16 << 10;
@@ -110,8 +110,8 @@ pub(crate) async fn enforce<C: DiskUser>(
     }
 }
 
-/// The containers to stop, each with the cause. `room` is the free space and the reserve of a disk that is short. If something else
-/// has filled it, the containers together keep as much as is free.
+/// Selects the containers to stop, each with a reason. `room` holds the free space and the reserve if the disk is
+/// running low. If something else filled the disk, the containers together may keep as much as is still free.
 fn containers_to_stop<C: DiskUser>(
     mut measured: Vec<(C, u64)>,
     room: Option<(u64, u64)>,
@@ -153,7 +153,7 @@ async fn stop<C: DiskUser>((container, why): (C, String)) {
             sleep(CHECK_INTERVAL).await;
         }
     };
-    // One that remains is measured and killed again.
+    // A container that survives is measured and killed again.
     let _ = timeout(REMOVE_TIMEOUT, removal).await;
 }
 

@@ -1,7 +1,8 @@
-//! Restricts what function containers reach, and keeps the rules for that in place.
+//! Installs and maintains the firewall rules for function containers.
 //!
-//! `machine.rs` has the rules about their own machine, and `destinations.rs` those about others. The rules outlive the node, as
-//! its containers do, and the nodes of a machine share them. A node that may not set rules logs that and continues.
+//! `machine.rs` covers traffic to the host, and `destinations.rs` covers traffic to other machines. Like the
+//! containers, the rules outlive the node, and all nodes on a machine share them. A node without permission to set
+//! rules logs this and continues.
 
 mod destinations;
 #[cfg(feature = "native")]

@@ -19,10 +19,10 @@ pub(crate) fn passwd_entry(function: &Function) -> Option<&'static str> {
     (function.user() == Some(LAMBDA_USER)).then_some(ENTRY)
 }
 
-/// Returns a file with the entry, which an engine can mount over that of a base image. It is written once.
+/// Returns a passwd file with the entry, which an engine can mount over the base image's file. It is written only once.
 ///
 /// # Errors
-/// Those of the file system.
+/// Fails if the file cannot be written.
 pub(crate) async fn passwd_file(setup: &Setup) -> io::Result<PathBuf> {
     let path = std::path::absolute(setup.data_dir.join("packages/passwd"))?;
     if path.exists() {

@@ -48,7 +48,7 @@ pub(crate) trait Storage: Clone + std::fmt::Debug + Send + Sync + 'static {
     ) -> io::Result<DiskSnapshot>;
 }
 
-/// What a new disk begins with.
+/// The initial content of a new disk.
 pub(crate) enum Content {
     /// The directory with this path in the image of a function.
     Image(Box<Function>, String),
@@ -294,7 +294,7 @@ impl<S: Storage> Disks for NodeDisks<S> {
             .iter()
             .map(|state| u64::from(state.size_mb) << 20)
             .max();
-        // A backup needs room for a copy of the largest disk, which may be the new one.
+        // A backup needs space for a copy of the largest disk, which may be the new one.
         Ok(room.saturating_sub(largest.unwrap_or(0)).min(room / 2))
     }
 }

@@ -27,7 +27,7 @@ pub(crate) struct HttpInstance {
     shared: Arc<Shared>,
 }
 
-/// What an instance shares with streamed answers, which outlive their call.
+/// State that an instance shares with streamed responses, which outlive their call.
 #[derive(Debug)]
 struct Shared {
     address: SocketAddr,

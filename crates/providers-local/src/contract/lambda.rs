@@ -74,7 +74,7 @@ pub(crate) struct LambdaInstance {
     _closes: Option<DropGuard>,
 }
 
-/// What an instance shares with streamed answers, which outlive their call.
+/// State that an instance shares with streamed responses, which outlive their call.
 #[derive(Debug)]
 struct Instance {
     shared: Arc<Shared>,
@@ -360,7 +360,7 @@ impl Invoke for LambdaInstance {
 
     fn is_working(&self) -> bool {
         let shared = &self.instance.shared;
-        // In the order in which work passes through them, so that none is missed in between.
+        // Check the stages in pipeline order, so that work moving between them is not missed.
         shared.extensions.working().is_some()
             || shared.reports.has_pending()
             || shared.telemetry.has_undelivered()

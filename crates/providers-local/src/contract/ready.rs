@@ -15,7 +15,7 @@ mod accepted;
 /// Why an instance did not become ready.
 #[derive(Debug)]
 pub(crate) enum NotReady<E> {
-    /// It exited first.
+    /// The instance exited before it became ready.
     Ended(E),
     /// The time was over; the error of the last attempt.
     TimedOut(String),

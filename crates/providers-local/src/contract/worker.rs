@@ -1,4 +1,5 @@
-//! A worker: a program that takes no calls. It is ready once it accepts connections or, without a port, has stayed up for a while.
+//! Workers: programs that receive no invocations. A worker is ready once it accepts connections or, if it has no port,
+//! once it has stayed up for a while.
 
 mod recovery;
 
@@ -23,11 +24,12 @@ const CHECK_TIME_MIN: Duration = Duration::from_secs(2);
 /// The pause between two questions to a database that recovers. It logs each one.
 const RECOVERY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// A running worker. It gets no invocation; that of a release's check succeeds if it still runs, and listens on its port.
+/// A running worker. Only a release check invokes it, and succeeds if the worker is still running and listening on its
+/// port.
 #[derive(Debug)]
 pub(crate) struct WorkerInstance {
     end: Arc<InstanceExit>,
-    /// Its port, and where the node reaches that.
+    /// The worker's port, and the address at which the node reaches it.
     port: Option<(u16, SocketAddr)>,
     /// The end of its start timeout, unless it was adopted.
     ready_by: Option<Instant>,
@@ -106,7 +108,8 @@ async fn wait_until_recovered(port: u16, address: SocketAddr, until: Instant) ->
         })
 }
 
-/// Waits until a worker counts as ready, at most until a time. The error is that of `ended`, if it exits before.
+/// Waits until a worker counts as ready, but not past `until`. Fails with the result of `ended` if the worker exits
+/// first.
 pub(crate) async fn wait_until_steady<E>(
     until: Instant,
     ended: impl Future<Output = E>,

@@ -94,7 +94,7 @@ pub(super) fn body(
             .iter()
             .map(|mount| volumes::mount(&mount.volume.disk, &mount.path)),
     );
-    // It may outlive the node, and then the engine stops it at a shutdown.
+    // A container with volumes may outlive the node, in which case the engine stops it at shutdown.
     let stop_timeout = function.stop_timeout().filter(|_| function.has_volumes());
     let is_stdio = contract == Contract::Stdio;
     Ok(ContainerCreateBody {

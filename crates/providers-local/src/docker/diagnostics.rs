@@ -24,7 +24,7 @@ pub(super) async fn open(inspected: &ContainerInspectResponse) -> Option<OwnedFd
         )
     };
     let (sender, opened) = oneshot::channel();
-    // Not a thread of a pool, as it stays in that namespace.
+    // Use a dedicated thread, because the thread stays in the namespace.
     let thread = std::thread::Builder::new();
     thread.spawn(move || sender.send(open_inside())).ok()?;
     opened.await.ok()?.ok()

@@ -7,7 +7,7 @@ use nix::unistd::{AccessFlags, access};
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
 
-/// What selects an engine: the variables and files of Docker's client, and sockets.
+/// The inputs to engine discovery: the Docker client's variables and files, and candidate sockets.
 #[derive(Debug, Default)]
 pub(super) struct ClientEnvironment {
     /// `DOCKER_HOST`, a URL.
@@ -23,7 +23,7 @@ pub(super) struct ClientEnvironment {
 }
 
 impl ClientEnvironment {
-    /// Those of this process.
+    /// Reads the environment of this process.
     pub(super) fn of_process() -> Self {
         let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
         let home = || std::env::home_dir().map(|home| home.join(".docker"));
@@ -50,7 +50,7 @@ impl ClientEnvironment {
 /// An engine that was found.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct DiscoveredEngine {
-    /// Its URL.
+    /// The engine's URL.
     pub(super) host: String,
     /// Why the selected engine cannot be used, if this is another one.
     pub(super) unusable: Option<String>,

@@ -99,7 +99,7 @@ pub(super) async fn kill(docker: &Docker, id: &InstanceId, why: &str) {
 pub(super) fn cgroup_of(inspected: &ContainerInspectResponse) -> Option<Cgroup> {
     let pid = u32::try_from(inspected.state.as_ref()?.pid?).ok()?;
     let cgroup = Cgroup::of_process(pid).ok()?;
-    // In another PID namespace, the number means another process.
+    // In a different PID namespace, the same PID refers to a different process.
     cgroup.is_named(inspected.id.as_ref()?).then_some(cgroup)
 }
 

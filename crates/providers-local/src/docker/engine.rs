@@ -1,4 +1,4 @@
-//! The client of the engine: bounds the number of concurrent calls and the time of each, and tracks whether the engine answers.
+//! The engine client, which limits concurrency, applies timeouts, and tracks whether the engine responds.
 
 use std::future::Future;
 use std::path::{Path, PathBuf};
@@ -42,11 +42,11 @@ struct Client {
 /// Whether the engine answers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum State {
-    /// It was not probed yet.
+    /// The engine has not been probed yet.
     Unknown,
-    /// It answers.
+    /// The engine responds.
     Up,
-    /// It is missing, down or hung.
+    /// The engine is missing, down or hung.
     Down,
 }
 
@@ -59,7 +59,7 @@ pub(crate) enum ProbeError {
     /// Nothing answers, or it is not an engine.
     #[error("{0}")]
     Failed(String),
-    /// It did not answer in time.
+    /// The engine did not respond in time.
     #[error("no answer within {0:?}")]
     TimedOut(Duration),
 }
@@ -71,7 +71,7 @@ pub(crate) enum CallError {
     Answered {
         /// The HTTP status.
         status: u16,
-        /// Its error message.
+        /// The engine's error message.
         message: String,
     },
     /// The engine did not answer.
@@ -114,7 +114,7 @@ impl Engine {
         self.call_timeout
     }
 
-    /// The processors for a container: `wanted`, but no more than the engine's machine has.
+    /// Caps `wanted` at the number of CPUs on the engine's machine.
     pub(crate) fn cpus(&self, wanted: f64) -> f64 {
         self.cpus.get().map_or(wanted, |cpus| wanted.min(*cpus))
     }

@@ -1,5 +1,5 @@
-//! Decides whether the node or the function is why the engine refused a step of a start. Engines report both with status 500, so
-//! the text decides. It quotes commands and paths of the function, so only its beginning and its end count.
+//! Attributes a failed start to either the node or the function. Engines report both with status 500, so the message
+//! decides. Only its beginning and end are matched, because it quotes the function's commands and paths.
 
 use crate::Error;
 

@@ -71,7 +71,8 @@ impl Freezer {
             .ok()
     }
 
-    /// Whether someone else has paused the container. An event cannot tell: that of an own pause may arrive after the thaw.
+    /// Returns whether someone else paused the container. Events cannot show this, because the event for our own pause
+    /// may arrive after the thaw.
     pub(super) async fn is_paused_by_others(&self, engine: &Engine, id: &InstanceId) -> bool {
         let state = self.0.lock().await;
         if state.may_be_frozen && matches!(state.method, Some(Method::Pause)) {

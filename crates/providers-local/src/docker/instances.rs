@@ -46,9 +46,9 @@ pub(super) struct RunningContainer {
     sandbox: Option<Sandbox>,
     /// The directories of its code and layers.
     package: Option<UnpackedPackage>,
-    /// Its `limits.diskMb`.
+    /// The function's `limits.diskMb`.
     disk_mb: Option<u32>,
-    /// Its `limits.stopTimeoutSeconds`.
+    /// The function's `limits.stopTimeoutSeconds`.
     pub(super) stop_timeout: Option<Duration>,
     has_volumes: bool,
 }

@@ -138,7 +138,7 @@ async fn wait_until_ready(
     if let Some(log) = docker.shared.instances.log(id) {
         let pid = inspected.state.as_ref().and_then(|state| state.pid);
         let cgroup = pid.and_then(|pid| Cgroup::of_process(pid.try_into().ok()?).ok());
-        // In another PID namespace, the number means another process.
+        // In a different PID namespace, the same PID refers to a different process.
         let cgroup = cgroup.filter(|cgroup| cgroup.is_named(id.as_str()));
         server.attach(InstanceAccess {
             log,

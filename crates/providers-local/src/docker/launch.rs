@@ -38,7 +38,7 @@ pub(super) struct Created {
     pub(super) guard: Guard,
     /// Why it exited, once it has.
     pub(super) end: Arc<InstanceExit>,
-    /// Its Runtime API, if it has the `lambda` contract.
+    /// The Runtime API server, for the `lambda` contract.
     pub(super) api: Option<Server>,
     /// How the node connects to it; none if it never does.
     route: Option<Route>,

@@ -1,7 +1,7 @@
-//! Finds out whether a container was killed for its memory.
+//! Detects whether a container was OOM-killed.
 //!
-//! The engine learns of the exit and of the kill separately. If the exit comes first, `OOMKilled` is false, in Docker 20.10 for good,
-//! and only the event `oom` follows.
+//! The engine learns of the exit and the kill separately. If the exit comes first, `OOMKilled` is false (permanently in
+//! Docker 20.10), and only an `oom` event follows.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use crate::Error;
 const KILLED: i64 = 128 + 9;
 /// How long the event may follow the exit. The error for a container that something else has killed is late by this time.
 const EVENT_TIMEOUT: Duration = Duration::from_millis(500);
-/// For how long back the engine repeats its events, since this one may have been sent already.
+/// How far back to replay the engine's events, since the `oom` event may already have been sent.
 const REPLAY_SECONDS: u64 = 60;
 
 /// Like [`launch::inspect`], but `oom_killed` also covers a kill that the engine reports after the exit.

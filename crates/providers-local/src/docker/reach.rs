@@ -44,8 +44,8 @@ pub(super) enum Route {
     Loopback,
 }
 
-/// What is known of the engine's location since it became reachable. Each lock is held during its check, so that a burst of
-/// starts checks once.
+/// Cached checks of the engine's location since it became reachable. Each lock is held during its check, so a burst of
+/// starts checks only once.
 #[derive(Debug, Default)]
 pub(super) struct EngineLocation {
     /// Whether it creates its bridges in this network namespace.
@@ -61,7 +61,7 @@ pub(super) struct PortCheck<'a> {
     pub(super) image: &'a str,
     /// The function to start.
     pub(super) function: &'a Function,
-    /// Its instance key.
+    /// The container's instance key.
     pub(super) key: InstanceKey,
 }
 

@@ -38,7 +38,8 @@ pub(super) struct Sandbox {
     provider: Weak<Shared>,
 }
 
-/// OCI runtimes whose containers use the kernel's network stack. Those of gVisor and Kata have one each, and cannot share it.
+/// OCI runtimes whose containers use the kernel's network stack. Each gVisor or Kata container has its own stack and
+/// cannot share it.
 const SHARING_RUNTIMES: [&str; 3] = ["runc", "io.containerd.runc.v2", "crun"];
 
 impl Sandbox {
@@ -162,7 +163,7 @@ async fn program_for(engine: &Engine) -> Result<Option<Vec<u8>>, Error> {
     Ok(image::program(&info.architecture.unwrap_or_default()).filter(|_| is_supported))
 }
 
-/// Not the labels of instances, so that whatever counts or lists those finds no sandbox.
+/// Sandboxes use separate labels so that they are never counted or listed as instances.
 pub(super) fn sandbox_labels(setup: &Setup) -> [(&'static str, &str); 2] {
     [
         (labels::SANDBOX_CLUSTER, &setup.cluster),
@@ -179,7 +180,8 @@ fn body(setup: &Setup, network: &str) -> ContainerCreateBody {
         labels: Some(HashMap::from(labels)),
         open_stdin: Some(true),
         stdin_once: Some(true),
-        // As process 1 without handlers it ignores other signals, which would delay the engine's shutdown.
+        // The sandbox runs as PID 1 without handlers and ignores other signals, which would delay the engine's
+        // shutdown.
         stop_signal: Some("SIGKILL".into()),
         host_config: Some(HostConfig {
             network_mode: Some(network.to_owned()),

@@ -158,7 +158,7 @@ impl Storage for Docker {
         let engine = &self.shared.engine;
         let store = self.store();
         engine.stream_client().await?;
-        // Without a view of the engine's disk, that of the node is the best guess.
+        // If the engine's disk is not visible, the node's disk is the best estimate.
         let mut room = match engine.local_dir().and_then(|dir| Disk::of(dir).ok()) {
             Some(disk) => store.room_of(disk),
             None => store.room_bytes()?,

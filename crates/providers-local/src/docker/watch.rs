@@ -1,4 +1,4 @@
-//! Monitors whether the engine answers, and follows its events about function containers and images.
+//! Monitors the engine's availability, and follows its events about function containers and images.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -206,9 +206,9 @@ async fn handle_pause(docker: Docker, id: InstanceId, name: Option<String>) {
 /// Why an instance was lost.
 #[derive(Debug, Clone, Copy)]
 enum LossCause {
-    /// It exited with this code.
+    /// The container exited with this code.
     Exited(i64),
-    /// It was paused or removed.
+    /// The container was paused or removed.
     Other(&'static str),
 }
 
@@ -230,7 +230,7 @@ fn handle_loss(docker: &Docker, id: InstanceId, name: Option<&String>, loss: Los
         return;
     };
     if name.is_some_and(|name| docker.shared.instances.starting.lock().contains(name)) {
-        // Its `start` or `run` is in progress: that detects the exit, reports it and removes the container.
+        // A `start` or `run` is in progress, and will detect the exit, report it and remove the container.
         return;
     }
     metrics::counter!("hearth_instances_lost_total").increment(1);

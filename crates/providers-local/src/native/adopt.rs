@@ -14,7 +14,7 @@ use crate::callers::StoredToken;
 use crate::contract::worker::WorkerInstance;
 use crate::{Error, FoundInstance, Invoke};
 
-/// What is saved with a container. One whose labels a later version cannot read is removed.
+/// The metadata saved with a container. A later version removes containers whose labels it cannot read.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Labels {
     pub(super) space: Space,
@@ -84,7 +84,7 @@ pub(super) async fn adopt(
     }
     instance.cgroup.thaw().map_err(start_error)?;
     let address = instance.socket_address(function).map_err(start_error)?;
-    // Its node may have been killed before it was ready.
+    // The previous node process may have been killed before the instance was ready.
     if !function.worker {
         let connected =
             tokio::time::timeout(CONNECT_TIMEOUT, tokio::net::TcpStream::connect(address)).await;

@@ -138,7 +138,7 @@ impl Images {
         self.0.store.lease(image_id)
     }
 
-    /// The digests that need no registry: those of the store, then those of the engine.
+    /// Returns the digests available without a registry: first from the store, then from the engine.
     pub(super) fn present(&self) -> Arc<Vec<String>> {
         let sources = [self.0.store.present(), self.0.engine.present()];
         let mut present = self.0.present.lock();
@@ -254,7 +254,7 @@ impl Images {
         }
     }
 
-    /// Also writes the blobs, since the store keeps no layer as it came.
+    /// Imports an archive and also writes its blobs, because the store does not retain the original layers.
     async fn import_with_blobs(
         &self,
         archive: BoxStream<'static, io::Result<Bytes>>,

@@ -40,7 +40,7 @@ pub(super) struct Instance {
     removed: CancellationToken,
     address: Option<Ipv4Addr>,
     disk: Arc<DiskUse>,
-    /// Its `limits.stopTimeoutSeconds`.
+    /// The function's `limits.stopTimeoutSeconds`.
     stop_timeout: OnceLock<Duration>,
     /// Holding it keeps its layers on the disk.
     image: Arc<Image>,
@@ -193,7 +193,7 @@ impl Instance {
             let read = instance.read_output(Pipes::new(stdout, stderr));
             let run = async {
                 let exit = instance.run_to_exit(&native, &container).await;
-                // Its address is free now, while reading its output may take longer.
+                // Revoke the token now: the address is already free, while reading the output may take longer.
                 *instance.token.lock() = None;
                 exit
             };

@@ -15,10 +15,10 @@ use crate::Error;
 use crate::containers::firewall::{Firewall, forwarding};
 use crate::containers::{BRIDGE_PREFIX, Setup};
 
-/// What a container reaches.
+/// The network access granted to a container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Network {
-    /// Its node, and other machines.
+    /// The container can reach its node and other machines.
     Open,
     /// Only its node, which calls it.
     Internal,

@@ -29,7 +29,7 @@ pub(super) struct StartedProgram {
     pub(super) package: Option<UnpackedPackage>,
     pub(super) volume_devices: Vec<u64>,
     pub(super) token: Option<InstanceToken>,
-    /// Its Runtime API, if it has the `lambda` contract.
+    /// The Runtime API server, for the `lambda` contract.
     pub(super) api: Option<Server>,
 }
 

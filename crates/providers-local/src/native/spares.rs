@@ -29,7 +29,7 @@ pub(super) struct Spares {
 struct State {
     ready: Vec<Spare>,
     networks: HashSet<Network>,
-    /// What started within [`IN_USE`], latest first, with the time.
+    /// The kinds of container started within [`IN_USE`] and their start times, most recent first.
     started: Vec<(Kind, Instant)>,
 }
 
@@ -48,7 +48,7 @@ struct Kind {
     network: Network,
     /// The image that is mounted.
     image: Option<Arc<Image>>,
-    /// Its layers, if the container gets a user namespace.
+    /// The layers with mapped owners, if the container uses a user namespace.
     shifted_layers: Option<Vec<PathBuf>>,
     /// The zip package that is mounted over it.
     package: Option<UnpackedPackage>,
@@ -58,7 +58,7 @@ struct Kind {
 const IN_USE: Duration = Duration::from_secs(60);
 /// How often stale spares are replaced, and failed preparations repeated.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// Leaves the processors to the start that took a spare, and to its first call.
+/// Delays the refill so that it does not compete for CPU with the start that used a spare, or with its first call.
 const REFILL_DELAY: Duration = Duration::from_millis(10);
 
 impl Spares {

@@ -48,7 +48,7 @@ pub(super) async fn give_to(
                 .volumes
                 .prepare(lock, state, &function, owners, holder)
         });
-        // It stays mounted while it has a holder.
+        // The disk stays mounted while it has a holder.
         let mounted = prepared.await.map_err(failed(&mount.volume, "mounted"))?;
         devices.push(mounted.file_system.device(&mount.path));
     }
@@ -80,7 +80,7 @@ impl Storage for Native {
                     .with_lock(lock, move |lock| {
                         let new =
                             FileSystem::create(&lock.dir.join(IMAGE_FILE), size_mb, &lock.file)?;
-                        // As most functions need them, so that the first start converts nothing.
+                        // Most functions need shifted owners, so this saves a conversion at the first start.
                         unpack(
                             ArchiveReader::new(archive),
                             &new.data()?,

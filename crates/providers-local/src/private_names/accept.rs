@@ -34,7 +34,7 @@ impl Names {
         self.spawn(async move {
             if !names.relay(&mut stream, from, to).await {
                 metrics::counter!("hearth_private_connections_failed_total").increment(1);
-                // It is accepted already, so a reset is the only error that its client can get.
+                // The connection is already accepted, so a reset is the only way to signal an error.
                 let _ = stream.set_zero_linger();
             }
         });

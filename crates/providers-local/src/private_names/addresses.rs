@@ -49,7 +49,8 @@ impl AddressTable {
         serde_json::from_slice(&json).unwrap_or_default()
     }
 
-    /// Gives each worker an address unless it has one. That of a deleted worker is reused only when no other is left.
+    /// Assigns an address to each worker that lacks one. A deleted worker's address is reused only when no other is
+    /// left.
     pub(super) fn assign(
         &mut self,
         range: Ipv4Net,

@@ -35,7 +35,7 @@ pub(super) async fn run(
         invocation.deadline.instant().into(),
     );
     token.set_running(&running);
-    // Its handle is dropped with the future, and the command is then killed.
+    // Dropping the future drops the handle, which kills the command.
     let spawned = launch::spawn(
         process,
         spec,

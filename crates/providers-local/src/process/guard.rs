@@ -1,7 +1,8 @@
-//! The program between a node and a command: it kills the command and all its descendants when the node is gone.
+//! A supervisor process that kills a command and all its descendants when the node exits.
 //!
-//! Its stdin is a socket to the node. The node first sends the payload, if there is one, then at most commands of one byte; when
-//! the socket ends the node is dead, even by `kill -9`, or wants the instance killed. The guard answers with reports.
+//! The guard's stdin is a socket to the node. The node first sends the payload, if any, and then only single-byte
+//! commands. The socket closes when the node dies, even by `kill -9`, or wants the instance killed. The guard responds
+//! with reports.
 
 mod descendants;
 mod memory;
@@ -46,7 +47,7 @@ struct Task {
 /// Why the command did not start, and the exit code that a shell has for that.
 type NotRun = (Report, u8);
 
-/// What the guard waits for.
+/// An event that wakes the guard.
 enum Event {
     NodeGone,
     Terminate,

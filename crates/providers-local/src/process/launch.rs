@@ -42,7 +42,7 @@ pub(super) struct Handle {
     pub(super) guard: Option<u32>,
 }
 
-/// What the guard reported so far.
+/// The state accumulated from the guard's reports.
 #[derive(Debug, Clone, Default)]
 pub(super) struct State {
     /// The command's process group.
@@ -53,7 +53,7 @@ pub(super) struct State {
     pub(super) is_over_memory: bool,
     /// Whether the machine lacked the resources to start it.
     pub(super) is_node_fault: bool,
-    /// Its exit code, once it and its descendants are gone.
+    /// The exit code, once the command and its descendants have exited.
     pub(super) exit_code: Option<i64>,
 }
 
@@ -322,13 +322,13 @@ async fn watch_exit(
     }
 }
 
-/// What a command reads.
+/// The source of a command's input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Input {
     Nothing,
     /// A payload of this size, which the caller writes next.
     Payload(usize),
-    /// What the caller writes to its standard output, which is a socket.
+    /// Data that the caller writes to the command's standard output, which is a socket.
     Session,
 }
 

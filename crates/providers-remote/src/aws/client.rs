@@ -44,13 +44,13 @@ pub struct Request<'a> {
     pub service: &'a str,
     /// The region.
     pub region: &'a str,
-    /// The endpoint; by default `aws.endpoint`, else that of AWS.
+    /// The endpoint. Defaults to `aws.endpoint`, or to the standard AWS endpoint if that is unset.
     pub endpoint: Option<&'a str>,
     /// The HTTP method.
     pub method: &'a str,
     /// The percent-encoded path with its query.
     pub path: &'a str,
-    /// Headers besides those of the signature.
+    /// Headers to send in addition to the signature headers.
     pub headers: &'a [(&'a str, &'a str)],
     /// The body.
     pub body: Bytes,

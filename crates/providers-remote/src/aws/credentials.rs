@@ -31,9 +31,9 @@ pub(super) struct NodeCredentials {
 
 #[derive(Debug)]
 enum Source {
-    /// From the settings, the same as long as the node runs.
+    /// Credentials from the settings, fixed while the node runs.
     Fixed(Credentials),
-    /// From AWS's chain of sources.
+    /// Credentials from the AWS provider chain.
     Chain(Cache),
 }
 

@@ -1,4 +1,4 @@
-//! Maps errors of AWS to those of providers.
+//! Maps AWS errors to provider errors.
 
 mod errors;
 

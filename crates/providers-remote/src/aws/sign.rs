@@ -16,7 +16,7 @@ use super::Call;
 use crate::Error;
 use crate::http::client::ApiRequest;
 
-/// What a signature covers.
+/// The parts of a request that a signature covers.
 pub(super) struct Unsigned<'a> {
     pub(super) service: &'a str,
     pub(super) region: &'a str,

@@ -59,7 +59,7 @@ pub(crate) struct ApiRequest {
     pub(crate) body: Bytes,
 }
 
-/// What an API answered.
+/// The response from an API.
 #[derive(Debug)]
 pub(crate) struct ApiResponse {
     pub(crate) status: u16,

@@ -27,7 +27,7 @@ pub(crate) struct Endpoints<W> {
     endpoints: Mutex<EndpointMap<W>>,
 }
 
-/// By space, function and version.
+/// Endpoints, keyed by space, function and version.
 type EndpointMap<W> = HashMap<(Space, FunctionId, Option<Version>), Arc<Endpoint<W>>>;
 
 /// The state of one function's endpoint on this node.
@@ -55,10 +55,10 @@ impl<W> Endpoints<W> {
         }
     }
 
-    /// Returns the endpoint of a function, or adds it with what `route` returns.
+    /// Returns a function's endpoint, creating it with `route` if necessary.
     ///
     /// # Errors
-    /// Those of `route`.
+    /// Fails if `route` fails.
     pub(crate) fn find_or_create(
         &self,
         function: &Function,

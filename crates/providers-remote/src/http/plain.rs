@@ -33,7 +33,7 @@ use providers::headers::{EventHeaders, timeout_error};
 #[derive(Debug)]
 pub(super) struct Hosts {
     by_authority: Mutex<HashMap<String, Weak<Host>>>,
-    /// Looks addresses up, and tries those of both families at once: see RFC 8305.
+    /// Resolves host names and races IPv4 against IPv6 (Happy Eyeballs, RFC 8305).
     connector: HttpConnector<Resolver>,
     guard: Option<Arc<OutboundPolicy>>,
     connections_max: usize,
@@ -43,7 +43,7 @@ pub(super) struct Hosts {
 /// One host of endpoints, with its idle connections.
 #[derive(Debug)]
 pub(super) struct Host {
-    /// Its name or address, with the port where that is not 80.
+    /// The host name or address, with the port unless it is 80.
     authority: String,
     uri: Uri,
     connector: HttpConnector<Resolver>,
@@ -59,7 +59,7 @@ struct Resolver(Option<Arc<OutboundPolicy>>);
 #[derive(Debug)]
 pub(super) struct PlainRoute {
     host: Arc<Host>,
-    /// Its path, with its query.
+    /// The URL's path and query.
     path: String,
     has_query: bool,
 }

@@ -1,4 +1,4 @@
-//! Streams a webhook's answer.
+//! Streams a webhook's response.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -24,7 +24,8 @@ pub(super) struct Target {
 }
 
 impl Target {
-    /// The request to the URL of a function's record. The path of the call is ignored; its query is appended to that of the URL.
+    /// Builds the request to the function's URL. The call's path is ignored, and its query is appended to the URL's
+    /// query.
     pub(super) fn initial(url: &Url, call: Option<&Call>) -> Self {
         let mut url = url.clone();
         let query = call.and_then(Call::query).filter(|query| !query.is_empty());
@@ -104,8 +105,7 @@ impl Target {
         self.is_own_origin
     }
 
-    /// Removes the headers that this request must not have: those of a payload that is not sent, and credentials of another
-    /// origin.
+    /// Removes the content headers if no payload is sent, and any credentials meant for another origin.
     pub(super) fn strip_headers(&self, headers: &mut HeaderMap) {
         if !self.has_payload {
             for name in [CONTENT_TYPE, CONTENT_ENCODING, CONTENT_LANGUAGE] {

@@ -1,4 +1,4 @@
-//! Adds the lines of one instance to the output of its function: those that it wrote, and those of the node about it.
+//! Appends an instance's output, and the node's messages about the instance, to the function's log.
 
 use std::sync::{Arc, OnceLock};
 

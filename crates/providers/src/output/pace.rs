@@ -1,4 +1,5 @@
-//! Limits the processor time that the output of a space costs. Readers that are over the limit pause, so their instances wait.
+//! Limits the CPU time spent on a space's output. Readers over the limit pause, which applies backpressure to their
+//! instances.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -37,7 +37,7 @@ struct Ended {
 
 /// Ended invocations that are remembered: output is read a little later than it was written.
 const ENDED_MAX: usize = 16;
-/// For how long after its end a line is still assigned to the invocation that ended last.
+/// How long late output is still attributed to the most recently finished invocation.
 const LATE_US_MAX: u64 = 1_000_000;
 
 impl RunningInvocations {

@@ -46,7 +46,7 @@ pub(super) struct Follower {
     pub(super) live: watch::Receiver<()>,
 }
 
-/// What a follower gets next.
+/// The next item delivered to a follower.
 #[derive(Debug)]
 pub(super) enum Next {
     Line(Bytes),

@@ -68,9 +68,9 @@ struct Window {
 /// How much of the end of the output an error quotes.
 const TAIL_BYTES_MAX: usize = 1024;
 const WINDOW: Duration = Duration::from_secs(1);
-/// What a line counts in the window besides its text, so that empty lines fill it too.
+/// The overhead charged per line, so that empty lines also fill the window.
 const LINE_BYTES: usize = 16;
-/// The cost of a line that is stored or observed, and of each byte of it, compared with that of reading a byte.
+/// The cost per stored or observed line, and per byte of it, relative to reading one byte.
 const LINE_COST: usize = 512;
 const LINE_BYTE_COST: usize = 4;
 
@@ -166,7 +166,7 @@ impl Writer {
         let text = String::from_utf8_lossy(&self.tail[start..]);
         let mut lines: Vec<&str> = text.lines().collect();
         if start > 0 && lines.len() > 1 {
-            // Its beginning may be missing.
+            // The first line may be truncated.
             lines.remove(0);
         }
         lines.join("\n")

@@ -1,6 +1,6 @@
-//! The rules about what containers reach on other machines: everything but the cluster's own endpoints and link-local addresses.
+//! Egress rules: containers may reach everything on other machines except cluster endpoints and link-local addresses.
 //!
-//! They are in one chain per bridge in the table `mangle`, which no rule of an engine or of ufw precedes.
+//! Each bridge has one chain in the `mangle` table, which is evaluated before any engine or ufw rule.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::iptables::{Error, Position, Tables, chain, option};
 
-/// What containers must not reach on other machines.
+/// Destinations on other machines that containers must not reach.
 #[derive(Debug, Clone, Default)]
 pub struct BlockedDestinations {
     /// Finds the endpoints of the store, the queue and the peers.
@@ -34,8 +34,9 @@ pub trait ClusterEndpoints: fmt::Debug + Send + Sync {
 /// and a name may resolve to only some of its addresses at a time.
 const RETENTION: Duration = Duration::from_secs(3600);
 const LINK_LOCAL: [&str; 1] = ["169.254.0.0/16"];
-/// Link-local addresses of IPv6 are not routed. These serve the credentials of machines at AWS, Google Cloud, Oracle Cloud, Akamai
-/// and Scaleway; the last is what NAT64 makes of those of IPv4.
+/// The IPv6 metadata services of AWS, Google Cloud, Oracle Cloud, Akamai and Scaleway, which serve machine credentials.
+/// The last entry is the NAT64 form of the IPv4 link-local range. IPv6 link-local addresses are not routed, so they
+/// need no rule.
 const METADATA_IPV6: [&str; 6] = [
     "fd00:ec2::/64",
     "fd20:ce::254/128",

@@ -11,7 +11,7 @@ use super::iptables::{Error, run};
 const UFW_SETTINGS: &str = "/etc/ufw/ufw.conf";
 /// firewalld creates this directory when it starts.
 const FIREWALLD_DIR: &str = "/run/firewalld";
-/// The ports from which the kernel takes those of Runtime APIs, and its default.
+/// The kernel's ephemeral port range, from which Runtime API ports are assigned, and its default.
 const EPHEMERAL_PORTS: &str = "/proc/sys/net/ipv4/ip_local_port_range";
 const EPHEMERAL_PORTS_DEFAULT: &str = "32768 60999";
 

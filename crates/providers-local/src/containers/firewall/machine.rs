@@ -1,8 +1,8 @@
-//! The rules about what containers reach on their own machine: the node's inner listener, DNS, the ports of `docker.host_ports`,
-//! the Runtime APIs of instances with the `lambda` contract, and nothing else.
+//! Rules for traffic from containers to the host. Containers may reach only the node's inner listener, DNS, the ports
+//! in `docker.host_ports`, and the Runtime APIs of `lambda` instances.
 //!
-//! They are in one chain per bridge, to which the first rule of `INPUT` jumps. The chain decides on each packet itself, since
-//! the rest of `INPUT` may drop everything, as that of ufw does.
+//! Each bridge has one chain, to which the first rule of `INPUT` jumps. The chain gives a verdict on every packet,
+//! because the rest of `INPUT` may drop everything, as it does with ufw.
 
 use std::collections::HashSet;
 

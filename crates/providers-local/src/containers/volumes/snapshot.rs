@@ -102,7 +102,8 @@ impl Copies {
     }
 }
 
-/// Whether the disks must be read in place, because the node has no room for a copy. Fails if a container has one of them then.
+/// Returns whether the disks must be read in place because there is no disk space for a copy. In that case, fails if a
+/// container is using one of them.
 pub(crate) async fn lacks_room(storage: &impl Storage, states: &[DiskState]) -> io::Result<bool> {
     let mut needed: u64 = 0;
     for state in states {

@@ -30,14 +30,14 @@ pub(crate) struct DiskStore {
     pub(crate) stop: CancellationToken,
 }
 
-/// What is saved with a complete disk.
+/// The metadata saved once a disk is complete.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct DiskState {
     pub(crate) volume: Volume,
     /// The runtime that has its content.
     pub(super) runtime: String,
-    /// The size in force. That of the record follows at a start, if it can.
+    /// The current size. The size in the volume's record is applied at the next start, if possible.
     pub(crate) size_mb: u32,
     /// How many containers it was given to.
     pub(crate) mounts: u64,

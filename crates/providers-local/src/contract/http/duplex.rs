@@ -1,6 +1,6 @@
-//! A call whose request is streamed: an upload or a WebSocket. Its connection takes no other request.
+//! Calls with a streamed request: uploads and WebSockets. Their connections are not reused.
 //!
-//! The function's time limits count from the last piece that it took, and pause while the client is waited for.
+//! The function's timeouts count from the last chunk that it read, and are suspended while waiting for the client.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -159,7 +159,7 @@ impl Exchange {
         match piece {
             Some(Ok(piece)) => Ok(piece),
             Some(Err(error)) => Err(Box::pin(classify(&self.shared, error, self.bounds)).await),
-            // Not a timeout, which replaces the instance: a client that reads slowly may be the cause.
+            // Do not report a timeout, which would replace the instance: a slow client may be the cause.
             None => Err(Error::Interrupted {
                 why: format!(
                     "the function neither read more of the request nor finished its answer within {timeout:?} (limits.timeoutMs), or wrote nothing for {idle_timeout:?} (limits.stream_idle_timeout)"

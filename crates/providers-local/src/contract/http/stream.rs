@@ -1,4 +1,4 @@
-//! A streamed answer, which owns its connection until its end.
+//! A streamed response, which owns its connection until it finishes.
 
 use std::sync::Arc;
 use std::time::Duration;

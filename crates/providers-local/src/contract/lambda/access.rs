@@ -1,4 +1,4 @@
-//! What the Runtime API needs of its instance besides requests: its log, its use of memory, and a way into its network.
+//! Gives the Runtime API access to an instance's log, memory usage and network namespace.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -13,7 +13,7 @@ use crate::output::InstanceLog;
 #[derive(Debug)]
 pub(crate) struct InstanceAccess {
     pub(crate) log: InstanceLog,
-    /// The file with its peak use of memory: that of a cgroup, or the status of a process.
+    /// The file that reports peak memory usage: a cgroup file or a process status file.
     pub(crate) memory_peak_file: Option<PathBuf>,
     /// One of its processes, if its address is valid only in its own network namespace.
     pub(crate) pidfd: Option<OwnedFd>,
@@ -46,7 +46,7 @@ impl InstanceAccess {
             TcpSocket::new_v4()
         };
         let (sender, opened) = oneshot::channel();
-        // Not a thread of a pool, as it stays in that namespace.
+        // Use a dedicated thread, because the thread stays in the namespace.
         std::thread::Builder::new().spawn(move || sender.send(open_inside()))?;
         opened.await.map_err(io::Error::other)?
     }

@@ -93,7 +93,7 @@ pub(super) async fn serve(
             "Forbidden",
             "this Runtime API belongs to another instance",
         );
-        // Its request is not read, so the connection can only be answered and closed.
+        // The request is not read, so all that can be done is to respond and close the connection.
         connection.respond(&response).await;
     }
 }

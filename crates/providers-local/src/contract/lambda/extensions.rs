@@ -196,7 +196,7 @@ impl Extensions {
         });
     }
 
-    /// From now on, extensions may exit and have no deadline of an invocation.
+    /// Enters the shutdown phase, in which extensions may exit and no invocation deadline applies.
     pub(super) fn begin_shutdown(&self) {
         self.update(|table| (table.phase, table.deadline) = (Phase::Shutdown, None));
     }

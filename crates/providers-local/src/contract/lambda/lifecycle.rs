@@ -1,4 +1,4 @@
-//! What happens around the invocations of an instance: the end of its initialisation, failures of extensions, and its shutdown.
+//! The lifecycle of a Lambda instance: completion of initialisation, extension failures and shutdown.
 
 use std::time::Duration;
 
@@ -75,7 +75,7 @@ impl Shared {
         let _delays_stop = end.stop_notice.wait().await;
         self.extensions.begin_shutdown();
         self.flush_reports();
-        // What is not done in time is lost with the instance.
+        // Telemetry that is not flushed in time is lost with the instance.
         let _ = timeout(FLUSH_TIMEOUT, self.telemetry.flush()).await;
         let reason = match self.reports.last_status() {
             Some(Status::Timeout) => "timeout",

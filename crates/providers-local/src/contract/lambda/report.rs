@@ -173,7 +173,7 @@ impl Shared {
             tokio::select! {
                 biased;
                 () = self.extensions.wait_until_idle() => {}
-                // They work on a later invocation, and may wait for its announcement.
+                // The extensions are working on a later invocation, and may be waiting for its announcement.
                 () = self.reports.added.notified() => {
                     self.reports.added.notify_one();
                     continue;

@@ -1,4 +1,4 @@
-//! What the server of one instance's Runtime API shares with the invocations on that instance.
+//! State shared between an instance's Runtime API server and its invocations.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use super::telemetry::Telemetry;
 use super::{InstanceAccess, Lambda, environment};
 use crate::AnswerLimits;
 
-/// What the server of one instance's Runtime API shares with the invocations on that instance.
+/// State shared between an instance's Runtime API server and its invocations.
 #[derive(Debug)]
 pub(super) struct Shared {
     state: Mutex<State<InvocationId, Arc<Link>, oneshot::Sender<NextRequest>, PendingAnswer>>,
@@ -104,9 +104,9 @@ pub(super) enum Answer {
     Stream(Box<Streaming>),
     /// `error`, or an error in the trailers of a `response`.
     Failed(FunctionError),
-    /// It exceeds the limit of an answer.
+    /// The response exceeds the size limit.
     TooLarge,
-    /// It is invalid, for this reason.
+    /// The response is invalid for the given reason.
     Malformed(String),
 }
 

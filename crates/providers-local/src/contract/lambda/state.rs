@@ -24,30 +24,30 @@ pub(super) struct State<K, N, W, R> {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Phase {
-    /// It has not asked for an invocation yet.
+    /// The runtime has not requested an invocation yet.
     Starting,
     Up,
-    /// Its runtime broke the protocol, in this way.
+    /// The runtime violated the protocol as described.
     Broken(String),
-    /// It is gone, or stopped.
+    /// The instance exited or was stopped.
     Ended,
 }
 
 /// How an invocation ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum InvocationEnd {
-    /// It was answered.
+    /// The runtime responded.
     Answered,
-    /// Its time was over, or its caller stopped waiting.
+    /// The invocation timed out, or its caller stopped waiting.
     Abandoned,
 }
 
 /// The outcome of a request for `next`.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum NextOutcome<N, W> {
-    /// It waits.
+    /// The request waits for an invocation.
     Queued,
-    /// It waits and replaces the oldest one, whose connection the runtime gave up for this one.
+    /// The request is queued in place of the oldest one, whose connection the runtime abandoned.
     Replaced(N),
     /// An invocation waits for it, unless it was cancelled meanwhile.
     Matched(W, N),
@@ -62,9 +62,9 @@ pub(super) enum NextOutcome<N, W> {
 pub(super) enum Refused {
     /// No such invocation was given to this instance, or long ago.
     Unknown,
-    /// It was answered before.
+    /// The runtime already responded to this invocation.
     Duplicate,
-    /// Its time was over, or its caller had stopped waiting.
+    /// The invocation had timed out, or its caller had stopped waiting.
     Late,
 }
 

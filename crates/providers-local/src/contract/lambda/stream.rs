@@ -1,4 +1,4 @@
-//! A streamed answer. It owns its connection, and gives that back at its end.
+//! A streamed response, which owns its connection and returns it when finished.
 
 use std::sync::Arc;
 

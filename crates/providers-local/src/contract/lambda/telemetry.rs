@@ -185,7 +185,7 @@ impl Buffer {
                 "droppedRecords": std::mem::take(&mut self.dropped_records),
                 "droppedBytes": std::mem::take(&mut self.dropped_bytes),
             });
-            // It may exceed the limit, or a full buffer would lose the counts.
+            // This event may exceed the limit. Otherwise a full buffer would lose the counts of dropped logs.
             let event = render("platform.logsDropped", &record);
             self.bytes += event.len();
             self.events.push_back(event);

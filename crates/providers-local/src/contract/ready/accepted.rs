@@ -71,7 +71,7 @@ fn request(server: SocketAddr, client: SocketAddr) -> Vec<u8> {
         // The sequence number and the port, which a single request does not need.
         &[0; 8],
         &[family, IPPROTO_TCP, 0, 0],
-        // In any state.
+        // Match sockets in any state.
         &u32::MAX.to_ne_bytes(),
         &server.port().to_be_bytes(),
         &client.port().to_be_bytes(),

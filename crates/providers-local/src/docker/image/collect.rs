@@ -1,4 +1,4 @@
-//! Removes images that this node pulled once they take more disk than allowed. Never removes other images.
+//! Evicts images that this node pulled once they exceed the disk limit. Other images are never removed.
 
 use std::path::{Path, PathBuf};
 

@@ -25,7 +25,7 @@ async fn save(docker: &Docker, digest: &str) -> Result<StoredImage, Error> {
     let setup = &docker.shared.setup;
     let index = &docker.shared.images.index;
     let known = index.lock().use_digest(digest);
-    // An image that came from a peer has only this name. Those of spaces are never exported.
+    // An image from a peer has only this name. Images private to a space are never exported.
     let known = known.or_else(|| index.lock().use_digest(&private::name(None, digest)));
     let id = known.unwrap_or_else(|| digest.to_owned());
     let bytes = lookup::size(&docker.shared.engine, &id).await;

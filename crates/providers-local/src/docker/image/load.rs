@@ -65,7 +65,7 @@ async fn find_or_load(
         return Ok(Some(id));
     }
     let (config, layers) = stored::open(packages, &digest, &image).await?;
-    // Another digest may be that of an index, in which a registry has an image for this engine.
+    // A different digest may identify an index, in which a registry offers an image for this engine.
     if digest != format_digest(image.config.sha256) {
         let version = docker
             .shared

@@ -11,7 +11,7 @@ use super::lookup;
 use crate::containers::reference::Reference;
 use crate::docker::engine::Engine;
 
-/// The repositories of images that Podman builds under a name without a registry, and of those of `hearth build`.
+/// The repository prefixes of local builds: Podman's for names without a registry, and the one used by `hearth build`.
 const LOCAL_REPOSITORIES: [&str; 2] = ["localhost/", "docker.io/hearth/"];
 /// Less than the three seconds for which a peer waits for the answer.
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(2);

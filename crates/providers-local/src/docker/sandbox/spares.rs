@@ -93,7 +93,8 @@ async fn refill(docker: &Docker) {
         let next = spares.pool.lock().next_start(count);
         let wake_at = match next {
             Some((network, at)) if at <= now => {
-                // Not cancelled by the node's stop: the engine would complete a creation after the removal.
+                // Do not cancel this when the node stops: the engine would finish creating the spare after the
+                // cleanup.
                 match add_spare(docker, &network, &mut program).await {
                     Ok(true) => {}
                     Ok(false) => return,

@@ -18,7 +18,7 @@ use super::named;
 use crate::docker::sandbox::{Sandbox, image, sandbox_labels};
 use crate::docker::{Docker, name};
 
-/// It counts as a sandbox: it is removed with its last clone, or by the node's next run.
+/// A helper container. It counts as a sandbox, and is removed when the last clone is dropped or the node next starts.
 #[derive(Clone)]
 pub(super) struct Helper {
     docker: Docker,

@@ -73,7 +73,7 @@ pub(super) async fn locate(docker: &Docker, disk: &DiskId) -> io::Result<Option<
         .call("inspecting a volume", |client| client.inspect_volume(&name))
         .await
     {
-        // One that the engine made by itself has no labels.
+        // A volume that the engine created implicitly has no labels.
         Ok(found) if found.labels.contains_key(labels::NODE) => {
             let is_usable = engine.has_plain_volumes() && Tree::has_access_to_all();
             Ok(is_usable
@@ -119,7 +119,7 @@ pub(super) async fn remove(docker: &Docker, disk: &DiskId) -> io::Result<()> {
 /// The containers that write to a disk or are about to, whoever started them. Each comes with whether it has started.
 pub(super) async fn writers(docker: &Docker, disk: &DiskId) -> io::Result<Vec<(InstanceId, bool)>> {
     let writer = |user: ContainerSummary| {
-        // An image can add labels, but not remove that of an instance.
+        // An image can add labels, but cannot remove the instance label.
         let is_helper =
             label(&user, labels::SANDBOX_NODE).is_some() && label(&user, labels::NODE).is_none();
         let has_ended = matches!(

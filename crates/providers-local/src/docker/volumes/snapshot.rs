@@ -23,7 +23,7 @@ use crate::containers::volumes::{POLL_INTERVAL, Storage};
 use crate::docker::Docker;
 use crate::docker::disk::cgroup_of;
 
-/// How much of an archive is saved between two checks of the free room.
+/// How much of an archive is written between checks of free disk space.
 const STEP_BYTES: u64 = 4 << 20;
 const THAW_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -189,7 +189,7 @@ async fn writers(docker: &Docker, states: &[DiskState]) -> io::Result<Vec<Instan
     Err(changed())
 }
 
-/// Their cgroups; `None` unless this node can freeze all.
+/// Returns the cgroups of the containers that use the disks, or `None` unless this node can freeze them all.
 async fn cgroups(docker: &Docker, states: &[DiskState]) -> io::Result<Option<Vec<Cgroup>>> {
     let mut cgroups = Vec::new();
     for id in writers(docker, states).await? {

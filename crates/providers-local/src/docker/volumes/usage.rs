@@ -118,7 +118,7 @@ fn find_size(report: &Value, name: &str) -> Option<u64> {
     volumes.find(|volume| volume["Name"] == name)?["UsageData"]["Size"].as_u64()
 }
 
-/// What `docker system df` shows. Our client reads only the form that engines have since version 29.
+/// Fetches the `docker system df` report. Our client library parses only the format used since engine version 29.
 async fn read_report(docker: &Docker) -> io::Result<Value> {
     let engine = &docker.shared.engine;
     let report = async {

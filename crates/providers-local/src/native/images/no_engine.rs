@@ -1,4 +1,4 @@
-//! Replaces `engine.rs` without the feature `docker`: the engine never answers, and has no images.
+//! A stub for `engine.rs` without the `docker` feature: the engine is always unavailable and has no images.
 
 use std::future::Ready;
 use std::sync::Arc;

@@ -57,7 +57,7 @@ pub(super) async fn take(
     copies.finish(writers(&locked)).await
 }
 
-/// The clones lose their names at the end, so their room is free once their archives are dropped.
+/// Clones the disk images. The clones are unlinked at the end, so dropping their archives frees the disk space.
 fn clone_images(
     store: &DiskStore,
     mounts: &[Mounted],

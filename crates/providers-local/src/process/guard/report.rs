@@ -7,13 +7,13 @@ use std::fmt;
 pub(crate) enum Report {
     /// The command runs, in this process group.
     Started(i32),
-    /// It could not be run.
+    /// The command could not be run.
     Failed(String),
     /// The machine lacks the memory, process IDs or file descriptors for it, or its disk fails.
     NodeFault(String),
     /// The guard kills it, or found that the kernel did, for this reason.
     Killed(String),
-    /// It is gone with all its descendants; this was its exit code, 128 and more for a signal.
+    /// The command and all its descendants exited. Holds the exit code, which is 128 or more for a signal.
     Exited(i64),
 }
 

@@ -47,7 +47,7 @@ pub(super) struct Cache {
 struct State {
     credentials: Option<Credentials>,
     usable_until: Option<Instant>,
-    /// From when a request starts a load; `None` while the credentials do not expire.
+    /// The time after which a request triggers a reload; `None` if the credentials do not expire.
     load_at: Option<Instant>,
     /// When a refused request last started a load.
     reloaded_at: Option<Instant>,

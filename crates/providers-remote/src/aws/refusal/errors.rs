@@ -1,6 +1,6 @@
 //! The errors that AWS documents for the operations called here, and what each means for the call.
 
-/// What an error means for the call that it answers.
+/// The effect of an AWS error on the call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Class {
     /// Nothing ran. The service or the function is busy, and accepts the same call later.
@@ -13,7 +13,7 @@ pub(super) enum Class {
     TooLarge,
     /// Nothing ran: the service does not accept this kind of payload.
     WrongPayload,
-    /// It may have run.
+    /// The call may have run.
     MayHaveRun,
 }
 
@@ -82,7 +82,7 @@ pub(super) const ERRORS: &[(&str, Class)] = &[
     // Firehose, <https://docs.aws.amazon.com/firehose/latest/APIReference/API_PutRecord.html#API_PutRecord_Errors>.
     ("InvalidKMSResourceException", Permanent),
     ("InvalidSourceException", Permanent),
-    // It is what a delivery stream over its limits answers, too.
+    // A delivery stream also returns this error when it exceeds its limits.
     ("ServiceUnavailableException", Busy),
     // SQS, <https://docs.aws.amazon.com/AWSSimpleQueueService/latest/APIReference/API_SendMessage.html#API_SendMessage_Errors>.
     ("InvalidAddress", Permanent),
@@ -125,8 +125,9 @@ pub(super) const ERRORS: &[(&str, Class)] = &[
     ("UnknownOperationException", Permanent),
     ("UnrecognizedClientException", Permanent),
     ("ValidationError", Permanent),
-    // What else AWS's own clients take for a throttle or a passing fault,
-    // <https://docs.aws.amazon.com/sdkref/latest/guide/feature-retry-behavior.html>, and older names of the above.
+    // Other errors that AWS clients treat as throttling or transient failures
+    // (<https://docs.aws.amazon.com/sdkref/latest/guide/feature-retry-behavior.html>), and older names for the errors
+    // above.
     ("AccessDenied", Permanent),
     ("BandwidthLimitExceeded", Busy),
     ("ExpiredToken", Transient),

@@ -73,10 +73,11 @@ impl S3 {
         }
     }
 
-    /// Creates or replaces an object, with one part in memory at a time. The object appears only if the stream ends without an error.
+    /// Creates or replaces an object, holding one part in memory at a time. The object appears only if the stream
+    /// finishes without an error.
     ///
     /// # Errors
-    /// That of the stream, or a [`RequestError`].
+    /// Returns the stream's error or a [`RequestError`].
     pub async fn put_stream(&self, bucket: &str, key: &str, content: Pieces) -> io::Result<()> {
         let parts = Parts {
             content: Some(content),

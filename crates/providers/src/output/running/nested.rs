@@ -32,7 +32,7 @@ struct Call {
     number: u64,
     trace: Option<TraceParent>,
     chain: Option<Arc<Chain>>,
-    /// Its own deadline, or that of its caller if that is earlier.
+    /// The earlier of the call's own deadline and its caller's.
     deadline: Instant,
     /// Until when it is remembered, once it has ended without an answer.
     abandoned_until: Option<Instant>,
@@ -71,7 +71,7 @@ impl Calls {
         self.next_number
     }
 
-    /// Moves the deadline of a call, but not past that of its caller.
+    /// Moves a call's deadline, but not past its caller's deadline.
     pub(super) fn set_deadline(&mut self, number: u64, until: Instant) {
         let Some(index) = self.index(number) else {
             return;
@@ -116,7 +116,8 @@ impl Calls {
         });
     }
 
-    /// The calls that a request may belong to: those with its `traceparent`, else those of its trace, else all.
+    /// Returns the calls that a request may belong to. Prefers a matching `traceparent`, then the same trace, and falls
+    /// back to all calls.
     fn candidates(&self, sent: Option<TraceParent>) -> Vec<&Call> {
         let closeness = |call: &Call| match call.trace.zip(sent) {
             Some((own, sent)) if own == sent => 2,

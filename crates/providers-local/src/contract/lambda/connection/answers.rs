@@ -1,4 +1,4 @@
-//! Handles what a runtime posts: the answer to an invocation, its error, or a failed initialisation.
+//! Handles the invocation responses, invocation errors and initialisation errors that a runtime posts.
 
 use http::StatusCode;
 use http1::RemainingBody;

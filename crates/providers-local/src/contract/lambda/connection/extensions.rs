@@ -53,7 +53,7 @@ impl Connection {
                     let id = protocol::InvocationId::random();
                     Response::Json { headers: format!("Lambda-Extension-Event-Identifier: {id}\r\n"), body }
                 }
-                // It closed the connection, or sent a request before this one was answered.
+                // The extension closed the connection, or sent another request before receiving the response.
                 _ = self.http.read_raw() => return None,
             },
             (ExtensionPath::Error, Ok((_, name))) => {

@@ -1,4 +1,4 @@
-//! The process of an external extension, as the node sees it: output that ends when it exits.
+//! The node's view of an external extension's process: an output stream that closes on exit.
 
 use std::sync::Arc;
 

@@ -81,7 +81,9 @@ pub(super) fn attach_tree(tree: &OwnedFd, target: &str, flags: MountFlags) -> io
     let target = fs::canonicalize(target)?;
     // A mount on the root is not found by its path, so it would stay writable.
     if target.parent().is_none() {
-        return Err(io::Error::other("the image has it as a link to /"));
+        return Err(io::Error::other(
+            "this path is a symbolic link to / in the image",
+        ));
     }
     move_mount(
         tree,

@@ -51,7 +51,7 @@ impl Volumes {
         for (VolumeDevice { target, number, .. }, _) in self.0 {
             if !fs::metadata(&target).is_ok_and(|dir| dir.dev() == number) {
                 return Err(Error::Invalid(format!(
-                    "another mount hides the volume at {target}: choose a path that is no link in the image"
+                    "another mount hides the volume at {target}: choose a path that is not a symbolic link in the image"
                 )));
             }
         }

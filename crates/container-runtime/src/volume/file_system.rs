@@ -228,7 +228,7 @@ fn reserve(image: &File, size_mb: u32) -> io::Result<()> {
         0,
         FileSystem::image_bytes(size_mb),
     )
-    .map_err(|error| io::Error::other(format!("reserving its room in node.data_dir: {error}")))?;
+    .map_err(|error| io::Error::other(format!("reserving disk space in node.data_dir: {error}")))?;
     image.sync_all()
 }
 

@@ -79,7 +79,7 @@ impl Guard {
         let mut starting = self.docker.shared.instances.starting.lock();
         if id.is_some_and(|id| self.docker.shared.instances.end(&id).is_none()) {
             return Err(Error::StartFailed {
-                why: "it ended right after it was ready".into(),
+                why: "the instance exited right after it became ready".into(),
             });
         }
         starting.remove(&self.name);

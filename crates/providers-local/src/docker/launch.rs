@@ -300,7 +300,7 @@ async fn wait_until_ready(
         return Err(start_failed(function, &why, &logs::tail(docker, id).await));
     }
     let route = created.route.ok_or_else(|| Error::StartFailed {
-        why: "a function of its contract is not called at an address".into(),
+        why: "functions with this contract do not listen on an address".into(),
     })?;
     let address = reach::address(docker, route, &inspected, port(function))?;
     if route != Route::Loopback {

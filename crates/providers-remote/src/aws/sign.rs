@@ -87,7 +87,9 @@ pub(super) fn sign(
         let name = HeaderName::from_bytes(name.as_bytes());
         let value = HeaderValue::from_str(value);
         let (Ok(name), Ok(mut value)) = (name, value) else {
-            return Err("its credentials are invalid in headers".to_owned());
+            return Err(
+                "the credentials contain characters that are invalid in HTTP headers".to_owned(),
+            );
         };
         value.set_sensitive(true);
         headers.insert(name, value);

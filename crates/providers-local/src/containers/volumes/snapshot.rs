@@ -139,7 +139,7 @@ pub(crate) fn in_place(
             if store.load(&disk)?.mounts == mounts {
                 return Ok(());
             }
-            Err(io::Error::other("the volume's instance started while it was read, and the node has no room for a copy"))
+            Err(io::Error::other("the volume's instance started while the volume was being read, and the node lacks the disk space for a copy"))
         })
     });
     DiskSnapshot {
@@ -187,7 +187,7 @@ pub(crate) fn while_paused(
 pub(crate) fn check_room(store: &DiskStore) -> io::Result<()> {
     if store.room_bytes()? == 0 {
         return Err(io::Error::other(
-            "node.data_dir has no room for the copy beyond containers.disk_reserve",
+            "node.data_dir lacks the disk space for the copy, after subtracting containers.disk_reserve",
         ));
     }
     Ok(())

@@ -159,7 +159,7 @@ impl Connection {
     /// Leaves a request for `next` to an invocation, which answers it.
     async fn next(mut self, request: Request) -> Option<Self> {
         if request.body != Framing::Length(0) {
-            let message = "a request for `next` has no body";
+            let message = "a request for `next` must not have a body";
             let response = Response::refused(StatusCode::BAD_REQUEST, "InvalidRequest", message);
             return self.refuse(request.body, &response).await;
         }

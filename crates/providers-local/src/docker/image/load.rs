@@ -101,7 +101,9 @@ fn check_architecture(digest: &str, mut config: &File, engine: Option<&str>) -> 
         (Ok(Configuration { architecture }), Some(expected)) if architecture != expected => {
             Err(Error::ImageNotFound {
                 image: digest.to_owned(),
-                why: format!("the cluster has it for {architecture}, expected {expected}"),
+                why: format!(
+                    "the cluster's image was built for {architecture}, expected {expected}"
+                ),
             })
         }
         _ => Ok(()),

@@ -73,7 +73,7 @@ fn rewrite(input: ArchiveReader, out: &mut dyn Write, mut bytes_max: u64) -> io:
         parents.retain(|dir| path.starts_with(dir) && path != dir);
         if parents.last().map(PathBuf::as_path) != path.parent() {
             return Err(io::Error::other(
-                "it does not follow its directory in the archive",
+                "the entry does not follow its parent directory in the archive",
             ));
         }
         let old = entry.header();

@@ -89,7 +89,7 @@ async fn download(
         }),
         [id] => while_paused(docker, id, saving).await,
         _ => Err(io::Error::other(
-            "more than one container of the engine has it",
+            "more than one container is using the volume",
         )),
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bollard::models::ContainerInspectResponse;
 use protocol::function::{TOKEN_VARIABLE, URL_VARIABLE};
 use protocol::secret::Target;
-use protocol::{Function, SecretUse};
+use protocol::{Function, SecretUse, Workload};
 
 use super::launch::{NotRunning, check_running, inspect, networks};
 use super::name::labels;
@@ -50,7 +50,7 @@ pub(super) async fn adopt(
     let running = Arc::new(RunningInvocations::default());
     instances.set_running(&found.id, &running);
     logs::capture_from_now(docker, function, &found.id, &running);
-    if function.worker {
+    if !Workload::of(function).takes_calls() {
         return Ok(Arc::new(WorkerInstance::at(function, address, end)));
     }
     let limits = docker.shared.setup.answer_limits;

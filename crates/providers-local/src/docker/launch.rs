@@ -9,7 +9,7 @@ use std::time::Duration;
 use bollard::models::{ContainerInspectResponse, ContainerState, EndpointSettings};
 use bollard::query_parameters::{CreateContainerOptionsBuilder, StartContainerOptions};
 use protocol::function::Contract;
-use protocol::{Function, InstanceId, Phases};
+use protocol::{Function, InstanceId, Phases, Workload};
 use tokio::time::Instant;
 
 use super::body::{ContainerParameters, body};
@@ -324,7 +324,7 @@ async fn wait_until_ready(
         ))
     };
     let ready = match route {
-        _ if function.worker => {
+        _ if !Workload::of(function).takes_calls() => {
             let mut worker = WorkerInstance::at(function, address, Arc::clone(end));
             let started = worker.wait_until_started(until, ended).await;
             started

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use container::{Container, Output};
-use protocol::{Function, FunctionId, Generation, InstanceId, InstanceKey, Space};
+use protocol::{Function, FunctionId, Generation, InstanceId, InstanceKey, Space, Workload};
 use serde::{Deserialize, Serialize};
 
 use super::instance::Instance;
@@ -85,7 +85,7 @@ pub(super) async fn adopt(
     instance.cgroup.thaw().map_err(start_error)?;
     let address = instance.socket_address(function).map_err(start_error)?;
     // The previous node process may have been killed before the instance was ready.
-    if !function.worker {
+    if Workload::of(function).takes_calls() {
         let connected =
             tokio::time::timeout(CONNECT_TIMEOUT, tokio::net::TcpStream::connect(address)).await;
         connected
@@ -101,7 +101,7 @@ pub(super) async fn adopt(
         function,
         token.inspect(|token| token.set_address(address.ip())),
     );
-    if function.worker {
+    if !Workload::of(function).takes_calls() {
         return Ok(Arc::new(WorkerInstance::at(
             function,
             address,

@@ -4,7 +4,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use protocol::{Function, Phases};
+use protocol::{Function, Phases, Workload};
 use tokio::time::Instant;
 
 use super::Native;
@@ -93,7 +93,7 @@ async fn wait_until_ready(
     until: Instant,
 ) -> Result<Arc<dyn Invoke>, String> {
     let address = instance.socket_address(function)?;
-    if function.worker {
+    if !Workload::of(function).takes_calls() {
         let mut worker = WorkerInstance::at(function, address, Arc::clone(&instance.end));
         worker
             .wait_until_started(until, instance.wait_for_exit())

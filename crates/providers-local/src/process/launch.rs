@@ -12,7 +12,7 @@ use std::time::{Duration, SystemTime};
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
 use protocol::function::{Provider, SECRETS_VARIABLE};
-use protocol::{InstanceId, Phases};
+use protocol::{InstanceId, Phases, Workload};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
@@ -109,7 +109,7 @@ async fn start_at(
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
     let mut state = starting.handle.state();
     let ended = wait(&mut state, |state| state.exit_code.is_some());
-    if spec.function.worker {
+    if !Workload::of(&spec.function).takes_calls() {
         if let Err(end) = wait_until_steady(ready_until(until), ended).await {
             return Err(starting.into_start_error(&end).await);
         }

@@ -22,14 +22,14 @@ const DOCKER_MANIFEST: &str = "manifest.json";
 const OCI_INDEX: &str = "index.json";
 const IMAGES_MAX: usize = 256;
 
-/// An archive that has arrived whole, and has at least one image.
+/// A fully received archive that contains at least one image.
 #[derive(Debug)]
 pub struct Archive {
     pub(crate) files: Files,
     pub(crate) images: Vec<ArchivedImage>,
 }
 
-/// The files of an image, as they came.
+/// The original files of an image.
 #[derive(Debug)]
 pub struct Parts {
     /// The digest of its configuration.
@@ -89,10 +89,10 @@ impl Archive {
         .await
     }
 
-    /// The files of each image. They keep the archive on the disk.
+    /// Returns the files of each image. The archive stays on disk until they are dropped.
     ///
     /// # Errors
-    /// When one is missing, or does not have the digest in its name.
+    /// Fails if a file is missing or does not match the digest in its name.
     pub fn parts(&self) -> Result<Vec<Parts>, Error> {
         let mut all = Vec::new();
         for image in &self.images {

@@ -35,7 +35,7 @@ const MANIFEST_TYPES: [&str; 4] = [
     "application/vnd.docker.distribution.manifest.v2+json",
 ];
 
-/// An authenticated client for one image. It repeats requests that fail for a temporary reason.
+/// An authenticated client for one image, which retries transient failures.
 pub struct Registry {
     client: Client,
     reference: Reference,
@@ -44,14 +44,14 @@ pub struct Registry {
     timeout: Duration,
 }
 
-/// How registries are reached.
+/// Connection options for registries.
 #[derive(Debug, Clone)]
 pub struct RegistryOptions {
     /// Registries without TLS, as `HOST` or `HOST:PORT`, besides those on loopback.
     pub insecure: Vec<String>,
-    /// Has the certificates of private authorities as `REGISTRY/*.crt`.
+    /// The directory of private CA certificates, laid out as `REGISTRY/*.crt`.
     pub certificates_dir: PathBuf,
-    /// The time limit of each attempt: for the login, for a manifest, and for the head of a blob's response.
+    /// The timeout for each attempt to log in, fetch a manifest, or receive a blob's response head.
     pub timeout: Duration,
 }
 

@@ -1,5 +1,5 @@
-//! The images of a node: `index.json` lists them, `layers/HEX` has each layer by its diff id, `shifted/HEX` its owners for user
-//! namespaces, and `tmp` has unfinished work.
+//! The node's image store. `index.json` lists the images, `layers/HEX` holds each layer by diff ID, `shifted/HEX` holds
+//! its mapped owners for user namespaces, and `tmp` holds unfinished work.
 
 mod add;
 mod collect;

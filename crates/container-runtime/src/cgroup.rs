@@ -57,7 +57,7 @@ impl Cgroup {
         dirs.iter().all(|dir| dir.to_string_lossy().contains(part))
     }
 
-    /// The file with the most bytes of memory that were in use. With cgroup v2 it exists since Linux 5.19.
+    /// The file that reports peak memory usage. On cgroup v2, it requires Linux 5.19.
     pub fn memory_peak_file(&self) -> PathBuf {
         self.file(match self {
             Self::V1(_) => "memory.max_usage_in_bytes",
@@ -65,10 +65,10 @@ impl Cgroup {
         })
     }
 
-    /// Stops all processes, and waits until they have stopped.
+    /// Freezes all processes and waits until they are frozen.
     ///
     /// # Errors
-    /// When that is not permitted or takes too long. The processes run then.
+    /// Fails if freezing is not permitted or times out, in which case the processes keep running.
     pub fn freeze(&self) -> io::Result<()> {
         let (control, value) = match self {
             Self::V1(_) => ("freezer.state", "FROZEN"),
@@ -99,7 +99,7 @@ impl Cgroup {
             .is_ok()
     }
 
-    /// Whether any process is in it, or that cannot be told.
+    /// Returns `true` if the cgroup contains a process, or if that cannot be determined.
     pub fn is_populated(&self) -> bool {
         self.dirs()
             .iter()

@@ -47,7 +47,7 @@ pub struct Output {
     pub stderr: OwnedFd,
 }
 
-/// How a container ended.
+/// A container's exit status.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Exit {
     /// The program's exit code, or 128 plus its signal.
@@ -90,10 +90,10 @@ impl Container {
         &self.resources.cgroup
     }
 
-    /// Has [`crate::Runtime::recover`] return this container with these labels, instead of removing it.
+    /// Saves the container with these labels, so that [`crate::Runtime::recover`] returns it instead of removing it.
     ///
     /// # Errors
-    /// When the disk is full.
+    /// Fails if the disk is full.
     pub fn save(&self, labels: &impl Serialize) -> Result<(), Error> {
         let state = State {
             pid: self.pid.as_raw_pid().cast_unsigned(),
@@ -146,7 +146,7 @@ impl Container {
         wait::for_event(&self.pidfd, PollFlags::IN, Duration::ZERO).is_ok()
     }
 
-    /// How it ended, once it has exited.
+    /// Returns the exit status of a container that has exited.
     pub fn exit(&self) -> Exit {
         let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
         let code = match waitid(WaitId::PidFd(self.pidfd.as_fd()), options) {

@@ -17,7 +17,7 @@ const DEPTH_MAX: usize = 128;
 const BLOCK_BYTES: u64 = 512;
 const TMPFS_MAGIC: rustix::fs::FsWord = 0x0102_1994;
 
-/// The bytes of all files below a directory. What cannot be read counts as nothing.
+/// Returns the disk usage of all files under a directory, skipping unreadable entries.
 pub fn tree_bytes(dir: &Path) -> u64 {
     walk(CWD, dir, 0, &mut HashSet::new())
 }

@@ -1,4 +1,4 @@
-//! The IDs that the users and groups of a container with a user namespace have on the machine. See docs/adr/0083.
+//! Maps user and group IDs in a container's user namespace to host IDs. See docs/adr/0083.
 
 use std::{fs, io};
 
@@ -7,11 +7,11 @@ use rustix::process::Pid;
 /// The host ID of a container's root user. It must never change, because files on disk are owned by it. The range lies
 /// above the ranges of `/etc/subuid` and systemd-nspawn, and below 2^31, which parts of the kernel read as negative.
 pub const ROOT_ID: u32 = 1_900_000_000;
-/// A container has the IDs below this one.
+/// The number of IDs available in a container, starting at zero.
 pub const ID_COUNT: u32 = 200_000_000;
 const NOBODY: u32 = 65_534;
 
-/// The ID on the machine for one in a container. One beyond the range becomes the container's `nobody`.
+/// Maps a container ID to a host ID. IDs out of range map to the container's `nobody`.
 pub fn to_machine(id: u32) -> u32 {
     ROOT_ID + if id < ID_COUNT { id } else { NOBODY }
 }

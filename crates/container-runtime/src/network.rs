@@ -114,7 +114,7 @@ impl Bridge {
         enable().context(format_args!("enabling IPv6 on the bridge {}", self.name))
     }
 
-    /// The machine's own address on it.
+    /// The host's address on the bridge.
     pub fn gateway(&self) -> Ipv4Addr {
         self.address(1)
     }

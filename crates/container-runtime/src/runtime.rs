@@ -1,4 +1,4 @@
-//! Creates the containers of one node, and finds those that an earlier run of it left.
+//! Creates a node's containers, and recovers the ones left by an earlier run.
 
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder, File};
@@ -97,10 +97,10 @@ impl Runtime {
             .collect())
     }
 
-    /// Builds a container from an empty image and removes it.
+    /// Checks that containers work by creating and removing one with an empty image.
     ///
     /// # Errors
-    /// What keeps containers from running on this machine.
+    /// Returns the reason why containers cannot run on this machine.
     pub fn check(&self) -> Result<(), Error> {
         let mut sandbox = self.prepare(None)?;
         let layer = sandbox.container().resources.dir.join("empty");
@@ -126,11 +126,11 @@ impl Runtime {
         sandbox.request_start(Program::default())
     }
 
-    /// Does all that does not depend on the image, which is most of the work of a start. Without a bridge, the container has only
-    /// its loopback interface.
+    /// Performs the image-independent setup, which is most of the work of a start. Without a bridge, the container has
+    /// only a loopback interface.
     ///
     /// # Errors
-    /// When the machine refuses a step.
+    /// Fails if the kernel rejects a step.
     pub fn prepare(&self, bridge: Option<&Bridge>) -> Result<Sandbox, Error> {
         let resources = self.resources(format!("{:0ID_LEN$x}", rand::random::<u128>()));
         fs::create_dir(&resources.dir).context("creating the container's directory")?;

@@ -63,7 +63,7 @@ impl Sandbox {
         })
     }
 
-    /// Has [`Sandbox::mount`] add these volumes.
+    /// Sets the volumes that [`Sandbox::mount`] will mount.
     pub fn set_volumes(&mut self, volumes: Vec<VolumeDevice>) {
         self.volumes = volumes;
         for pipe in [&self.handles.output.stdout, &self.handles.output.stderr] {

@@ -45,7 +45,7 @@ impl Profile {
         })
     }
 
-    /// The long filter, as other runtimes take it.
+    /// The long filter, in the format that other runtimes accept.
     pub fn allowed_bytes(&self) -> &[u8] {
         &self.allowed.0
     }

@@ -16,7 +16,7 @@ pub struct Program {
     pub working_dir: String,
     /// `USER` or `USER:GROUP`, as names or numbers; root if empty.
     pub user: String,
-    /// A line that is added to `/etc/passwd`, unless that has its id.
+    /// An entry to add to `/etc/passwd`, unless its user ID is already listed.
     pub passwd_entry: Option<String>,
     /// The capabilities that it keeps, such as `NET_RAW`, or `ALL`.
     pub capabilities: Vec<String>,
@@ -32,7 +32,7 @@ pub struct Program {
     pub read_only_root: Option<WritablePaths>,
     /// The directory of `secret_files`, which is in memory and read-only.
     pub secrets_dir: String,
-    /// Names and contents.
+    /// The name and content of each secret file.
     pub secret_files: Vec<(String, Vec<u8>)>,
     /// With the address of a Lambda Runtime API, the programs in `/opt/extensions` are started first.
     pub extensions_api: Option<std::net::SocketAddr>,
@@ -68,11 +68,11 @@ pub struct VolumeDevice {
 /// The limits of a container.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
-    /// Memory, including files in memory. Swap adds nothing to it.
+    /// The memory limit, including in-memory files. Swap does not extend it.
     pub memory_bytes: u64,
-    /// Processors, also fractions of one.
+    /// The number of CPUs, which may be fractional.
     pub cpus: f64,
-    /// Processes and threads.
+    /// The maximum number of processes and threads.
     pub pids_max: u64,
 }
 

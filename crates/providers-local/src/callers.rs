@@ -1,7 +1,8 @@
-//! Authenticates the instances of this node that call it, by a token in their environment.
+//! Authenticates calls from local instances by a token in their environment.
 //!
-//! A token is random, made for one instance, and valid while that runs. It is stored in the instance's environment only: the
-//! table here has its digest, and an adopted container's token is read from its environment or restored from the digest.
+//! Each token is random, issued to one instance, and valid while that instance runs. Only the instance's environment
+//! holds the token; this module stores its digest. An adopted container's token is read from its environment or
+//! restored from the digest.
 
 use std::collections::HashMap;
 use std::fmt;

@@ -48,9 +48,9 @@ pub struct Setup {
     pub blocked: BlockedDestinations,
     /// Receives the bridges whose firewall rules could not be set, each with the error.
     pub firewall_failures: watch::Sender<BTreeMap<String, String>>,
-    /// How long an instance gets between the signal to stop and the kill.
+    /// The grace period between the stop signal and the kill.
     pub stop_grace: Duration,
-    /// The size limits and the idle timeout of answers.
+    /// Response size limits and idle timeout.
     pub answer_limits: AnswerLimits,
     /// The id of the cluster.
     pub cluster: String,
@@ -70,9 +70,9 @@ pub struct Setup {
     pub lambda: Lambda,
     /// The zip archives of functions; without them, such functions do not start.
     pub packages: Option<Packages>,
-    /// Runs its tasks.
+    /// Tracks the runtime's background tasks.
     pub tasks: TaskTracker,
-    /// Cancels its tasks.
+    /// Cancels the runtime's background tasks.
     pub stop: CancellationToken,
 }
 

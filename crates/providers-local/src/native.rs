@@ -1,4 +1,4 @@
-//! Functions of type `container`, without an engine: the node builds the containers itself, with the crate `container`.
+//! The native runtime, which runs `container` functions without an engine by using the `container-runtime` crate.
 
 mod adopt;
 mod attach;
@@ -126,12 +126,12 @@ impl Native {
         Ok(native)
     }
 
-    /// Why containers get no user namespace on this machine, if they do not.
+    /// Returns the reason if user namespaces are unavailable on this machine.
     pub fn user_namespace_failure(&self) -> Option<&str> {
         self.0.user_namespace_failure.as_deref()
     }
 
-    /// Whether containers reach a name server of this machine. Those on its loopback interface they do not.
+    /// Returns whether containers can reach one of this machine's DNS servers. Servers on loopback are unreachable.
     pub fn can_resolve_names() -> bool {
         container::resolv_conf().is_some()
     }

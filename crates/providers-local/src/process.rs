@@ -33,14 +33,14 @@ use crate::{
     Outputs, ProviderEvent,
 };
 
-/// The parts of the provider, which exists only where `process.allow` is set.
+/// The dependencies of the process provider, which exists only if `process.allow` is set.
 #[derive(Debug, Clone)]
 pub struct Setup {
     /// The program and the arguments that run [`guard::main`]: the node's own path and `instance-guard`.
     pub guard: Vec<OsString>,
-    /// How long an instance gets between the signal to stop and the kill, unless its function says so.
+    /// The grace period between the stop signal and the kill, unless the function overrides it.
     pub stop_grace: Duration,
-    /// How large an answer may be, and how long it may pause.
+    /// Response size limits and idle timeout.
     pub answer_limits: AnswerLimits,
     /// The generation of this node.
     pub generation: Generation,
@@ -52,9 +52,9 @@ pub struct Setup {
     pub secrets: SecretDirs,
     /// State shared by functions with the `lambda` contract.
     pub lambda: Lambda,
-    /// Runs its tasks.
+    /// Tracks the provider's background tasks.
     pub tasks: TaskTracker,
-    /// Ends its tasks, and with them all instances.
+    /// Cancels the provider's tasks, which stops all instances.
     pub stop: CancellationToken,
 }
 

@@ -1,4 +1,4 @@
-//! Sends changes that the node did not ask for to whoever watches a provider.
+//! Notifies a provider's watcher of changes that the node did not request.
 
 use parking_lot::Mutex;
 use tokio::sync::mpsc;

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use config::settings::LimitsSettings;
 
-/// The size limits and the idle timeout of answers.
+/// Response size limits and idle timeout.
 #[derive(Debug, Clone, Copy)]
 pub struct AnswerLimits {
-    /// The most bytes of a buffered answer.
+    /// The maximum size of a buffered response, in bytes.
     pub whole: usize,
-    /// The most bytes of a streamed answer.
+    /// The maximum size of a streamed response, in bytes.
     pub stream: usize,
-    /// How long a streamed answer may send nothing.
+    /// How long a streamed response may be idle.
     pub stream_idle_timeout: Duration,
 }
 

@@ -14,11 +14,11 @@ use crate::Error;
 /// A tar archive of a disk: relative paths in a stable order, and owners as containers see them. An incomplete one ends in an error.
 pub type DiskArchive = BoxStream<'static, io::Result<Bytes>>;
 
-/// A disk in a container. The start waits until no other container has the disk, and fails if the disk is missing or its
-/// record has a later generation.
+/// A disk to mount in a container. The start waits until no other container uses the disk, and fails if the disk is
+/// missing or its record has a later generation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VolumeMount {
-    /// Names the disk, and the size that it gets before the start.
+    /// Identifies the disk, and the size to apply before the start.
     pub volume: Volume,
     /// The mount point in the container.
     pub path: String,
@@ -31,13 +31,13 @@ pub struct DiskStatus {
     pub volume: Volume,
     /// The disk space used by the volume's files.
     pub used_bytes: u64,
-    /// Whether a container has it.
+    /// Whether a container is using the disk.
     pub is_in_use: bool,
 }
 
 /// A point-in-time snapshot of disks. Dropping it frees its disk space.
 pub struct DiskSnapshot {
-    /// One for each disk, in the order in which they were asked for.
+    /// One archive per disk, in the requested order.
     pub archives: Vec<DiskArchive>,
     /// How long writes were paused.
     pub pause: Duration,

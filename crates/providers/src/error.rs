@@ -185,7 +185,7 @@ impl Error {
         }
     }
 
-    /// The message without the end of the function's output, for the function's logs, which have that output.
+    /// Returns the message without the output tail, for the function's logs, which already contain that output.
     pub fn without_output(&self) -> String {
         match self {
             Self::NotReady { cause, .. } | Self::InitFailed { cause, .. } => {

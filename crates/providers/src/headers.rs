@@ -123,7 +123,7 @@ fn content_type(value: &str) -> HeaderValue {
     }
 }
 
-/// The media type of an answer, if it is readable.
+/// Returns the media type of a response, if it is readable.
 pub fn answer_content_type(headers: &HeaderMap) -> Option<String> {
     headers
         .get(CONTENT_TYPE)
@@ -131,8 +131,8 @@ pub fn answer_content_type(headers: &HeaderMap) -> Option<String> {
         .map(str::to_owned)
 }
 
-/// The headers of an answer, except those for its connection only, and the content type and length, which the reply has
-/// elsewhere.
+/// Returns the response headers, excluding hop-by-hop headers and the content type and length, which the reply stores
+/// separately.
 pub fn answer_headers(headers: &HeaderMap, is_of_head: bool) -> Headers {
     let options: Vec<_> = headers
         .get_all(CONNECTION)
@@ -188,7 +188,7 @@ pub fn status_failure(status: u16, retry_hints: Option<&RetryHints>, body: &[u8]
     }
 }
 
-/// The pause that an answer asks for, in seconds or as a date.
+/// Returns the retry delay that a response requests, given in seconds or as a date.
 pub fn retry_after(retry_hints: Option<&RetryHints>) -> Option<Duration> {
     let value = retry_hints?.retry_after.as_deref()?.trim();
     if let Ok(seconds) = value.parse() {

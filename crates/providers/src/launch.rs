@@ -27,7 +27,7 @@ pub struct LaunchSpec {
     pub function: Arc<Function>,
     /// The function's instance key.
     pub key: InstanceKey,
-    /// The secrets that it gets.
+    /// The secrets to pass to the instance.
     pub secrets: Arc<Secrets>,
     /// The disks of its volumes.
     pub volumes: Vec<VolumeMount>,
@@ -44,7 +44,7 @@ pub struct LaunchSpec {
 pub struct Session {
     /// Closed at the end of the command's input.
     pub input: mpsc::Receiver<RunInput>,
-    /// Takes what the command prints.
+    /// Receives the command's output.
     pub output: mpsc::Sender<RunOutput>,
 }
 
@@ -53,7 +53,7 @@ pub struct Session {
 pub struct LaunchedInstance {
     /// The instance ID.
     pub id: InstanceId,
-    /// Takes invocations.
+    /// The handle for invoking the instance.
     pub invoke: Arc<dyn Invoke>,
     /// How long pull, create, start and ready took.
     pub phases: Phases,
@@ -72,7 +72,7 @@ pub struct FoundInstance {
     pub key: InstanceKey,
     /// The generation of this node that started it.
     pub generation: Generation,
-    /// Whether it runs and takes more than one invocation; others can only be removed.
+    /// Whether the instance is running and serves multiple invocations. Other instances can only be removed.
     pub is_adoptable: bool,
     /// When it was created.
     pub created_at: SystemTime,
@@ -85,7 +85,7 @@ pub enum ProviderEvent {
     Gone(InstanceId),
     /// The provider is reachable again: its instances must be listed again.
     Restored,
-    /// The provider does not answer; instances that are up may go on running.
+    /// The provider is not responding. Its instances may still be running.
     Lost,
 }
 
@@ -138,7 +138,7 @@ pub trait Launch: Send + Sync + fmt::Debug + 'static {
         Ok(())
     }
 
-    /// The disks of volumes; `None` if its instances can have none.
+    /// Returns the provider's disks, or `None` if it does not support volumes.
     fn disks(&self) -> Option<Arc<dyn Disks>> {
         None
     }
@@ -165,8 +165,8 @@ pub trait Launch: Send + Sync + fmt::Debug + 'static {
         Ok(())
     }
 
-    /// Has the kernel take back as much memory of a frozen instance as it can. Returns the bytes that the instance still uses;
-    /// `None` if its memory cannot be reclaimed.
+    /// Asks the kernel to reclaim as much of a frozen instance's memory as possible. Returns the bytes still in use, or
+    /// `None` if memory cannot be reclaimed.
     async fn reclaim_memory(&self, _id: &InstanceId) -> Option<u64> {
         None
     }
@@ -198,7 +198,7 @@ pub trait Launch: Send + Sync + fmt::Debug + 'static {
     /// The digests of images that are present, most recently used first; empty for providers without images.
     fn images(&self) -> Arc<Vec<String>>;
 
-    /// Whether the provider answers now.
+    /// Returns whether the provider is currently responding.
     fn is_available(&self) -> bool;
 
     /// Resolves an image reference with the images that are present.
@@ -272,7 +272,8 @@ pub trait Launch: Send + Sync + fmt::Debug + 'static {
         false
     }
 
-    /// Drops the tags of an import once the cluster has them, so that they no longer keep images. An engine keeps its tags.
+    /// Drops an import's tags once the cluster has stored them, so that they no longer pin images. An engine retains
+    /// its tags.
     async fn release_tags(&self, _names: Vec<String>) {}
 }
 
@@ -307,7 +308,7 @@ pub trait Invoke: Send + Sync + fmt::Debug + 'static {
     /// Dropping the future or a streaming body closes the connection. The instance may continue to process the call.
     async fn invoke(&self, function: &Function, invocation: &Invocation) -> Result<Reply, Error>;
 
-    /// Whether it is known to take further calls after one whose answer broke off or was invalid.
+    /// Returns whether the instance is known to accept more calls after a truncated or invalid response.
     fn is_listening(&self) -> bool {
         false
     }
@@ -321,12 +322,13 @@ pub trait Invoke: Send + Sync + fmt::Debug + 'static {
     /// close one just as the next request arrives on it.
     fn close_idle_connections(&self) {}
 
-    /// How many calls it has answered at least `age_min` ago and still works on, within their timeouts.
+    /// Counts the calls that the instance responded to at least `age_min` ago but is still processing, within their
+    /// timeouts.
     fn unfinished_calls(&self, _age_min: Duration) -> u32 {
         0
     }
 
-    /// Sets what is called when such work ends after more than [`FINISH_GRACE`], which frees a slot.
+    /// Registers a callback for when such a call finishes after more than [`FINISH_GRACE`], which frees a slot.
     fn on_slot_freed(&self, _notify: Box<dyn Fn() + Send + Sync>) {}
 
     /// Waits until the instance can accept a call immediately, so that a job does not start too early.
@@ -337,7 +339,8 @@ pub trait Invoke: Send + Sync + fmt::Debug + 'static {
         Ok(())
     }
 
-    /// Whether it is known to work although no invocation runs, as Lambda extensions do. It is not frozen then.
+    /// Returns whether the instance is known to be doing background work, as Lambda extensions do. A working instance
+    /// is not frozen.
     fn is_working(&self) -> bool {
         false
     }

@@ -14,7 +14,7 @@ use tar::EntryType;
 
 use super::attributes::{ATTRIBUTE_BYTES_MAX, Attributes};
 
-/// Gives the ID on the machine for the ID of a user or a group in an image.
+/// Maps a user or group ID in an image to a host ID.
 pub type OwnerMap = fn(u32) -> u32;
 
 const METACOPY_ATTRIBUTE: &str = "trusted.overlay.metacopy";

@@ -1,4 +1,4 @@
-//! Builds the HTTP client for a registry: with or without TLS, and with the certificates of private authorities.
+//! Builds the HTTP client for a registry, with optional TLS and private CA certificates.
 
 use std::net::IpAddr;
 use std::path::Path;

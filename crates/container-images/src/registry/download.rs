@@ -1,4 +1,4 @@
-//! Downloads a blob, and continues where it stopped after a temporary failure.
+//! Downloads a blob, resuming after transient failures.
 
 use bytes::{Buf, Bytes};
 use futures_util::stream::{self, BoxStream, StreamExt};

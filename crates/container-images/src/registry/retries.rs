@@ -1,4 +1,4 @@
-//! Decides whether a failed request to a registry is repeated, and when.
+//! The retry policy for registry requests.
 
 use std::time::Duration;
 

@@ -33,7 +33,7 @@ pub enum Origin<'a> {
 pub struct Imported {
     /// A lease on the imported image.
     pub image: Arc<Image>,
-    /// The tags that it got, as they were written.
+    /// The tags assigned to the image, in their original spelling.
     pub tags: Vec<String>,
 }
 
@@ -111,10 +111,10 @@ impl Store {
             .collect())
     }
 
-    /// Takes names away from imported images, which may then be removed.
+    /// Removes tags from imported images, making them eligible for garbage collection.
     ///
     /// # Errors
-    /// When the disk fails.
+    /// Fails on a disk error.
     pub async fn untag(&self, names: Vec<String>) -> Result<(), Error> {
         let store = self.clone();
         blocking(move || {

@@ -36,7 +36,7 @@ pub(super) struct Record {
 pub struct Tag {
     /// The image id.
     pub id: String,
-    /// When the image got the name.
+    /// The time when the image was tagged.
     pub imported_at: SystemTime,
 }
 

@@ -1,4 +1,4 @@
-//! Adds an image from the files that the cluster stores. Knowing a digest leads neither to the image of a space nor to its layers.
+//! Loads an image from the cluster's blobs. Knowing a digest does not grant access to a space's image or its layers.
 
 use std::fs::File;
 use std::io::{self, Read};

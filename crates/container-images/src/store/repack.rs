@@ -1,4 +1,4 @@
-//! Makes files of an image of which the store has only the unpacked layers. The result has the same content under other digests.
+//! Rebuilds an image's files from its unpacked layers. The result has the same content but different digests.
 
 use std::io::{self, BufWriter, Seek, Write};
 

@@ -1,4 +1,4 @@
-//! Keeps the directories that give layers the owners of a user namespace. See docs/adr/0083.
+//! Maintains the overlay directories that map layer owners into a user namespace. See docs/adr/0083.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

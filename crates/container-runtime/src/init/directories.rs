@@ -1,4 +1,4 @@
-//! Directories of the machine that a container may read.
+//! Mounts host directories read-only in a container.
 
 use rustix::fs::CWD;
 use rustix::mount::{MountFlags, OpenTreeFlags, open_tree};

@@ -47,7 +47,7 @@ const MOUNT_OPTIONS: &str = "loop,nodev,nosuid,noatime,noinit_itable";
 const SYSTEM_PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin";
 
 impl FileSystem {
-    /// Fails with what this machine lacks.
+    /// Checks that this machine supports volumes. The error names the missing requirement.
     pub fn check_machine() -> io::Result<()> {
         if !Path::new("/dev/loop-control").exists() {
             return Err(io::Error::other(
@@ -59,13 +59,13 @@ impl FileSystem {
             .try_for_each(|name| find(name).map(drop))
     }
 
-    /// The bytes of the image of a volume of this size.
+    /// Returns the image size needed for a volume of `size_mb`.
     pub fn image_bytes(size_mb: u32) -> u64 {
         let size_mb = u64::from(size_mb);
         (size_mb + size_mb / OVERHEAD_PART + OVERHEAD_MB) * MIB
     }
 
-    /// The bytes of the largest volume whose image fits.
+    /// Returns the size in bytes of the largest volume whose image fits in `room_bytes`.
     pub fn size_within(room_bytes: u64) -> u64 {
         room_bytes.saturating_sub(OVERHEAD_MB * MIB) / (OVERHEAD_PART + 1) * OVERHEAD_PART
     }
@@ -161,18 +161,19 @@ impl FileSystem {
         Ok(((usage.f_blocks - usage.f_bfree) * BLOCK_BYTES).saturating_sub(ballast))
     }
 
-    /// The directory that containers get.
+    /// Opens the directory that is mounted in containers.
     pub fn data(&self) -> io::Result<Tree> {
         self.root.dir(Path::new(DATA_DIR))
     }
 
-    /// Gives the empty data directory the content and attributes of a tree that no container has.
+    /// Copies content and attributes into the empty data directory. No container may be using `source`.
     pub fn copy_from(&self, source: &Tree, lock: &File) -> io::Result<()> {
         let target = self.root.path().join(DATA_DIR);
         run("cp", "-a -T", &[&source.path(), &target], lock).map(drop)
     }
 
-    /// Flushes it, and makes a copy of its image that shares all blocks. Fails at once unless that is on XFS, Btrfs or the like.
+    /// Flushes the file system and makes a reflink copy of its image. Fails immediately unless the host file system
+    /// supports reflinks, as XFS and Btrfs do.
     pub fn clone_image(&self, to: &Path) -> io::Result<()> {
         self.root.sync()?;
         Ok(rustix::fs::ioctl_ficlone(

@@ -119,7 +119,7 @@ impl Entry {
 }
 
 impl Tree {
-    /// Converts the owners of all files, and flushes them. No container may have the tree.
+    /// Converts the owners of all files and flushes them. No container may be using the tree.
     pub fn convert_owners(&self, owners: Owners) -> io::Result<()> {
         let listing = Listing::read(self, false, &|| Ok(()))?;
         for (index, entry) in listing.0.iter().enumerate() {

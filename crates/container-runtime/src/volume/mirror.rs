@@ -62,7 +62,8 @@ impl Mirror {
         }
     }
 
-    /// Copies what differs. The copy is exact only after a pass in which the tree is not changing. An error of `check` ends it.
+    /// Copies the changes since the last pass. The copy is exact only after a pass during which the tree did not
+    /// change. Aborts if `check` fails.
     pub fn update(&mut self, tree: &Tree, is_changing: bool, check: Check<'_>) -> io::Result<()> {
         let settled_at = (support::clock::local_ms() / 1000).cast_signed() - SETTLE_SECONDS;
         let is_trusted = TRUSTED.contains(&fstatfs(&tree.0)?.filesystem_type());

@@ -50,7 +50,7 @@ impl Pause {
         ))
     }
 
-    /// Thaws it. Fails if something else has, as a stop does.
+    /// Thaws the container. Fails if something else, such as a stop, already thawed it.
     pub fn end(self) -> io::Result<()> {
         if self.cgroup.is_frozen().unwrap_or(false) {
             return Ok(());

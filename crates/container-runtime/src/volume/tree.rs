@@ -1,4 +1,4 @@
-//! A directory whose links are never followed out of it, also while a container changes them.
+//! Confined directory access: links cannot escape the directory, even while a container changes them.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -53,13 +53,13 @@ impl Tree {
         rustix::thread::capabilities(None).is_ok_and(|own| own.effective.contains(needed))
     }
 
-    /// Opens a directory as a container would that has this tree as its root.
+    /// Opens a directory, resolving the path as if this tree were the root.
     pub fn resolve_dir(&self, path: &str) -> io::Result<Self> {
         self.open_with(Path::new(path), OFlags::DIRECTORY, IN_ROOT)
             .map(Self)
     }
 
-    /// Reads a small file in the same way. One that cannot be read is empty.
+    /// Reads a small file as if this tree were the root. Returns an empty string if the file is unreadable.
     pub fn read_text(&self, path: &str) -> String {
         let mut bytes = Vec::new();
         let file = self.open_with(Path::new(path), OFlags::NONBLOCK, IN_ROOT);

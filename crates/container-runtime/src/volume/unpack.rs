@@ -45,7 +45,7 @@ pub fn read_archive<R: Read>(
     Ok(())
 }
 
-/// Fills an empty tree that no container has with up to `bytes_max` of content, and flushes it.
+/// Unpacks up to `bytes_max` of content into an empty tree and flushes it. No container may be using the tree.
 pub fn unpack(input: impl Read, tree: &Tree, owners: Owners, mut bytes_max: u64) -> io::Result<()> {
     // The directories above the current entry. Each gets its time after its last entry.
     let mut open_dirs: Vec<(PathBuf, u64)> = Vec::new();

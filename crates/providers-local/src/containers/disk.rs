@@ -1,4 +1,4 @@
-//! Stops containers that write more than `limits.diskMb`, and those that wrote most when the disk is short of its reserve.
+//! Stops containers that exceed `limits.diskMb`, and the largest writers when free disk space falls below the reserve.
 
 use std::path::Path;
 use std::time::Duration;

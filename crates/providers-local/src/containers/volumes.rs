@@ -1,4 +1,4 @@
-//! The disks of volumes, as far as both runtimes treat them alike. See docs/adr/0086.
+//! Disk management for volumes, shared by both runtimes. See docs/adr/0086.
 
 pub(crate) mod snapshot;
 pub(crate) mod store;

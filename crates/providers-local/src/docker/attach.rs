@@ -1,4 +1,4 @@
-//! A container for one command of a user.
+//! Runs a user's one-off command in a container.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Decides whether the node or the function is why a container's image was not mounted, or its program not started.
+//! Attributes a failure to mount an image or start a program to either the node or the function.
 
 use container::Runtime;
 

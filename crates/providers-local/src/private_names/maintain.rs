@@ -1,4 +1,4 @@
-//! Keeps the rule in place, and gives running containers the names of new workers.
+//! Maintains the redirect rule, and adds the names of new workers to running containers.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! A process for one command of a user.
+//! Runs a user's one-off command as a process.
 
 use std::os::fd::AsFd;
 use std::sync::Arc;

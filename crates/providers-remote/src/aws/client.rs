@@ -54,7 +54,7 @@ pub struct Request<'a> {
     pub headers: &'a [(&'a str, &'a str)],
     /// The body.
     pub body: Bytes,
-    /// The longest response body.
+    /// The maximum size of the response body.
     pub response_bytes_max: usize,
     /// The time limit, including the wait for credentials.
     pub timeout: Duration,
@@ -177,10 +177,10 @@ impl AwsClient {
         Box::pin(super::credentials::region(&self.settings)).await
     }
 
-    /// Signs and sends a request. It is repeated only if it was refused and the credentials have changed since.
+    /// Signs and sends a request. Retries only if the request was rejected and the credentials have since changed.
     ///
     /// # Errors
-    /// [`RequestError`], also for a status that is no success.
+    /// Returns a [`RequestError`], including for a non-2xx status.
     pub async fn send(&self, request: Request<'_>) -> Result<Response, RequestError> {
         let url = self.url(&request)?;
         let attempts = Box::pin(async {

@@ -1,4 +1,5 @@
-//! Calls webhooks by TLS, with a password in the URL or with headers of their own, through a library's client with connections of its own.
+//! Calls webhooks that need TLS, a password in the URL or custom headers, using a library client with its own
+//! connection pool.
 
 use std::error::Error as _;
 use std::sync::Arc;

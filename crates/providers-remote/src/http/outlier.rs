@@ -1,4 +1,4 @@
-//! Outlier ejection of one endpoint: a plain state, whose caller passes the time.
+//! The outlier ejection state of one endpoint. The caller supplies the current time.
 
 use std::time::Duration;
 

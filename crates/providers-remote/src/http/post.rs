@@ -1,4 +1,4 @@
-//! Posts notifications to URLs that are no functions: callbacks and destinations.
+//! Posts notifications to callback and destination URLs.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Makes the headers that `provider.headers` of a webhook names.
+//! Builds the headers configured in a webhook's `provider.headers`.
 
 use protocol::Function;
 use protocol::function::{HeaderSource, SecretHeader};

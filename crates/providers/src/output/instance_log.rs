@@ -20,7 +20,7 @@ pub struct InstanceLog {
     pub(super) observer: Arc<OnceLock<Box<dyn LineObserver>>>,
 }
 
-/// Gets each line that an instance writes, also those that are not stored.
+/// Receives every line that an instance writes, including lines that are not stored.
 pub trait LineObserver: Send + Sync + std::fmt::Debug {
     fn on_line(&self, text: &str);
 
@@ -47,7 +47,7 @@ impl InstanceLog {
         }
     }
 
-    /// Sets the observer of this log and its clones. The first one stays.
+    /// Sets the observer of this log and its clones. Later calls have no effect.
     pub fn observe(&self, observer: Box<dyn LineObserver>) {
         let _ = self.observer.set(observer);
     }

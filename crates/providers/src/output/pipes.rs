@@ -6,7 +6,7 @@ use super::Stream;
 
 const READ_BYTES: usize = 16 * 1024;
 
-/// Both pipes of a program. One that has ended is `None`.
+/// A program's stdout and stderr pipes. A closed pipe is `None`.
 #[derive(Debug)]
 pub struct Pipes<O, E> {
     stdout: Option<O>,
@@ -25,7 +25,7 @@ impl<O: AsyncRead + Unpin, E: AsyncRead + Unpin> Pipes<O, E> {
         }
     }
 
-    /// The next piece of either pipe; `None` when both have ended.
+    /// Reads the next chunk from either pipe. Returns `None` once both are closed.
     pub async fn next(&mut self) -> Option<(Stream, &[u8])> {
         loop {
             let (stream, bytes) = tokio::select! {

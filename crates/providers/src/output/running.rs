@@ -88,7 +88,7 @@ impl RunningInvocations {
             .collect()
     }
 
-    /// Whether none runs now.
+    /// Returns `true` if no invocation is running.
     pub fn is_idle(&self) -> bool {
         self.runs.lock().current.is_empty()
     }
@@ -133,7 +133,7 @@ pub struct OwnedRun {
 }
 
 impl Run<'_> {
-    /// Notes that the function has answered, also with an error of its own. Otherwise the calls that it made end at its deadline.
+    /// Records that the function responded, even with an error. Otherwise its nested calls are stopped at its deadline.
     pub fn mark_answered(&mut self) {
         self.is_answered = true;
     }

@@ -37,8 +37,8 @@ impl Stream {
     }
 }
 
-/// Takes the output of one instance. Within a second it stores at most as much as the function may store in all; further lines
-/// are only counted.
+/// Collects one instance's output. Each second, it stores at most the function's total output limit, and only counts
+/// further lines.
 #[derive(Debug)]
 pub struct Writer {
     log: InstanceLog,
@@ -108,7 +108,7 @@ impl Writer {
         &self.log
     }
 
-    /// Takes a piece of any size, and pauses as `logs.space_rate` requires.
+    /// Writes a chunk of any size, pausing as `logs.space_rate` requires.
     pub async fn write_paced(&mut self, stream: Stream, piece: &[u8], at_us: u64) {
         for slice in piece.chunks(Self::SLICE_BYTES) {
             self.write(stream, slice, Some(at_us)).wait().await;
@@ -120,7 +120,7 @@ impl Writer {
         self.pace.charge(bytes.max(Self::SLICE_BYTES))
     }
 
-    /// Takes a slice of output; `at_us` is when it was written, where that is known.
+    /// Writes a slice of output. `at_us` is the time when the instance wrote it, if known.
     pub fn write(&mut self, stream: Stream, piece: &[u8], at_us: Option<u64>) -> Pause {
         let at_us = at_us.unwrap_or_else(now_us);
         let line_bytes_max = self.log.outputs.shared.line_bytes_max;
@@ -149,7 +149,7 @@ impl Writer {
         self.pace.charge(cost)
     }
 
-    /// Ends lines that have no line end; to be called when the instance is gone.
+    /// Flushes unterminated lines. Call this when the instance has exited.
     pub fn flush(&mut self) {
         self.renew_window();
         for stream in [Stream::Stdout, Stream::Stderr, Stream::Extension] {
@@ -160,7 +160,7 @@ impl Writer {
         self.report_dropped_lines();
     }
 
-    /// The end of what was written, for an error's text.
+    /// Returns the tail of the output, for error messages.
     pub fn tail(&self) -> String {
         let start = self.tail.len().saturating_sub(TAIL_BYTES_MAX);
         let text = String::from_utf8_lossy(&self.tail[start..]);

@@ -1,4 +1,5 @@
-//! The invocations that a runtime has answered, until it asks for the next one: a handler may work on after its response.
+//! Tracks invocations between their response and the runtime's next request, because a handler may keep working after
+//! it responds.
 
 use std::collections::VecDeque;
 

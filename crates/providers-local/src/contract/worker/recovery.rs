@@ -1,4 +1,4 @@
-//! Asks a database whether it still recovers. PostgreSQL and Redis listen during that time, but refuse every client.
+//! Checks whether a database is still recovering. PostgreSQL and Redis listen during recovery, but reject all clients.
 
 use std::io;
 use std::net::SocketAddr;

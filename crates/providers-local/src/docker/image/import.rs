@@ -1,4 +1,4 @@
-//! Has the engine load an archive of images.
+//! Imports an image archive into the engine.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

@@ -1,4 +1,4 @@
-//! Has the engine load an image from the cluster's blobs, under a [`private`] name.
+//! Loads an image from the cluster's blobs into the engine, under a [`private`] name.
 
 use std::fs::File;
 use std::io::{self, BufReader, Seek};

@@ -1,4 +1,4 @@
-//! Tells the images that only an engine has from those that a registry serves, for both runtimes.
+//! Distinguishes engine-only images from images that a registry serves. Used by both runtimes.
 
 use std::collections::HashSet;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The names under which an engine has the images that the node loaded from the cluster's blobs. No reference of a user finds them.
+//! The engine's names for images loaded from the cluster's blobs. No user-supplied reference resolves to them.
 
 use protocol::Space;
 use protocol::image::owner;

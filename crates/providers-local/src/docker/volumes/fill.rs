@@ -1,4 +1,4 @@
-//! Gives a new volume of the engine its content.
+//! Populates a new engine volume.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! The engine's volume of a disk, and the containers that have it.
+//! Manages the named engine volume behind a disk, and finds the containers that use it.
 
 use std::collections::HashMap;
 use std::io;

@@ -1,4 +1,4 @@
-//! Measures the engine's volumes, and stops the containers that fill theirs beyond its size.
+//! Measures the engine's volumes, and stops containers whose volumes exceed their size.
 
 use std::collections::HashMap;
 use std::io;

@@ -1,4 +1,4 @@
-//! Keeps the file systems of disks mounted, and resizes them. Functions with a lock block.
+//! Keeps the file systems of disks mounted, and resizes them. Functions that take a lock perform blocking I/O.
 
 use std::collections::HashMap;
 use std::sync::Arc;

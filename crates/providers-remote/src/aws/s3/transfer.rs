@@ -50,10 +50,11 @@ impl S3 {
         Err(RequestError::invalid("the prefix", prefix, expected))
     }
 
-    /// Reads `len` bytes of an object, which is more than zero; fewer or none at its end.
+    /// Reads up to `len` bytes of an object; `len` must be positive. Returns fewer bytes, or none, at the end of the
+    /// object.
     ///
     /// # Errors
-    /// [`RequestError`].
+    /// Returns a [`RequestError`] if the request fails.
     pub async fn get_range(
         &self,
         bucket: &str,

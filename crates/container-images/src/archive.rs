@@ -22,23 +22,23 @@ const DOCKER_MANIFEST: &str = "manifest.json";
 const OCI_INDEX: &str = "index.json";
 const IMAGES_MAX: usize = 256;
 
-/// An archive that has arrived whole, and has at least one image.
+/// A fully received archive that contains at least one image.
 #[derive(Debug)]
 pub struct Archive {
     pub(crate) files: Files,
     pub(crate) images: Vec<ArchivedImage>,
 }
 
-/// The files of an image, as they came.
+/// The original files of an image.
 #[derive(Debug)]
 pub struct Parts {
     /// The digest of its configuration.
     pub id: String,
     /// The digests of its manifests or indexes.
     pub digests: Vec<String>,
-    /// Its configuration.
+    /// The image configuration.
     pub config: Part,
-    /// Its layers, lowest first. They may be compressed.
+    /// The layers, lowest first. They may be compressed.
     pub layers: Vec<Part>,
 }
 
@@ -64,10 +64,10 @@ struct DockerEntry {
 }
 
 impl Archive {
-    /// Writes an archive to files without a name in `scratch`, and finds its images. The caller limits the time.
+    /// Writes an archive to anonymous files in `scratch` and finds its images. The caller must apply a timeout.
     ///
     /// # Errors
-    /// Of the stream, the archive or the disk.
+    /// Fails if the stream breaks, the archive is invalid, or disk I/O fails.
     pub async fn receive(
         archive: BoxStream<'_, io::Result<Bytes>>,
         scratch: PathBuf,
@@ -89,10 +89,10 @@ impl Archive {
         .await
     }
 
-    /// The files of each image. They keep the archive on the disk.
+    /// Returns the files of each image. The archive stays on disk until they are dropped.
     ///
     /// # Errors
-    /// When one is missing, or does not have the digest in its name.
+    /// Fails if a file is missing or does not match the digest in its name.
     pub fn parts(&self) -> Result<Vec<Parts>, Error> {
         let mut all = Vec::new();
         for image in &self.images {

@@ -35,7 +35,7 @@ const MANIFEST_TYPES: [&str; 4] = [
     "application/vnd.docker.distribution.manifest.v2+json",
 ];
 
-/// An authenticated client for one image. It repeats requests that fail for a temporary reason.
+/// An authenticated client for one image, which retries transient failures.
 pub struct Registry {
     client: Client,
     reference: Reference,
@@ -44,18 +44,18 @@ pub struct Registry {
     timeout: Duration,
 }
 
-/// How registries are reached.
+/// Connection options for registries.
 #[derive(Debug, Clone)]
 pub struct RegistryOptions {
     /// Registries without TLS, as `HOST` or `HOST:PORT`, besides those on loopback.
     pub insecure: Vec<String>,
-    /// Has the certificates of private authorities as `REGISTRY/*.crt`.
+    /// The directory of private CA certificates, laid out as `REGISTRY/*.crt`.
     pub certificates_dir: PathBuf,
-    /// The time limit of each attempt: for the login, for a manifest, and for the head of a blob's response.
+    /// The timeout for each attempt to log in, fetch a manifest, or receive a blob's response head.
     pub timeout: Duration,
 }
 
-/// What a registry accepts as a login. `Debug` hides it.
+/// Login credentials for a registry, redacted in `Debug` output.
 #[derive(Clone)]
 pub enum Credentials {
     /// No login.
@@ -110,10 +110,10 @@ impl Registry {
         Ok(registry)
     }
 
-    /// The image's digest: that of its index, if it is for several platforms.
+    /// Resolves the image's digest. For a multi-platform image, this is the digest of the index.
     ///
     /// # Errors
-    /// When the registry does not return the manifest.
+    /// Fails if the registry does not return the manifest.
     pub async fn resolve(&self) -> Result<String, Error> {
         Ok(self.manifest(&self.reference).await?.0.to_string())
     }

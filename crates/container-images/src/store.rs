@@ -1,5 +1,5 @@
-//! The images of a node: `index.json` lists them, `layers/HEX` has each layer by its diff id, `shifted/HEX` its owners for user
-//! namespaces, and `tmp` has unfinished work.
+//! The node's image store. `index.json` lists the images, `layers/HEX` holds each layer by diff ID, `shifted/HEX` holds
+//! its mapped owners for user namespaces, and `tmp` holds unfinished work.
 
 mod add;
 mod collect;
@@ -46,7 +46,7 @@ pub struct Image {
     pub layers: Vec<PathBuf>,
     /// Entry point, environment, user and so on.
     pub config: Config,
-    /// Those of `layers`.
+    /// The diff ID of each entry in `layers`.
     diff_ids: Vec<Digest>,
 }
 

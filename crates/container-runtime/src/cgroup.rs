@@ -20,9 +20,9 @@ use crate::{Limits, wait};
 /// A control group. All methods block, most for microseconds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Cgroup {
-    /// Its directory for each controller.
+    /// cgroup v1: one directory per controller.
     V1(BTreeMap<String, PathBuf>),
-    /// Its only directory.
+    /// cgroup v2: a single directory.
     V2(PathBuf),
 }
 
@@ -57,7 +57,7 @@ impl Cgroup {
         dirs.iter().all(|dir| dir.to_string_lossy().contains(part))
     }
 
-    /// The file with the most bytes of memory that were in use. With cgroup v2 it exists since Linux 5.19.
+    /// The file that reports peak memory usage. On cgroup v2, it requires Linux 5.19.
     pub fn memory_peak_file(&self) -> PathBuf {
         self.file(match self {
             Self::V1(_) => "memory.max_usage_in_bytes",
@@ -65,10 +65,10 @@ impl Cgroup {
         })
     }
 
-    /// Stops all processes, and waits until they have stopped.
+    /// Freezes all processes and waits until they are frozen.
     ///
     /// # Errors
-    /// When that is not permitted or takes too long. The processes run then.
+    /// Fails if freezing is not permitted or times out, in which case the processes keep running.
     pub fn freeze(&self) -> io::Result<()> {
         let (control, value) = match self {
             Self::V1(_) => ("freezer.state", "FROZEN"),
@@ -99,7 +99,7 @@ impl Cgroup {
             .is_ok()
     }
 
-    /// Whether any process is in it, or that cannot be told.
+    /// Returns `true` if the cgroup contains a process, or if that cannot be determined.
     pub fn is_populated(&self) -> bool {
         self.dirs()
             .iter()
@@ -171,7 +171,7 @@ impl Cgroup {
                 parent.write("cgroup.subtree_control", CONTROLLERS)?;
             }
             Self::V1(dirs) => {
-                // A new cpuset has no processors, unless it copies those of its parent.
+                // A new cpuset contains no CPUs until they are copied from its parent.
                 if let Some(dir) = dirs.get("cpuset") {
                     for name in ["cpuset.cpus", "cpuset.mems"] {
                         parent.write(name, root.read(name)?)?;
@@ -242,7 +242,7 @@ impl Cgroup {
         match self {
             Self::V1(_) => {
                 match self.write("cpu.cfs_quota_us", quota_us) {
-                    // Version 1 refuses a quota above that of a parent, whose quota then applies.
+                    // cgroup v1 rejects a quota above the parent's. The parent's quota applies in that case.
                     Err(error) if error.kind() == ErrorKind::InvalidInput => {}
                     written => written?,
                 }
@@ -301,7 +301,7 @@ impl Cgroup {
         }
     }
 
-    /// The path of a file whose name begins with that of its controller.
+    /// Returns the path of a control file. The prefix of `name` selects the controller.
     fn file(&self, name: &str) -> PathBuf {
         let dir = match self {
             Self::V1(dirs) => name.split('.').next().and_then(|first| dirs.get(first)),

@@ -29,7 +29,7 @@ pub struct Container {
     pub(crate) resources: Resources,
 }
 
-/// What outlasts the processes of a container. Dropping this removes it.
+/// The resources that outlive a container's processes. They are removed on drop.
 #[derive(Debug)]
 pub(crate) struct Resources {
     pub(crate) id: String,
@@ -47,7 +47,7 @@ pub struct Output {
     pub stderr: OwnedFd,
 }
 
-/// How a container ended.
+/// A container's exit status.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Exit {
     /// The program's exit code, or 128 plus its signal.
@@ -56,7 +56,7 @@ pub struct Exit {
     pub is_out_of_memory: bool,
 }
 
-/// What a later node needs to take a container over.
+/// The saved state that lets a restarted node adopt a container.
 #[derive(Serialize, Deserialize)]
 struct State<L> {
     pid: u32,
@@ -75,25 +75,25 @@ impl Container {
         &self.resources.id
     }
 
-    /// Its address on its bridge, if it has one.
+    /// The container's address on the bridge, if any.
     pub fn address(&self) -> Option<Ipv4Addr> {
         self.address
     }
 
-    /// Its directory, which has all files that it writes, and is removed last.
+    /// The directory that holds all files that the container writes. It is removed last.
     pub fn dir(&self) -> &Path {
         &self.resources.dir
     }
 
-    /// Its cgroup.
+    /// The container's cgroup.
     pub fn cgroup(&self) -> &Cgroup {
         &self.resources.cgroup
     }
 
-    /// Has [`crate::Runtime::recover`] return this container with these labels, instead of removing it.
+    /// Saves the container with these labels, so that [`crate::Runtime::recover`] returns it instead of removing it.
     ///
     /// # Errors
-    /// When the disk is full.
+    /// Fails if the disk is full.
     pub fn save(&self, labels: &impl Serialize) -> Result<(), Error> {
         let state = State {
             pid: self.pid.as_raw_pid().cast_unsigned(),
@@ -101,7 +101,7 @@ impl Container {
             labels,
         };
         let json = serde_json::to_vec(&state).context("encoding the container's state")?;
-        // Not flushed: no container survives the machine.
+        // No fsync is needed, because containers do not survive a reboot.
         fs::write(self.resources.dir.join(STATE_FILE), json).context("saving the container's state")
     }
 
@@ -146,12 +146,12 @@ impl Container {
         wait::for_event(&self.pidfd, PollFlags::IN, Duration::ZERO).is_ok()
     }
 
-    /// How it ended, once it has exited.
+    /// Returns the exit status of a container that has exited.
     pub fn exit(&self) -> Exit {
         let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
         let code = match waitid(WaitId::PidFd(self.pidfd.as_fd()), options) {
             Ok(status) => status.and_then(|status| status.exit_status()),
-            // It is the child of an earlier node.
+            // The container is the child of an earlier node process.
             Err(_) => fs::read_to_string(self.resources.dir.join(EXIT_FILE))
                 .ok()
                 .and_then(|text| text.parse().ok()),

@@ -1,4 +1,4 @@
-//! What a container runs, and within which limits.
+//! The specification of a container: its program, mounts and resource limits.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 /// The program of a container. `Debug` shows only its arguments, since the rest holds secrets.
 #[derive(Default, Serialize, Deserialize)]
 pub struct Program {
-    /// Its name or path, and its arguments.
+    /// The program's name or path, followed by its arguments.
     pub args: Vec<String>,
     /// `NAME=VALUE`; the last one of a name counts. `PATH`, `HOME` and `HOSTNAME` have defaults.
     pub env: Vec<String>,
@@ -16,7 +16,7 @@ pub struct Program {
     pub working_dir: String,
     /// `USER` or `USER:GROUP`, as names or numbers; root if empty.
     pub user: String,
-    /// A line that is added to `/etc/passwd`, unless that has its id.
+    /// An entry to add to `/etc/passwd`, unless its user ID is already listed.
     pub passwd_entry: Option<String>,
     /// The capabilities that it keeps, such as `NET_RAW`, or `ALL`.
     pub capabilities: Vec<String>,
@@ -32,13 +32,13 @@ pub struct Program {
     pub read_only_root: Option<WritablePaths>,
     /// The directory of `secret_files`, which is in memory and read-only.
     pub secrets_dir: String,
-    /// Names and contents.
+    /// The name and content of each secret file.
     pub secret_files: Vec<(String, Vec<u8>)>,
     /// With the address of a Lambda Runtime API, the programs in `/opt/extensions` are started first.
     pub extensions_api: Option<std::net::SocketAddr>,
 }
 
-/// What remains writable below a read-only root, besides the volumes.
+/// The paths that stay writable under a read-only root, in addition to volumes.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct WritablePaths {
     /// The size of `/tmp`, which is in memory.
@@ -48,9 +48,9 @@ pub struct WritablePaths {
 /// A directory of the machine that is mounted read-only over the image.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadOnlyDir {
-    /// Its absolute path on the machine.
+    /// The absolute path on the host.
     pub source: PathBuf,
-    /// Its path in the container, which is created if it is missing.
+    /// The mount point in the container, created if missing.
     pub target: String,
 }
 
@@ -61,18 +61,18 @@ pub struct VolumeDevice {
     pub path: PathBuf,
     /// The number of that device.
     pub number: u64,
-    /// Its path in the container, which is created if it is missing.
+    /// The mount point in the container, created if missing.
     pub target: String,
 }
 
 /// The limits of a container.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
-    /// Memory, including files in memory. Swap adds nothing to it.
+    /// The memory limit, including in-memory files. Swap does not extend it.
     pub memory_bytes: u64,
-    /// Processors, also fractions of one.
+    /// The number of CPUs, which may be fractional.
     pub cpus: f64,
-    /// Processes and threads.
+    /// The maximum number of processes and threads.
     pub pids_max: u64,
 }
 

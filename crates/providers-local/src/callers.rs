@@ -1,7 +1,8 @@
-//! Authenticates the instances of this node that call it, by a token in their environment.
+//! Authenticates calls from local instances by a token in their environment.
 //!
-//! A token is random, made for one instance, and valid while that runs. It is stored in the instance's environment only: the
-//! table here has its digest, and an adopted container's token is read from its environment or restored from the digest.
+//! Each token is random, issued to one instance, and valid while that instance runs. Only the instance's environment
+//! holds the token; this module stores its digest. An adopted container's token is read from its environment or
+//! restored from the digest.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -51,9 +52,9 @@ type TokenDigest = [u8; 32];
 pub struct Instance {
     /// The space of its function.
     pub space: Space,
-    /// Its function.
+    /// The function that the instance runs.
     pub function_id: FunctionId,
-    /// Its version.
+    /// The function version that the instance runs.
     pub version: Option<Version>,
     is_durable: bool,
     address: SetOnce<IpAddr>,
@@ -68,12 +69,12 @@ pub(crate) struct InstanceToken {
     token: String,
     digest: TokenDigest,
     instance: Arc<Instance>,
-    /// What AWS's clients need in an instance of a durable function.
+    /// The environment variables that AWS clients need in an instance of a durable function.
     aws_variables: Vec<(&'static str, String)>,
     names: OnceLock<Registration>,
 }
 
-/// What a later generation of the node needs to accept a token. It does not reveal the token.
+/// The data that lets a restarted node verify a token. The token cannot be recovered from it.
 #[derive(Debug, serde::Serialize, serde::Deserialize)]
 pub(crate) struct StoredToken {
     pub(crate) url: String,

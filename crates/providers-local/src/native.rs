@@ -1,4 +1,4 @@
-//! Functions of type `container`, without an engine: the node builds the containers itself, with the crate `container`.
+//! The native runtime, which runs `container` functions without an engine by using the `container-runtime` crate.
 
 mod adopt;
 mod attach;
@@ -48,7 +48,7 @@ pub use container::init::main as init;
 /// The first argument with which the node's binary must call [`init`].
 pub const INIT_COMMAND: &str = "container-init";
 
-/// The directory of containers in that of the node.
+/// The subdirectory of the node's directory that holds containers.
 const CONTAINERS_DIR: &str = "containers";
 
 /// The native runtime. Clones share everything.
@@ -126,12 +126,12 @@ impl Native {
         Ok(native)
     }
 
-    /// Why containers get no user namespace on this machine, if they do not.
+    /// Returns the reason if user namespaces are unavailable on this machine.
     pub fn user_namespace_failure(&self) -> Option<&str> {
         self.0.user_namespace_failure.as_deref()
     }
 
-    /// Whether containers reach a name server of this machine. Those on its loopback interface they do not.
+    /// Returns whether containers can reach one of this machine's DNS servers. Servers on loopback are unreachable.
     pub fn can_resolve_names() -> bool {
         container::resolv_conf().is_some()
     }

@@ -30,7 +30,7 @@ const FILE: &str = "private-names.json";
 /// A container's log gets at most one line about private names in this time.
 const NOTICE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What differs between the runtimes. Errors are messages for the function's log.
+/// The runtime-specific operations behind private names. Errors are messages for the function's log.
 #[boxed_async]
 pub(crate) trait NameRuntime: Send + Sync + 'static {
     /// The bridge of the containers that have a network.
@@ -214,7 +214,7 @@ impl Drop for Registration {
         if let Some(address) = self.1.address.get()
             && clients
                 .get(address)
-                .is_some_and(|it| Arc::ptr_eq(it, &self.1))
+                .is_some_and(|client| Arc::ptr_eq(client, &self.1))
         {
             clients.remove(address);
         }
@@ -222,7 +222,7 @@ impl Drop for Registration {
 }
 
 fn describe_unavailable(entries: &[HostEntry], why: &str) -> String {
-    let names: Vec<_> = entries.iter().map(|it| &*it.name).collect();
+    let names: Vec<_> = entries.iter().map(|entry| &*entry.name).collect();
     format!(
         "private names ({}) are unavailable: {why}",
         names.join(", ")

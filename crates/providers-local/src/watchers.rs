@@ -1,4 +1,4 @@
-//! Sends changes that the node did not ask for to whoever watches a provider.
+//! Notifies a provider's watcher of changes that the node did not request.
 
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
@@ -32,7 +32,7 @@ impl Watchers {
         receiver
     }
 
-    /// Sends an event without waiting. A watcher that has no room for it gets [`ProviderEvent::Restored`] later.
+    /// Sends an event without waiting. If the watcher's queue is full, it receives [`ProviderEvent::Restored`] later.
     pub(crate) fn notify(&self, event: ProviderEvent) {
         let mut watcher = self.watcher.lock();
         let Some(sender) = watcher.sender.clone() else {

@@ -1,4 +1,4 @@
-//! Decides whether a failed request to a registry is repeated, and when.
+//! The retry policy for registry requests.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ pub(super) struct Retries {
 }
 
 impl Retries {
-    /// For a login or a manifest.
+    /// The retry policy for login and manifest requests.
     pub(super) fn of_lookup() -> Self {
         Self {
             pauses: LOOKUP_PAUSES,

@@ -1,4 +1,4 @@
-//! Keeps the directories that give layers the owners of a user namespace. See docs/adr/0083.
+//! Maintains the overlay directories that map layer owners into a user namespace. See docs/adr/0083.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -34,7 +34,7 @@ impl Store {
         let missing: Vec<_> = self.unshifted(image).into_keys().collect();
         if !missing.is_empty() {
             let store = self.clone();
-            // It goes on if the caller gives up, so that a later one finds the result.
+            // The work continues if the caller is cancelled, so that a later caller can use the result.
             blocking(move || {
                 let _locks = locks;
                 Ok(store.shift(missing, map)?)
@@ -50,9 +50,9 @@ impl Store {
         let missing = image
             .diff_ids
             .iter()
-            .filter(|it| !state.shifted.contains(*it));
+            .filter(|diff_id| !state.shifted.contains(*diff_id));
         missing
-            .filter_map(|it| Some((it.clone(), Arc::clone(state.layers.get(it)?))))
+            .filter_map(|diff_id| Some((diff_id.clone(), Arc::clone(state.layers.get(diff_id)?))))
             .collect()
     }
 

@@ -31,7 +31,7 @@ pub struct FileSystem {
     device_number: u64,
 }
 
-/// A file beside the data that takes all room beyond the volume's size.
+/// A file next to the data that occupies all disk space beyond the volume's size.
 const BALLAST: &str = "ballast";
 const MIB: u64 = 1 << 20;
 const BLOCK_BYTES: u64 = 4096;
@@ -42,12 +42,12 @@ const OVERHEAD_PART: u64 = 12;
 const OVERHEAD_MB: u64 = 8;
 /// The unmount of the last container writes its cached files first.
 const DETACH_TIMEOUT: Duration = Duration::from_secs(30);
-/// Zeroing inode tables would punch holes into the image, and so give up reserved room.
+/// Zeroing inode tables would punch holes into the image and release reserved disk space.
 const MOUNT_OPTIONS: &str = "loop,nodev,nosuid,noatime,noinit_itable";
 const SYSTEM_PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin";
 
 impl FileSystem {
-    /// Fails with what this machine lacks.
+    /// Checks that this machine supports volumes. The error names the missing requirement.
     pub fn check_machine() -> io::Result<()> {
         if !Path::new("/dev/loop-control").exists() {
             return Err(io::Error::other(
@@ -59,13 +59,13 @@ impl FileSystem {
             .try_for_each(|name| find(name).map(drop))
     }
 
-    /// The bytes of the image of a volume of this size.
+    /// Returns the image size needed for a volume of `size_mb`.
     pub fn image_bytes(size_mb: u32) -> u64 {
         let size_mb = u64::from(size_mb);
         (size_mb + size_mb / OVERHEAD_PART + OVERHEAD_MB) * MIB
     }
 
-    /// The bytes of the largest volume whose image fits.
+    /// Returns the size in bytes of the largest volume whose image fits in `room_bytes`.
     pub fn size_within(room_bytes: u64) -> u64 {
         room_bytes.saturating_sub(OVERHEAD_MB * MIB) / (OVERHEAD_PART + 1) * OVERHEAD_PART
     }
@@ -79,7 +79,7 @@ impl FileSystem {
             (size_mb / 64).clamp(4, 256)
         );
         run("mkfs.ext4", &options, &[image], lock)?;
-        // It may have punched holes.
+        // Formatting may have punched holes into the image.
         reserve(&file, size_mb)?;
         let mounted = Self::attach(image, lock)?;
         fs::create_dir(mounted.root.path().join(DATA_DIR))?;
@@ -119,7 +119,7 @@ impl FileSystem {
         reserve(&file, size_mb)
     }
 
-    /// Leaves room for exactly this much content, and flushes all files.
+    /// Limits the capacity to exactly `size_mb` of content, and flushes all files.
     pub fn limit(&self, size_mb: u32) -> io::Result<()> {
         let ballast = File::create(self.root.path().join(BALLAST))?;
         self.root.sync()?;
@@ -127,7 +127,7 @@ impl FileSystem {
         let free = fstatvfs(&self.root.0)?.f_bavail * BLOCK_BYTES;
         if free > wanted {
             match fallocate(&ballast, FallocateFlags::empty(), 0, free - wanted) {
-                // The ballast of a full volume has no room for its own index.
+                // On a full volume, there is no space for the ballast file's own index.
                 Err(error) if error.kind() == ErrorKind::StorageFull => {}
                 outcome => outcome?,
             }
@@ -149,7 +149,7 @@ impl FileSystem {
             && is_writable()
     }
 
-    /// What its files take.
+    /// Returns the disk space used by the volume's files.
     pub fn used_bytes(&self) -> io::Result<u64> {
         let usage = fstatvfs(&self.root.0)?;
         let ballast = self
@@ -161,18 +161,19 @@ impl FileSystem {
         Ok(((usage.f_blocks - usage.f_bfree) * BLOCK_BYTES).saturating_sub(ballast))
     }
 
-    /// The directory that containers get.
+    /// Opens the directory that is mounted in containers.
     pub fn data(&self) -> io::Result<Tree> {
         self.root.dir(Path::new(DATA_DIR))
     }
 
-    /// Gives the empty data directory the content and attributes of a tree that no container has.
+    /// Copies content and attributes into the empty data directory. No container may be using `source`.
     pub fn copy_from(&self, source: &Tree, lock: &File) -> io::Result<()> {
         let target = self.root.path().join(DATA_DIR);
         run("cp", "-a -T", &[&source.path(), &target], lock).map(drop)
     }
 
-    /// Flushes it, and makes a copy of its image that shares all blocks. Fails at once unless that is on XFS, Btrfs or the like.
+    /// Flushes the file system and makes a reflink copy of its image. Fails immediately unless the host file system
+    /// supports reflinks, as XFS and Btrfs do.
     pub fn clone_image(&self, to: &Path) -> io::Result<()> {
         self.root.sync()?;
         Ok(rustix::fs::ioctl_ficlone(
@@ -181,7 +182,7 @@ impl FileSystem {
         )?)
     }
 
-    /// What a container needs to mount it at this path, while this is mounted.
+    /// Describes the device for a container to mount at `target`. Valid only while this file system is mounted.
     pub fn device(&self, target: &str) -> VolumeDevice {
         VolumeDevice {
             path: self.device.clone(),
@@ -228,7 +229,7 @@ fn reserve(image: &File, size_mb: u32) -> io::Result<()> {
         0,
         FileSystem::image_bytes(size_mb),
     )
-    .map_err(|error| io::Error::other(format!("reserving its room in node.data_dir: {error}")))?;
+    .map_err(|error| io::Error::other(format!("reserving disk space in node.data_dir: {error}")))?;
     image.sync_all()
 }
 

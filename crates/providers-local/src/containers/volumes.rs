@@ -1,4 +1,4 @@
-//! The disks of volumes, as far as both runtimes treat them alike. See docs/adr/0086.
+//! Disk management for volumes, shared by both runtimes. See docs/adr/0086.
 
 pub(crate) mod snapshot;
 pub(crate) mod store;
@@ -48,7 +48,7 @@ pub(crate) trait Storage: Clone + std::fmt::Debug + Send + Sync + 'static {
     ) -> io::Result<DiskSnapshot>;
 }
 
-/// What a new disk begins with.
+/// The initial content of a new disk.
 pub(crate) enum Content {
     /// The directory with this path in the image of a function.
     Image(Box<Function>, String),
@@ -290,8 +290,11 @@ impl<S: Storage> Disks for NodeDisks<S> {
     async fn available_bytes(&self) -> Result<u64, Error> {
         let room = self.0.available_bytes().await.map_err(volume_error)?;
         let states = self.0.store().states().map_err(volume_error)?;
-        let largest = states.iter().map(|it| u64::from(it.size_mb) << 20).max();
-        // A backup needs room for a copy of the largest disk, which may be the new one.
+        let largest = states
+            .iter()
+            .map(|state| u64::from(state.size_mb) << 20)
+            .max();
+        // A backup needs space for a copy of the largest disk, which may be the new one.
         Ok(room.saturating_sub(largest.unwrap_or(0)).min(room / 2))
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bollard::models::ContainerInspectResponse;
 use protocol::function::{TOKEN_VARIABLE, URL_VARIABLE};
 use protocol::secret::Target;
-use protocol::{Function, SecretUse};
+use protocol::{Function, SecretUse, Workload};
 
 use super::launch::{NotRunning, check_running, inspect, networks};
 use super::name::labels;
@@ -50,7 +50,7 @@ pub(super) async fn adopt(
     let running = Arc::new(RunningInvocations::default());
     instances.set_running(&found.id, &running);
     logs::capture_from_now(docker, function, &found.id, &running);
-    if function.worker {
+    if !Workload::of(function).takes_calls() {
         return Ok(Arc::new(WorkerInstance::at(function, address, end)));
     }
     let limits = docker.shared.setup.answer_limits;
@@ -73,9 +73,9 @@ async fn inspect_running(
     let name = inspected
         .name
         .as_deref()
-        .map(|it| it.trim_start_matches('/'));
-    if let Some(sandbox) =
-        sandbox::name_of(&inspected).and_then(|it| Sandbox::own(docker, it, name))
+        .map(|name| name.trim_start_matches('/'));
+    if let Some(sandbox) = sandbox::name_of(&inspected)
+        .and_then(|sandbox_name| Sandbox::own(docker, sandbox_name, name))
     {
         docker.shared.instances.set_sandbox(&found.id, sandbox);
     }

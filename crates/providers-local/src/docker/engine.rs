@@ -1,4 +1,4 @@
-//! The client of the engine: bounds the number of concurrent calls and the time of each, and tracks whether the engine answers.
+//! The engine client, which limits concurrency, applies timeouts, and tracks whether the engine responds.
 
 use std::future::Future;
 use std::path::{Path, PathBuf};
@@ -10,7 +10,7 @@ use config::settings::DockerSettings;
 use http::HeaderValue;
 use tokio::sync::{Notify, Semaphore, watch};
 
-use super::discovery::{self, Found, Surroundings};
+use super::discovery::{self, ClientEnvironment, DiscoveredEngine};
 use crate::Error;
 
 /// One engine.
@@ -35,18 +35,18 @@ pub(crate) struct Engine {
 /// The client of an engine.
 #[derive(Debug)]
 struct Client {
-    engine: Found,
+    engine: DiscoveredEngine,
     docker: bollard::Docker,
 }
 
 /// Whether the engine answers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum State {
-    /// It was not probed yet.
+    /// The engine has not been probed yet.
     Unknown,
-    /// It answers.
+    /// The engine responds.
     Up,
-    /// It is missing, down or hung.
+    /// The engine is missing, down or hung.
     Down,
 }
 
@@ -59,7 +59,7 @@ pub(crate) enum ProbeError {
     /// Nothing answers, or it is not an engine.
     #[error("{0}")]
     Failed(String),
-    /// It did not answer in time.
+    /// The engine did not respond in time.
     #[error("no answer within {0:?}")]
     TimedOut(Duration),
 }
@@ -71,7 +71,7 @@ pub(crate) enum CallError {
     Answered {
         /// The HTTP status.
         status: u16,
-        /// Its error message.
+        /// The engine's error message.
         message: String,
     },
     /// The engine did not answer.
@@ -114,7 +114,7 @@ impl Engine {
         self.call_timeout
     }
 
-    /// The processors for a container: `wanted`, but no more than the engine's machine has.
+    /// Caps `wanted` at the number of CPUs on the engine's machine.
     pub(crate) fn cpus(&self, wanted: f64) -> f64 {
         self.cpus.get().map_or(wanted, |cpus| wanted.min(*cpus))
     }
@@ -175,8 +175,9 @@ impl Engine {
         if self.cpus.get().is_none() {
             let info = client.info().await.map_err(failed)?;
             let mut options = info.security_options.iter().flatten();
-            self.remaps_users
-                .get_or_init(|| options.any(|it| it == "name=userns" || it == "name=rootless"));
+            self.remaps_users.get_or_init(|| {
+                options.any(|option| option == "name=userns" || option == "name=rootless")
+            });
             if let Some(dir) = &info.docker_root_dir {
                 self.dir.get_or_init(|| dir.into());
             }
@@ -306,11 +307,13 @@ impl Engine {
             return Ok(&client.docker);
         }
         let engine = match &self.host {
-            Some(host) => Found {
+            Some(host) => DiscoveredEngine {
                 host: host.clone(),
                 unusable: None,
             },
-            None => discovery::find(&Surroundings::of_process()).map_err(ProbeError::NotFound)?,
+            None => {
+                discovery::find(&ClientEnvironment::of_process()).map_err(ProbeError::NotFound)?
+            }
         };
         let host = &engine.host;
         let version = bollard::API_DEFAULT_VERSION;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bollard::models::{ContainerInspectResponse, ContainerState, EndpointSettings};
 use bollard::query_parameters::{CreateContainerOptionsBuilder, StartContainerOptions};
 use protocol::function::Contract;
-use protocol::{Function, InstanceId, Phases};
+use protocol::{Function, InstanceId, Phases, Workload};
 use tokio::time::Instant;
 
 use super::body::{ContainerParameters, body};
@@ -38,7 +38,7 @@ pub(super) struct Created {
     pub(super) guard: Guard,
     /// Why it exited, once it has.
     pub(super) end: Arc<InstanceExit>,
-    /// Its Runtime API, if it has the `lambda` contract.
+    /// The Runtime API server, for the `lambda` contract.
     pub(super) api: Option<Server>,
     /// How the node connects to it; none if it never does.
     route: Option<Route>,
@@ -169,7 +169,7 @@ pub(super) async fn create(
         let parameters = ContainerParameters {
             image: image.clone(),
             network: network.id.clone(),
-            sandbox: sandbox.as_ref().map(|it| it.name.as_str()),
+            sandbox: sandbox.as_ref().map(|sandbox| sandbox.name.as_str()),
             published,
             hosts: &hosts,
             instance_token: instance_token.as_ref(),
@@ -300,7 +300,7 @@ async fn wait_until_ready(
         return Err(start_failed(function, &why, &logs::tail(docker, id).await));
     }
     let route = created.route.ok_or_else(|| Error::StartFailed {
-        why: "a function of its contract is not called at an address".into(),
+        why: "functions with this contract do not listen on an address".into(),
     })?;
     let address = reach::address(docker, route, &inspected, port(function))?;
     if route != Route::Loopback {
@@ -324,7 +324,7 @@ async fn wait_until_ready(
         ))
     };
     let ready = match route {
-        _ if function.worker => {
+        _ if !Workload::of(function).takes_calls() => {
             let mut worker = WorkerInstance::at(function, address, Arc::clone(end));
             let started = worker.wait_until_started(until, ended).await;
             started

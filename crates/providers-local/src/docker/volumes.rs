@@ -68,8 +68,8 @@ pub(super) async fn check_mounts(
             .into_iter()
             .flatten();
         let mut paths = others
-            .filter(|it| !is_disk(it))
-            .filter_map(|it| it.destination);
+            .filter(|mount| !is_disk(mount))
+            .filter_map(|mount| mount.destination);
         if let Some(inner) = paths.find(|path| Path::new(path).starts_with(&mount.path)) {
             return Err(volume_error(format!(
                 "volumes.{}.path is {:?}, expected {inner:?}: the image has a VOLUME there, whose files an engine would keep outside of the volume",
@@ -158,7 +158,7 @@ impl Storage for Docker {
         let engine = &self.shared.engine;
         let store = self.store();
         engine.stream_client().await?;
-        // Without a view of the engine's disk, that of the node is the best guess.
+        // If the engine's disk is not visible, the node's disk is the best estimate.
         let mut room = match engine.local_dir().and_then(|dir| Disk::of(dir).ok()) {
             Some(disk) => store.room_of(disk),
             None => store.room_bytes()?,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use container::{Container, Output};
-use protocol::{Function, FunctionId, Generation, InstanceId, InstanceKey, Space};
+use protocol::{Function, FunctionId, Generation, InstanceId, InstanceKey, Space, Workload};
 use serde::{Deserialize, Serialize};
 
 use super::instance::Instance;
@@ -14,7 +14,7 @@ use crate::callers::StoredToken;
 use crate::contract::worker::WorkerInstance;
 use crate::{Error, FoundInstance, Invoke};
 
-/// What is saved with a container. One whose labels a later version cannot read is removed.
+/// The metadata saved with a container. A later version removes containers whose labels it cannot read.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Labels {
     pub(super) space: Space,
@@ -84,8 +84,8 @@ pub(super) async fn adopt(
     }
     instance.cgroup.thaw().map_err(start_error)?;
     let address = instance.socket_address(function).map_err(start_error)?;
-    // Its node may have been killed before it was ready.
-    if !function.worker {
+    // The previous node process may have been killed before the instance was ready.
+    if Workload::of(function).takes_calls() {
         let connected =
             tokio::time::timeout(CONNECT_TIMEOUT, tokio::net::TcpStream::connect(address)).await;
         connected
@@ -101,7 +101,7 @@ pub(super) async fn adopt(
         function,
         token.inspect(|token| token.set_address(address.ip())),
     );
-    if function.worker {
+    if !Workload::of(function).takes_calls() {
         return Ok(Arc::new(WorkerInstance::at(
             function,
             address,

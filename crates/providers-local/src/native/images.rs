@@ -50,14 +50,14 @@ struct Shared {
     /// The running fetches, by space, repository and digest.
     fetches: Mutex<HashMap<String, fetch::Outcome>>,
     transfers: Semaphore,
-    present: Mutex<Present>,
+    present: Mutex<DigestCache>,
     tasks: TaskTracker,
     stop: CancellationToken,
 }
 
 /// The digests of store and engine, and the two lists from which they were merged.
 #[derive(Debug, Default)]
-struct Present {
+struct DigestCache {
     sources: [Arc<Vec<String>>; 2],
     merged: Arc<Vec<String>>,
 }
@@ -138,7 +138,7 @@ impl Images {
         self.0.store.lease(image_id)
     }
 
-    /// The digests that need no registry: those of the store, then those of the engine.
+    /// Returns the digests available without a registry: first from the store, then from the engine.
     pub(super) fn present(&self) -> Arc<Vec<String>> {
         let sources = [self.0.store.present(), self.0.engine.present()];
         let mut present = self.0.present.lock();
@@ -146,7 +146,7 @@ impl Images {
             let mut seen = HashSet::new();
             let all = sources.iter().flat_map(|digests| digests.iter());
             let merged = Arc::new(all.filter(|digest| seen.insert(*digest)).cloned().collect());
-            *present = Present { sources, merged };
+            *present = DigestCache { sources, merged };
         }
         Arc::clone(&present.merged)
     }
@@ -254,7 +254,7 @@ impl Images {
         }
     }
 
-    /// Also writes the blobs, since the store keeps no layer as it came.
+    /// Imports an archive and also writes its blobs, because the store does not retain the original layers.
     async fn import_with_blobs(
         &self,
         archive: BoxStream<'static, io::Result<Bytes>>,

@@ -25,15 +25,16 @@ impl Names {
         from: IpAddr,
     ) -> Option<TcpStream> {
         let original = getsockopt(&stream, sockopt::OriginalDst).ok();
-        let to = original.map(|it| SocketAddrV4::from(SockaddrIn::from(it)));
-        let Some(to) = to.filter(|it| range_of(self.args.inner_port).contains(it.ip())) else {
+        let to = original.map(|address| SocketAddrV4::from(SockaddrIn::from(address)));
+        let Some(to) = to.filter(|address| range_of(self.args.inner_port).contains(address.ip()))
+        else {
             return Some(stream);
         };
         let names = Arc::clone(self);
         self.spawn(async move {
             if !names.relay(&mut stream, from, to).await {
                 metrics::counter!("hearth_private_connections_failed_total").increment(1);
-                // It is accepted already, so a reset is the only error that its client can get.
+                // The connection is already accepted, so a reset is the only way to signal an error.
                 let _ = stream.set_zero_linger();
             }
         });

@@ -1,4 +1,4 @@
-//! A process for one command of a user.
+//! Runs a user's one-off command as a process.
 
 use std::os::fd::AsFd;
 use std::sync::Arc;
@@ -35,7 +35,7 @@ pub(super) async fn run(
         invocation.deadline.instant().into(),
     );
     token.set_running(&running);
-    // Its handle is dropped with the future, and the command is then killed.
+    // Dropping the future drops the handle, which kills the command.
     let spawned = launch::spawn(
         process,
         spec,

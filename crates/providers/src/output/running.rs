@@ -37,7 +37,7 @@ struct Ended {
 
 /// Ended invocations that are remembered: output is read a little later than it was written.
 const ENDED_MAX: usize = 16;
-/// For how long after its end a line is still assigned to the invocation that ended last.
+/// How long late output is still attributed to the most recently finished invocation.
 const LATE_US_MAX: u64 = 1_000_000;
 
 impl RunningInvocations {
@@ -88,7 +88,7 @@ impl RunningInvocations {
             .collect()
     }
 
-    /// Whether none runs now.
+    /// Returns `true` if no invocation is running.
     pub fn is_idle(&self) -> bool {
         self.runs.lock().current.is_empty()
     }
@@ -133,7 +133,7 @@ pub struct OwnedRun {
 }
 
 impl Run<'_> {
-    /// Notes that the function has answered, also with an error of its own. Otherwise the calls that it made end at its deadline.
+    /// Records that the function responded, even with an error. Otherwise its nested calls are stopped at its deadline.
     pub fn mark_answered(&mut self) {
         self.is_answered = true;
     }

@@ -57,7 +57,11 @@ impl Copies {
         &self,
         states: &[DiskState],
     ) -> io::Result<Vec<(DiskLock, DiskState)>> {
-        let cancelled = select_all(self.cancels.iter().map(|it| Box::pin(it.cancelled())));
+        let cancelled = select_all(
+            self.cancels
+                .iter()
+                .map(|cancel| Box::pin(cancel.cancelled())),
+        );
         tokio::select! {
             locked = lock_all(&self.store, states) => locked,
             _ = cancelled => Err(interrupted()),
@@ -98,7 +102,8 @@ impl Copies {
     }
 }
 
-/// Whether the disks must be read in place, because the node has no room for a copy. Fails if a container has one of them then.
+/// Returns whether the disks must be read in place because there is no disk space for a copy. In that case, fails if a
+/// container is using one of them.
 pub(crate) async fn lacks_room(storage: &impl Storage, states: &[DiskState]) -> io::Result<bool> {
     let mut needed: u64 = 0;
     for state in states {
@@ -134,7 +139,7 @@ pub(crate) fn in_place(
             if store.load(&disk)?.mounts == mounts {
                 return Ok(());
             }
-            Err(io::Error::other("the volume's instance started while it was read, and the node has no room for a copy"))
+            Err(io::Error::other("the volume's instance started while the volume was being read, and the node lacks the disk space for a copy"))
         })
     });
     DiskSnapshot {
@@ -182,7 +187,7 @@ pub(crate) fn while_paused(
 pub(crate) fn check_room(store: &DiskStore) -> io::Result<()> {
     if store.room_bytes()? == 0 {
         return Err(io::Error::other(
-            "node.data_dir has no room for the copy beyond containers.disk_reserve",
+            "node.data_dir lacks the disk space for the copy, after subtracting containers.disk_reserve",
         ));
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! What the server of one instance's Runtime API shares with the invocations on that instance.
+//! State shared between an instance's Runtime API server and its invocations.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use super::telemetry::Telemetry;
 use super::{InstanceAccess, Lambda, environment};
 use crate::AnswerLimits;
 
-/// What the server of one instance's Runtime API shares with the invocations on that instance.
+/// State shared between an instance's Runtime API server and its invocations.
 #[derive(Debug)]
 pub(super) struct Shared {
     state: Mutex<State<InvocationId, Arc<Link>, oneshot::Sender<NextRequest>, PendingAnswer>>,
@@ -104,9 +104,9 @@ pub(super) enum Answer {
     Stream(Box<Streaming>),
     /// `error`, or an error in the trailers of a `response`.
     Failed(FunctionError),
-    /// It exceeds the limit of an answer.
+    /// The response exceeds the size limit.
     TooLarge,
-    /// It is invalid, for this reason.
+    /// The response is invalid for the given reason.
     Malformed(String),
 }
 
@@ -299,12 +299,12 @@ impl Shared {
     pub(super) fn log_foreign_caller(&self, from: IpAddr) {
         let function = self.function.as_str();
         if self.has_warned.swap(true, Ordering::Relaxed) {
-            tracing::debug!(function, %from, "refused another Runtime API request")
+            tracing::debug!(function, %from, "refused another Runtime API request");
         } else {
             tracing::warn!(
                 function, %from,
                 "refused a Runtime API request from another address than the instance's"
-            )
+            );
         }
     }
 

@@ -1,4 +1,4 @@
-//! Has the engine load an image from the cluster's blobs, under a [`private`] name.
+//! Loads an image from the cluster's blobs into the engine, under a [`private`] name.
 
 use std::fs::File;
 use std::io::{self, BufReader, Seek};
@@ -65,7 +65,7 @@ async fn find_or_load(
         return Ok(Some(id));
     }
     let (config, layers) = stored::open(packages, &digest, &image).await?;
-    // Another digest may be that of an index, in which a registry has an image for this engine.
+    // A different digest may identify an index, in which a registry offers an image for this engine.
     if digest != format_digest(image.config.sha256) {
         let version = docker
             .shared
@@ -101,7 +101,9 @@ fn check_architecture(digest: &str, mut config: &File, engine: Option<&str>) -> 
         (Ok(Configuration { architecture }), Some(expected)) if architecture != expected => {
             Err(Error::ImageNotFound {
                 image: digest.to_owned(),
-                why: format!("the cluster has it for {architecture}, expected {expected}"),
+                why: format!(
+                    "the cluster's image was built for {architecture}, expected {expected}"
+                ),
             })
         }
         _ => Ok(()),

@@ -1,4 +1,4 @@
-//! Tells the images that only an engine has from those that a registry serves, for both runtimes.
+//! Distinguishes engine-only images from images that a registry serves. Used by both runtimes.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use super::lookup;
 use crate::containers::reference::Reference;
 use crate::docker::engine::Engine;
 
-/// The repositories of images that Podman builds under a name without a registry, and of those of `hearth build`.
+/// The repository prefixes of local builds: Podman's for names without a registry, and the one used by `hearth build`.
 const LOCAL_REPOSITORIES: [&str; 2] = ["localhost/", "docker.io/hearth/"];
 /// Less than the three seconds for which a peer waits for the answer.
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(2);

@@ -93,7 +93,8 @@ async fn refill(docker: &Docker) {
         let next = spares.pool.lock().next_start(count);
         let wake_at = match next {
             Some((network, at)) if at <= now => {
-                // Not cancelled by the node's stop: the engine would complete a creation after the removal.
+                // Do not cancel this when the node stops: the engine would finish creating the spare after the
+                // cleanup.
                 match add_spare(docker, &network, &mut program).await {
                     Ok(true) => {}
                     Ok(false) => return,
@@ -179,7 +180,10 @@ impl<T> Pool<T> {
 
     /// The network that lacks most of its `count` spares, and when to start one.
     fn next_start(&self, count: usize) -> Option<(String, Instant)> {
-        let (network, spares) = self.networks.iter().min_by_key(|(_, it)| it.len())?;
+        let (network, spares) = self
+            .networks
+            .iter()
+            .min_by_key(|(_, spares)| spares.len())?;
         (spares.len() < count).then(|| (network.clone(), self.paused_until))
     }
 }

@@ -1,4 +1,4 @@
-//! Keeps the file systems of disks mounted, and resizes them. Functions with a lock block.
+//! Keeps the file systems of disks mounted, and resizes them. Functions that take a lock perform blocking I/O.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -83,7 +83,7 @@ impl Mounts {
     ) -> io::Result<Mounted> {
         if self
             .find(&lock.disk)
-            .is_some_and(|it| !it.file_system.is_intact())
+            .is_some_and(|mounted| !mounted.file_system.is_intact())
         {
             self.release(&lock.disk);
         }

@@ -3,16 +3,14 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use reqwest::Method;
-use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::api::{Answer, Api, Call};
+use crate::api::{Answer, Api, Call, paths};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::options::Options;
 use crate::password::{PasswordArgs, read_secret};
-use crate::records::text;
+use crate::records::{confirm, text};
 use crate::replaced::Previous;
 use crate::space::{LimitArgs, shown};
 use crate::table::table;
@@ -159,55 +157,51 @@ pub(crate) async fn run(
         AdminCommand::CreateUser(args) => create(options, args, console).await,
         AdminCommand::SetRole(args) => {
             let id = user_id(options, &args.user).await?;
-            let path = ["v1", "users", &id];
             let body = json!({ "role": args.role });
-            let answer = send(options, Method::PATCH, &path, Some(&body)).await?;
+            let answer = send(options, paths::user(&id).patch().json(&body)).await?;
             let done = format!("set the role of {} to {}", args.user, args.role);
-            show(options, &answer, &done, console)
+            confirm(options, &answer, &done, console)
         }
         AdminCommand::SetPassword(args) => {
             let id = user_id(options, &args.user).await?;
-            let path = ["v1", "users", &id];
             let body = json!({ "password": args.password.read_new(console)? });
-            let answer = send(options, Method::PATCH, &path, Some(&body)).await?;
+            let answer = send(options, paths::user(&id).patch().json(&body)).await?;
             let done = format!("set a new password for {}", args.user);
-            show(options, &answer, &done, console)
+            confirm(options, &answer, &done, console)
         }
         AdminCommand::SetLimits(args) => {
             let limits = args.limits.change(&[]).ok_or_else(|| {
                 Failure::usage("no limit given: see hearth admin set-limits --help")
             })?;
             let id = user_id(options, &args.user).await?;
-            let path = ["v1", "users", &id];
+            let path = paths::user(&id);
             let body = json!({ "limits": limits });
             let previous = Previous::read(options, &path).await?;
-            let answer = send(options, Method::PATCH, &path, Some(&body)).await?;
+            let answer = send(options, path.patch().json(&body)).await?;
             previous.report(options, &format!("user {}", args.user), &answer, console)?;
             let limits = shown(&answer.json::<Value>()?["limits"]);
             let done = format!("limits of {}: {limits}", args.user);
-            show(options, &answer, &done, console)
+            confirm(options, &answer, &done, console)
         }
         AdminCommand::DeleteUser(args) => {
             let id = user_id(options, &args.user).await?;
-            let path = ["v1", "users", &id];
-            let answer = send(options, Method::DELETE, &path, None).await?;
+            let answer = send(options, paths::user(&id).delete()).await?;
             writeln!(
                 console.err,
                 "everything in the user's space u-{id} is deleted too"
             )?;
-            show(options, &answer, &format!("deleted {}", args.user), console)
+            confirm(options, &answer, &format!("deleted {}", args.user), console)
         }
         AdminCommand::Join(args) => {
             let id = user_id(options, &args.user).await?;
-            let (list, role) = if args.viewer {
-                ("viewers", " as a viewer")
+            let (path, role) = if args.viewer {
+                (paths::viewer(space, &id), " as a viewer")
             } else {
-                ("members", "")
+                (paths::member(space, &id), "")
             };
-            let path = ["v1", "spaces", space.as_str(), list, &id];
-            let answer = send(options, Method::PUT, &path, None).await?;
+            let answer = send(options, path.put()).await?;
             let done = format!("added {} to space {space}{role}", args.user);
-            show(options, &answer, &done, console)
+            confirm(options, &answer, &done, console)
         }
         AdminCommand::Leave(args) => leave(options, &args.user, console).await,
     }
@@ -215,17 +209,16 @@ pub(crate) async fn run(
 
 async fn leave(options: &Options, name: &str, console: &mut Console<'_>) -> Result<(), Failure> {
     let id = user_id(options, name).await?;
-    let space = options.space.as_str();
-    let path = ["v1", "spaces", space, "members", &id];
-    let answer = send(options, Method::DELETE, &path, None).await?;
-    let user = send(options, Method::GET, &["v1", "users", &id], None).await?;
+    let space = &options.space;
+    let answer = send(options, paths::member(space, &id).delete()).await?;
+    let user = send(options, paths::user(&id).get()).await?;
     let user: Value = user.json()?;
     if user["role"] == "admin" {
         writeln!(
             console.err,
             "warning: {name} is an admin, and still has access to every space"
         )?;
-    } else if space == format!("u-{id}") {
+    } else if space.as_str() == format!("u-{id}") {
         writeln!(
             console.err,
             "warning: {name} owns space {space}, and still has access to it"
@@ -245,7 +238,7 @@ async fn leave(options: &Options, name: &str, console: &mut Console<'_>) -> Resu
         return Err(Failure::new(Exit::Failed, message).hint(hint));
     }
     let done = format!("removed {name} from space {space}");
-    show(options, &answer, &done, console)
+    confirm(options, &answer, &done, console)
 }
 
 async fn init(
@@ -257,10 +250,8 @@ async fn init(
     let token = read_secret(file, "one time token", console)?;
     let password = args.password.read_new(console)?;
     let body = json!({ "token": token.trim(), "email": args.email, "password": password });
-    let body = body.to_string().into_bytes();
-    let path = ["api", "v1", "admin", "init"];
-    let call = Call::new(Method::POST, &path, Some(body));
-    let answer = Api::functions(options)?.call(call).await?.accept()?;
+    let call = paths::init_admin().post().json(&body);
+    let answer = Api::functions(options)?.request(call).await?;
     print_message(options, &answer, console)
 }
 
@@ -271,10 +262,10 @@ async fn create(
 ) -> Result<(), Failure> {
     let password = args.password.read_new(console)?;
     let body = json!({ "email": args.email, "password": password, "role": args.role });
-    let answer = send(options, Method::POST, &["v1", "users"], Some(&body)).await?;
+    let answer = send(options, paths::new_user().post().json(&body)).await?;
     let made: Value = answer.json()?;
     let id = made["id"].as_str().unwrap_or_default();
-    show(options, &answer, &format!("created {id}"), console)
+    confirm(options, &answer, &format!("created {id}"), console)
 }
 
 /// The ID of the user that an argument names by email address or by ID.
@@ -299,17 +290,12 @@ async fn user_id(options: &Options, user: &str) -> Result<String, Failure> {
 }
 
 async fn all_users(options: &Options) -> Result<Vec<Value>, Failure> {
-    #[derive(Deserialize)]
-    struct Page {
-        users: Vec<Value>,
-        next: Option<String>,
-    }
     let api = Api::config(options)?;
     let mut users = Vec::new();
     let mut query = format!("limit={PAGE_LEN}");
     loop {
-        let call = Call::get(&["v1", "users"]).query(&query);
-        let page: Page = api.call(call).await?.accept()?.json()?;
+        let call = paths::users().get().query(&query);
+        let page = api.fetch(call).await?;
         users.extend(page.users);
         match page.next {
             Some(next) => query = format!("limit={PAGE_LEN}&after={next}"),
@@ -359,28 +345,8 @@ fn spaces_of(user: &Value, field: &str) -> Vec<String> {
     spaces.map(text).collect()
 }
 
-async fn send(
-    options: &Options,
-    method: Method,
-    path: &[&str],
-    body: Option<&Value>,
-) -> Result<Answer, Failure> {
-    let body = body.map(|body| body.to_string().into_bytes());
-    let call = Call::new(method, path, body);
-    Api::config(options)?.call(call).await?.accept()
-}
-
-fn show(
-    options: &Options,
-    answer: &Answer,
-    done: &str,
-    console: &mut Console<'_>,
-) -> Result<(), Failure> {
-    if options.json {
-        Ok(console.json(&answer.text())?)
-    } else {
-        Ok(console.text(done)?)
-    }
+async fn send(options: &Options, call: Call) -> Result<Answer, Failure> {
+    Api::config(options)?.request(call).await
 }
 
 #[cfg(test)]

@@ -6,15 +6,15 @@ use clap::{Args, Subcommand};
 use protocol::id::InvalidId;
 use protocol::version::{Canary, LATEST, Target};
 use protocol::{AliasName, FunctionId, Qualifier, Version, api};
-use reqwest::{Method, StatusCode};
-use serde::Deserialize;
+use reqwest::StatusCode;
 use serde_json::{Value, json};
 
-use crate::api::{Api, Call};
+use crate::api::{Api, ApiPath, paths};
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::function::function_id;
 use crate::options::Options;
+use crate::records::fetch_or_print;
 use crate::replaced::Previous;
 use crate::table::table;
 use crate::version::number;
@@ -145,7 +145,9 @@ pub(crate) async fn run(
     match command {
         AliasCommand::Set(args) => set(options, args, console).await,
         AliasCommand::List(args) => list(options, &args.function, console).await,
-        AliasCommand::Show(args) => show(options, args, console).await,
+        AliasCommand::Show(args) => {
+            crate::records::get(options, alias_path(options, args).get(), console).await
+        }
         AliasCommand::Delete(args) => delete(options, args, console).await,
     }
 }
@@ -175,14 +177,14 @@ fn set_request(args: &SetArgs) -> Result<Value, Failure> {
 }
 
 async fn set(options: &Options, args: &SetArgs, console: &mut Console<'_>) -> Result<(), Failure> {
-    let body = set_request(args)?.to_string().into_bytes();
-    let path = one(options, &args.alias);
-    let call = Call::new(Method::PUT, &path, Some(body));
+    let body = set_request(args)?;
+    let path = alias_path(options, &args.alias);
+    let call = path.put().json(&body);
     options
         .warnings
         .add_repeated_keys("--weight", &args.weights);
     let previous = Previous::read(options, &path).await?;
-    let answer = Api::config(options)?.call(call).await?.accept()?;
+    let answer = Api::config(options)?.request(call).await?;
     let AliasArgs { function, name } = &args.alias;
     let subject = format!("alias {function}:{name} in space {}", options.space);
     previous.report(options, &subject, &answer, console)?;
@@ -206,16 +208,10 @@ pub(crate) async fn roll_back(
     args: &AliasArgs,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let [root, spaces, space, functions, id, aliases, name] = one(options, args);
-    let path = [
-        root, spaces, space, functions, id, aliases, name, "rollback",
-    ];
-    let call = Call::new(Method::POST, &path, None);
-    let answer = Api::config(options)?.call(call).await?.accept()?;
-    if options.json {
-        return Ok(console.json(&answer.text())?);
-    }
-    let said: Value = answer.json()?;
+    let call = paths::roll_back_alias(&options.space, &args.function, &args.name).post();
+    let Some(said) = fetch_or_print(options, call, console).await? else {
+        return Ok(());
+    };
     Ok(console.text(&describe_change("rolled back", options, args, &said))?)
 }
 
@@ -247,24 +243,17 @@ fn describe_target(alias: &Value) -> String {
     told
 }
 
-/// The response. Elements are parsed one by one, so that one with unknown fields does not hide the others.
-#[derive(Deserialize)]
-struct Listed {
-    aliases: Vec<Value>,
-}
-
 async fn list(
     options: &Options,
     id: &FunctionId,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let space = options.space.as_str();
-    let path = ["v1", "spaces", space, "functions", id.as_str(), "aliases"];
-    let answer = Api::config(options)?.get(&path).await?;
+    let path = paths::aliases(&options.space, id);
+    let answer = Api::config(options)?.request(path.get()).await?;
     if options.json {
         return Ok(console.json(&answer.text())?);
     }
-    let Listed { aliases } = answer.json()?;
+    let aliases = answer.list("aliases")?;
     if aliases.is_empty() {
         writeln!(
             console.err,
@@ -291,30 +280,16 @@ fn row(alias: &Value) -> [String; 4] {
     ]
 }
 
-async fn show(
-    options: &Options,
-    args: &AliasArgs,
-    console: &mut Console<'_>,
-) -> Result<(), Failure> {
-    let path = one(options, args);
-    let answer = Api::config(options)?.get(&path).await?;
-    Ok(console.json(&answer.text())?)
-}
-
 async fn delete(
     options: &Options,
     args: &AliasArgs,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let path = one(options, args);
-    let call = Call::new(Method::DELETE, &path, None);
+    let call = alias_path(options, args).delete();
     let id = format!("{}:{}", args.function, args.name);
     crate::records::delete(options, call, &id, console).await
 }
 
-fn one<'a>(options: &'a Options, args: &'a AliasArgs) -> [&'a str; 7] {
-    let space = options.space.as_str();
-    let id = args.function.as_str();
-    let name = args.name.as_str();
-    ["v1", "spaces", space, "functions", id, "aliases", name]
+fn alias_path(options: &Options, args: &AliasArgs) -> ApiPath {
+    paths::alias(&options.space, &args.function, &args.name)
 }

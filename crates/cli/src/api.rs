@@ -7,6 +7,7 @@ use bytes::Bytes;
 use http_client::{UrlSource, proxy_for};
 use reqwest::header::{ACCEPT, AUTHORIZATION, HeaderMap, HeaderValue};
 use reqwest::{Method, Response};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use support::root_cause;
 use tokio::time::timeout;
@@ -20,14 +21,19 @@ use crate::warnings::Warnings;
 mod address;
 mod answer;
 mod authority;
+mod call;
 mod ci;
 mod discovery;
 mod failover;
+pub(crate) mod paths;
 mod pinned;
 mod token;
+pub(crate) mod types;
 
 pub(crate) use answer::{Answer, LOG_IN_HINT};
 pub(crate) use authority::{Certificates, Trust};
+use call::Request;
+pub(crate) use call::{ApiPath, Call};
 pub(crate) use ci::{CiJob, default_audience};
 pub(crate) use discovery::{discover, with_default_port};
 pub(crate) use failover::{Nodes, may_replace};
@@ -73,93 +79,6 @@ pub(crate) enum Endpoint {
     Config,
     Functions,
     Events,
-}
-
-/// A request.
-#[derive(Debug)]
-pub(crate) struct Call<'a> {
-    method: Method,
-    path: &'a [&'a str],
-    /// A last segment that is already escaped.
-    escaped: Option<&'a str>,
-    query: Option<&'a str>,
-    headers: Vec<(&'static str, &'a HeaderValue)>,
-    /// The content type and the content.
-    body: Option<(&'static str, reqwest::Body)>,
-    timeout: Duration,
-}
-
-impl<'a> Call<'a> {
-    /// A `GET` request for these path segments.
-    pub(crate) fn get(path: &'a [&'a str]) -> Self {
-        Self {
-            method: Method::GET,
-            path,
-            escaped: None,
-            query: None,
-            headers: Vec::new(),
-            body: None,
-            timeout: ANSWER_TIMEOUT,
-        }
-    }
-
-    /// A `DELETE` request for these path segments.
-    pub(crate) fn delete(path: &'a [&'a str]) -> Self {
-        Self::new(Method::DELETE, path, None)
-    }
-
-    /// A request with any method, and a JSON body if there is one.
-    pub(crate) fn new(method: Method, path: &'a [&'a str], body: Option<Vec<u8>>) -> Self {
-        Self {
-            method,
-            body: body.map(|json| ("application/json", json.into())),
-            ..Self::get(path)
-        }
-    }
-
-    /// Sets a body that is not JSON.
-    pub(crate) fn body(mut self, content_type: &'static str, body: reqwest::Body) -> Self {
-        self.body = Some((content_type, body));
-        self
-    }
-
-    /// Adds a last segment without escaping it.
-    pub(crate) fn escaped(mut self, segment: &'a str) -> Self {
-        self.escaped = Some(segment);
-        self
-    }
-
-    /// Adds a query string.
-    pub(crate) fn query(mut self, query: &'a str) -> Self {
-        self.query = Some(query);
-        self
-    }
-
-    /// Adds a header.
-    pub(crate) fn header(mut self, name: &'static str, value: &'a HeaderValue) -> Self {
-        self.headers.push((name, value));
-        self
-    }
-
-    /// Sets the default timeout, which `--timeout` overrides.
-    pub(crate) fn timeout(mut self, timeout: Duration) -> Self {
-        self.timeout = timeout;
-        self
-    }
-
-    fn url(&self, base: &Url) -> Url {
-        let mut url = base.clone();
-        url.path_segments_mut()
-            .expect("Options accepts only http and https URLs, which have a path")
-            .pop_if_empty()
-            .extend(self.path);
-        if let Some(segment) = self.escaped {
-            let path = format!("{}/{segment}", url.path());
-            url.set_path(&path);
-        }
-        url.set_query(self.query);
-        url
-    }
 }
 
 impl Endpoint {
@@ -342,7 +261,21 @@ impl Api {
     ///
     /// # Errors
     /// When the response is not complete in time, or comes from another of Hearth's APIs.
-    pub(crate) async fn call(&self, call: Call<'_>) -> Result<Answer, Failure> {
+    pub(crate) async fn call<T>(&self, call: Call<T>) -> Result<Answer, Failure> {
+        self.exchange(call.0).await
+    }
+
+    /// Like [`Api::call`], but fails unless the status is 2xx.
+    pub(crate) async fn request<T>(&self, call: Call<T>) -> Result<Answer, Failure> {
+        self.exchange(call.0).await?.accept()
+    }
+
+    /// Like [`Api::request`], but also parses the response body.
+    pub(crate) async fn fetch<T: DeserializeOwned>(&self, call: Call<T>) -> Result<T, Failure> {
+        self.exchange(call.0).await?.accept()?.json()
+    }
+
+    async fn exchange(&self, call: Box<Request>) -> Result<Answer, Failure> {
         let limit = self.timeout.unwrap_or(call.timeout);
         let method = call.method.clone();
         let exchange = async {
@@ -362,16 +295,12 @@ impl Api {
         }
     }
 
-    /// Sends a `GET`, and fails unless its status is a success.
-    pub(crate) async fn get(&self, path: &[&str]) -> Result<Answer, Failure> {
-        self.call(Call::get(path)).await?.accept()
-    }
-
     /// Sends a request and returns the response before its body is read, which may take any time.
     ///
     /// # Errors
     /// When no response begins in time, or its status is not 2xx.
-    pub(crate) async fn open(&self, call: Call<'_>) -> Result<Response, Failure> {
+    pub(crate) async fn open(&self, call: Call) -> Result<Response, Failure> {
+        let call = call.0;
         let limit = self.timeout.unwrap_or(call.timeout);
         let method = call.method.clone();
         let exchange = async {

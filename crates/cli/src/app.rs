@@ -4,12 +4,12 @@ use std::path::Path;
 
 use clap::{Args, Subcommand};
 use protocol::application::{ApplicationView, ReleaseStatus, ReleaseView};
-use protocol::{AliasName, ApplicationName, DomainName, FunctionId};
-use serde::Deserialize;
+use protocol::{AliasName, ApplicationName, DomainName, FunctionId, Space};
 use serde_json::{Value, json};
 
 use crate::alias::{self, AliasArgs};
-use crate::api::{Api, Call};
+use crate::api::types::{Applications, Releases};
+use crate::api::{Api, paths};
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::function::function_id;
@@ -132,16 +132,6 @@ impl RollbackArgs {
     }
 }
 
-#[derive(Deserialize)]
-struct Applications {
-    applications: Vec<ApplicationView>,
-}
-
-#[derive(Deserialize)]
-struct Releases {
-    releases: Vec<ReleaseView>,
-}
-
 /// Runs one of the subcommands.
 ///
 /// # Errors
@@ -152,12 +142,12 @@ pub(crate) async fn run(
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     let api = Api::config(options)?;
-    let space = options.space.as_str();
+    let space = &options.space;
     if let AppCommand::Delete(DeleteArgs { app }) = command {
-        let path = ["v1", "spaces", space, "applications", app.as_str()];
+        let path = paths::application(space, app);
         // A node of an earlier version lists none.
         let volumes = volumes_of(&api, space, app).await.unwrap_or_default();
-        let answer = api.call(Call::delete(&path)).await?.accept();
+        let answer = api.call(path.delete()).await?.accept();
         answer.map_err(|failure| name_space(space, failure))?;
         let confirmation = format!("deleted {app} from space {space}");
         if options.json {
@@ -173,7 +163,7 @@ pub(crate) async fn run(
         }
         return Ok(());
     }
-    let answer = api.get(&["v1", "spaces", space, "applications"]).await?;
+    let answer = api.request(paths::applications(space).get()).await?;
     if options.json {
         return Ok(console.json(&answer.text())?);
     }
@@ -190,11 +180,14 @@ pub(crate) async fn run(
 }
 
 /// The names of the volumes of an application's functions.
-async fn volumes_of(api: &Api, space: &str, app: &ApplicationName) -> Result<Vec<String>, Failure> {
-    let path = ["v1", "spaces", space, "applications", app.as_str()];
-    let ApplicationView { functions, .. } = api.get(&path).await?.json()?;
+async fn volumes_of(
+    api: &Api,
+    space: &Space,
+    app: &ApplicationName,
+) -> Result<Vec<String>, Failure> {
+    let ApplicationView { functions, .. } = api.fetch(paths::application(space, app).get()).await?;
     let mut volumes: Vec<Value> = api
-        .get(&["v1", "spaces", space, "volumes"])
+        .request(paths::volumes(space).get())
         .await?
         .list("volumes")?;
     volumes.retain(|it| functions.keys().any(|id| it["functionId"] == id.as_str()));
@@ -213,16 +206,9 @@ pub(crate) async fn list_releases(
 ) -> Result<(), Failure> {
     let app = args.app.as_ref().or(args.app_option.as_ref());
     let (options, name) = select(options, app, args.environment.as_deref(), console)?;
-    let space = options.space.as_str();
-    let path = [
-        "v1",
-        "spaces",
-        space,
-        "applications",
-        name.as_str(),
-        "releases",
-    ];
-    let answer = Api::config(&options)?.get(&path).await;
+    let space = &options.space;
+    let path = paths::releases(space, &name);
+    let answer = Api::config(&options)?.request(path.get()).await;
     let answer = answer.map_err(|failure| name_space(space, failure))?;
     if options.json {
         return Ok(console.json(&answer.text())?);
@@ -246,17 +232,18 @@ pub(crate) async fn roll_back(
     }
     let app = args.application()?;
     let (options, name) = select(options, app.as_ref(), args.environment.as_deref(), console)?;
+    let call = paths::roll_back(&options.space, &name).post();
     let body = args.to.map(|to| json!({ "release": to }).to_string());
     let body = body.unwrap_or_default().into_bytes();
-    let query = args.dry_run.then_some("dryRun=true");
-    let plan = release::post(&options, &name, "rollback", query, body).await;
+    let query = if args.dry_run { "dryRun=true" } else { "" };
+    let plan = release::begin(&options, call.query(query).raw_json(body)).await;
     let plan = plan.map_err(|mut failure| {
         if args.function.is_some() && failure.message.starts_with("Application \"") {
             failure = failure.hint(format!(
                 "for a function, use `hearth rollback {name} ALIAS`"
             ));
         }
-        name_space(options.space.as_str(), failure)
+        name_space(&options.space, failure)
     })?;
     release::finish(&options, &name, plan, args.dry_run, console).await
 }
@@ -316,7 +303,7 @@ fn select_from_manifest(
 }
 
 /// Adds the space to the API's message about an application that does not exist.
-fn name_space(space: &str, mut failure: Failure) -> Failure {
+fn name_space(space: &Space, mut failure: Failure) -> Failure {
     if failure.message.starts_with("Application \"")
         && let Some(subject) = failure.message.strip_suffix(" not found.")
     {

@@ -1,10 +1,9 @@
 //! `hearth audit`: lists who changed what.
 
 use clap::Args;
-use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::api::{Api, Call};
+use crate::api::{Api, paths};
 use crate::console::Console;
 use crate::execution::format_time;
 use crate::failure::Failure;
@@ -34,12 +33,6 @@ pub struct AuditArgs {
     /// Maximum number of changes to list
     #[arg(long, value_name = "N", default_value_t = 100)]
     limit: usize,
-}
-
-#[derive(Deserialize)]
-struct Page {
-    entries: Vec<Value>,
-    next: Option<String>,
 }
 
 /// Prints the audit log.
@@ -74,9 +67,9 @@ pub(crate) async fn run(
 async fn read(options: &Options, args: &AuditArgs) -> Result<Vec<Value>, Failure> {
     let api = Api::config(options)?;
     let path = if args.all {
-        vec!["v1", "audit"]
+        paths::cluster_audit()
     } else {
-        vec!["v1", "spaces", options.space.as_str(), "audit"]
+        paths::audit(&options.space)
     };
     let mut range = String::new();
     for (name, at_ms) in [("since", args.since), ("until", args.until)] {
@@ -89,8 +82,7 @@ async fn read(options: &Options, args: &AuditArgs) -> Result<Vec<Value>, Failure
     while entries.len() < args.limit {
         let limit = (args.limit - entries.len()).min(PAGE_LEN);
         let query = format!("limit={limit}{range}{after}");
-        let answer = api.call(Call::get(&path).query(&query)).await?.accept()?;
-        let page: Page = answer.json()?;
+        let page = api.fetch(path.get().query(&query)).await?;
         entries.extend(page.entries);
         let Some(next) = page.next else { break };
         if entries.len() >= args.limit {

@@ -3,10 +3,9 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use reqwest::Method;
-use serde::Deserialize;
 
-use crate::api::{Api, Call};
+use crate::api::types::ImportSummary;
+use crate::api::{Api, paths};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::options::Options;
@@ -47,7 +46,7 @@ pub(crate) async fn export(
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     let api = Api::config(options)?;
-    let answer = api.get(&["v1", "export"]).await?;
+    let answer = api.request(paths::export().get()).await?;
     let code = Code::of(answer.text().as_bytes());
     let Some(file) = &args.out else {
         console.out.make_private();
@@ -89,13 +88,6 @@ pub(crate) async fn export(
         .hint("start a node that has it, or deploy it again; then repeat the export"))
 }
 
-#[derive(Deserialize)]
-struct Imported {
-    imported: usize,
-    #[serde(default)]
-    warnings: Vec<String>,
-}
-
 /// Imports a configuration into a cluster that has none.
 ///
 /// # Errors
@@ -114,9 +106,9 @@ pub(crate) async fn import(
             .upload(&api, &code::directory(&args.file))
             .await?
     };
-    let call = Call::new(Method::POST, &["v1", "import"], Some(document));
-    let answer = api.call(call).await?.accept()?;
-    let Imported { imported, warnings } = answer.json()?;
+    let call = paths::import().post().raw_json(document);
+    let answer = api.request(call).await?;
+    let ImportSummary { imported, warnings } = answer.json()?;
     for warning in &warnings {
         options.warnings.add(warning);
     }

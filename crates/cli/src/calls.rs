@@ -2,9 +2,9 @@
 
 use clap::Args;
 use protocol::FunctionId;
-use serde::Deserialize;
 
-use crate::api::{Api, Call};
+use crate::api::paths;
+use crate::api::types::CallSummary;
 use crate::app::select_environment;
 use crate::console::Console;
 use crate::failure::Failure;
@@ -12,6 +12,7 @@ use crate::function::logs::{
     check_period, missing_nodes_warning, query, shown_time, time_ms, warn,
 };
 use crate::options::Options;
+use crate::records::fetch_or_print;
 use crate::table::table;
 
 /// Arguments of `hearth calls`.
@@ -46,30 +47,6 @@ pub struct CallsArgs {
     pub(crate) environment: Option<String>,
 }
 
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct CallList {
-    calls: Vec<ListedCall>,
-    truncated: bool,
-    dropped: u64,
-    missing_nodes: Vec<String>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct ListedCall {
-    invocation_id: String,
-    function_id: String,
-    release: Option<u64>,
-    trigger: String,
-    method: Option<String>,
-    path: Option<String>,
-    status: Option<u16>,
-    error: Option<String>,
-    started_at_ms: u64,
-    duration_us: u64,
-}
-
 /// Prints the calls, newest first.
 ///
 /// # Errors
@@ -89,16 +66,10 @@ pub(crate) async fn run(
         ("untilMs", args.until.map(|at_ms| at_ms.to_string())),
         ("limit", args.limit.map(|limit| limit.to_string())),
     ]);
-    let path = ["v1", "spaces", options.space.as_str(), "calls"];
-    let mut call = Call::get(&path);
-    if !query.is_empty() {
-        call = call.query(&query);
-    }
-    let answer = Api::config(options)?.call(call).await?.accept()?;
-    if options.json {
-        return Ok(console.json(&answer.text())?);
-    }
-    let list: CallList = answer.json()?;
+    let call = paths::calls(&options.space).get().query(&query);
+    let Some(list) = fetch_or_print(options, call, console).await? else {
+        return Ok(());
+    };
     let heading = [
         "STARTED",
         "FUNCTION",
@@ -123,7 +94,7 @@ pub(crate) async fn run(
     warn(&warnings, console)
 }
 
-fn row(call: ListedCall) -> [String; 8] {
+fn row(call: CallSummary) -> [String; 8] {
     let none = || "-".to_owned();
     let trigger = match (call.method, call.path) {
         (Some(method), Some(path)) => format!("{method} {path}"),

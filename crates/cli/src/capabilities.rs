@@ -3,7 +3,7 @@
 use protocol::api::Capabilities;
 use reqwest::StatusCode;
 
-use crate::api::{Api, Call};
+use crate::api::{Api, paths};
 use crate::failure::Failure;
 use crate::options::Options;
 
@@ -13,7 +13,7 @@ use crate::options::Options;
 /// When the node does not respond, or refuses the credential.
 pub(crate) async fn read(options: &Options) -> Result<Capabilities, Failure> {
     let answer = Api::config(options)?
-        .call(Call::get(&["v1", "capabilities"]))
+        .call(paths::capabilities().get())
         .await?;
     if matches!(answer.status, StatusCode::NOT_FOUND | StatusCode::FORBIDDEN) {
         return Ok(Capabilities::default());

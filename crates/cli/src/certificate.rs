@@ -5,17 +5,14 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use protocol::certificate::{AcmeReport, AcmeSettings, LETS_ENCRYPT};
 use protocol::event::rfc3339;
-use reqwest::Method;
 use serde_json::{Value, json};
 
-use crate::api::{Api, Call};
+use crate::api::{Api, Call, paths};
 use crate::console::{Console, shown};
 use crate::failure::Failure;
 use crate::options::Options;
-use crate::records::{self, List, text};
+use crate::records::{self, List, fetch_or_print, text};
 use crate::replaced::Previous;
-
-const ACME_PATH: &[&str] = &["v1", "cluster", "acme"];
 
 /// Subcommands of `hearth certificate`.
 #[derive(Debug, Clone, Subcommand)]
@@ -93,15 +90,14 @@ pub(crate) async fn run(
     command: &CertificateCommand,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let space = options.space.as_str();
+    let space = &options.space;
     match command {
         CertificateCommand::List => list(options, console).await,
         CertificateCommand::Upload(UploadArgs { host, chain, key }) => {
             let chain = read_pem(chain, console)?;
             let key = read_pem(key, console)?;
-            let body = json!({"chain": chain, "key": key}).to_string();
-            let path = ["v1", "spaces", space, "certificates", host.as_str()];
-            let call = Call::new(Method::PUT, &path, Some(body.into_bytes()));
+            let body = json!({"chain": chain, "key": key});
+            let call = paths::certificate(space, host).put().json(&body);
             writeln!(
                 console.err,
                 "setting the certificate of {host} in space {space}; it replaces any earlier upload"
@@ -113,24 +109,16 @@ pub(crate) async fn run(
             send(options, call, describe, console).await
         }
         CertificateCommand::Remove(HostArgs { host }) => {
-            let path = ["v1", "spaces", space, "certificates", host.as_str()];
+            let path = paths::certificate(space, host);
             let what = format!("the certificate of {host}");
-            records::delete(options, Call::delete(&path), &what, console).await
+            records::delete(options, path.delete(), &what, console).await
         }
         CertificateCommand::Retry(HostArgs { host }) => {
-            let path = [
-                "v1",
-                "spaces",
-                space,
-                "certificates",
-                host.as_str(),
-                "retry",
-            ];
             let describe = |status: &Value| match time(&status["nextAttemptAtMs"]).as_str() {
                 "" => format!("the order for {host} is repeated"),
                 next => format!("the order for {host} is repeated at {next}"),
             };
-            let call = Call::new(Method::POST, &path, None);
+            let call = paths::retry_certificate(space, host).post();
             send(options, call, describe, console).await
         }
         CertificateCommand::Acme(command) => acme(options, command, console).await,
@@ -144,8 +132,8 @@ async fn acme(
 ) -> Result<(), Failure> {
     let mut previous = None;
     let call = match command {
-        AcmeCommand::Show => Call::get(ACME_PATH),
-        AcmeCommand::Disable => Call::delete(ACME_PATH),
+        AcmeCommand::Show => paths::acme().get(),
+        AcmeCommand::Disable => paths::acme().delete(),
         AcmeCommand::Enable(args) => {
             let directory_ca = args.directory_ca.as_ref();
             let settings = AcmeSettings {
@@ -155,12 +143,12 @@ async fn acme(
                     .map(|file| read_pem(file, console))
                     .transpose()?,
             };
-            let body = json!(settings).to_string().into_bytes();
-            previous = Some(Previous::read(options, ACME_PATH).await?);
-            Call::new(Method::PUT, ACME_PATH, Some(body))
+            let body = json!(settings);
+            previous = Some(Previous::read(options, &paths::acme()).await?);
+            paths::acme().put().json(&body)
         }
     };
-    let answer = Api::config(options)?.call(call).await?.accept()?;
+    let answer = Api::config(options)?.request(call).await?;
     if let Some(previous) = previous {
         previous.report(options, "the cluster", &answer, console)?;
     }
@@ -189,20 +177,19 @@ async fn acme(
 /// Sends a request, and prints the status of the certificate as JSON or as a sentence.
 async fn send(
     options: &Options,
-    call: Call<'_>,
+    call: Call,
     describe: impl FnOnce(&Value) -> String,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let answer = Api::config(options)?.call(call).await?.accept()?;
-    if options.json {
-        return Ok(console.json(&answer.text())?);
+    if let Some(status) = fetch_or_print(options, call, console).await? {
+        console.text(&describe(&status))?;
     }
-    Ok(console.text(&describe(&answer.json::<Value>()?))?)
+    Ok(())
 }
 
 async fn list(options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {
     let list = List {
-        path: &["v1", "spaces", options.space.as_str(), "certificates"],
+        path: paths::certificates(&options.space),
         member: "certificates",
         none: format!("space {} has no domains", options.space),
         heading: ["HOST", "SOURCE", "STATE", "EXPIRES", "NEXT ORDER", "ERROR"],

@@ -3,10 +3,11 @@
 use clap::{Args, Subcommand};
 use protocol::api::{Cluster, ClusterHint, ClusterNode};
 
-use crate::api::Api;
+use crate::api::paths;
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::options::Options;
+use crate::records::fetch_or_print;
 use crate::table::{short_id, table};
 
 mod backup;
@@ -98,11 +99,10 @@ pub(crate) async fn run(
             ClusterCommand::Undrain(args) => drain::undrain(options, args, console).await,
         };
     }
-    let answer = Api::config(options)?.get(&["v1", "cluster"]).await?;
-    if options.json {
-        return Ok(console.json(&answer.text())?);
-    }
-    let cluster: Cluster = answer.json()?;
+    let call = paths::cluster().get();
+    let Some(cluster) = fetch_or_print(options, call, console).await? else {
+        return Ok(());
+    };
     console.text(&summary(&cluster))?;
     console.text(&nodes(&cluster))?;
     for node in &cluster.nodes {

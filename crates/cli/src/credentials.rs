@@ -5,13 +5,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use protocol::Space;
-use reqwest::{Method, StatusCode};
+use reqwest::StatusCode;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use support::clock::now_ms;
 use url::Url;
 
-use crate::api::{Api, Call, LOG_IN_HINT, is_same_host};
+use crate::api::{Api, LOG_IN_HINT, is_same_host, paths};
 use crate::failure::{Exit, Failure};
 use crate::options::{Options, base_url};
 use crate::user_file::{FileLock, UserFile};
@@ -136,9 +136,8 @@ pub(crate) async fn find(options: &Options) -> Result<Option<Login>, Failure> {
     if !login.is_expired() {
         return Ok(Some(login));
     }
-    let body = json!({ "refreshToken": login.refresh_token }).to_string();
-    let path = ["api", "v1", "users", "refresh"];
-    let call = Call::new(Method::POST, &path, Some(body.into_bytes()));
+    let body = json!({ "refreshToken": login.refresh_token });
+    let call = paths::refresh_login().post().json(&body);
     let answer = Api::of_login(options)?.call(call).await?;
     if answer.status == StatusCode::UNAUTHORIZED {
         held.put(options, None)?;

@@ -3,7 +3,7 @@
 use clap::{Args, Subcommand};
 use protocol::{Space, api};
 
-use crate::api::{Api, Call};
+use crate::api::{Api, paths};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::options::Options;
@@ -113,8 +113,8 @@ async fn run_on_node(
         DeadLetterCommand::List(args) => list(options, args.only(options)?, console).await,
         DeadLetterCommand::Show(args) => {
             require_space(&Api::config(options)?, &args.id, args.spaces.only(options)?).await?;
-            let path = ["v1", "dead-letters", &args.id];
-            records::get(options, Call::get(&path), console).await
+            let path = paths::dead_letter(&args.id);
+            records::get(options, path.get(), console).await
         }
         DeadLetterCommand::Redrive(args) => {
             each::run(options, each::Action::Redrive, args, console).await
@@ -174,8 +174,7 @@ fn print_list(
 /// Checks that a dead letter belongs to the space, if there is one.
 async fn require_space(api: &Api, id: &str, space: Option<&Space>) -> Result<(), Failure> {
     let Some(space) = space else { return Ok(()) };
-    let answer = api.call(Call::get(&["v1", "dead-letters", id])).await?;
-    let found = answer.accept()?.json::<api::DeadLetter>()?.space;
+    let found = api.fetch(paths::dead_letter(id).get()).await?.space;
     if found == *space {
         return Ok(());
     }
@@ -192,9 +191,8 @@ async fn pages(
     let mut after = 0;
     loop {
         let query = format!("limit={PAGE_LEN}&after={after}");
-        let call = Call::get(&["v1", "dead-letters"]).query(&query);
-        let answer = api.call(call).await?.accept()?;
-        let mut page: api::DeadLetters = answer.json()?;
+        let call = paths::node_dead_letters().get().query(&query);
+        let mut page = api.fetch(call).await?;
         page.dead_letters
             .retain(|letter| space.is_none_or(|space| letter.space == *space));
         read(page.dead_letters);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use protocol::api::{Finding, Findings, Severity};
 use reqwest::StatusCode;
 
-use crate::api::{Answer, Api, Call};
+use crate::api::{Answer, Api, paths};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::options::Options;
@@ -70,7 +70,7 @@ pub(crate) fn report_failure(
 }
 
 async fn request(options: &Options) -> Result<Answer, Failure> {
-    let call = Call::get(&["v1", "cluster", "findings"]).timeout(TIMEOUT);
+    let call = paths::findings().get().timeout(TIMEOUT);
     let answer = Api::config(options)?.call(call).await?;
     if answer.status == StatusCode::NOT_FOUND {
         let hint = "a node of an earlier version has no checks; select another one with --api";

@@ -4,10 +4,9 @@ use clap::{Args, Subcommand};
 use protocol::domain::DomainView;
 use protocol::function::{Contract, Provider};
 use protocol::{AliasName, DomainName, Function, FunctionId};
-use reqwest::Method;
 use serde_json::{Value, json};
 
-use crate::api::{Api, Call};
+use crate::api::{Api, paths};
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::jwt::{self, JwtArgs};
@@ -71,8 +70,8 @@ pub(crate) async fn run(
         DomainCommand::List => list(options, console).await,
         DomainCommand::Remove(args) => {
             let name = args.name.as_str();
-            let path = ["v1", "spaces", options.space.as_str(), "domains", name];
-            records::delete(options, Call::delete(&path), name, console).await
+            let path = paths::domain(&options.space, name);
+            records::delete(options, path.delete(), name, console).await
         }
     }
 }
@@ -87,9 +86,8 @@ async fn add(options: &Options, args: &AddArgs, console: &mut Console<'_>) -> Re
     if args.debug_headers {
         record["debugHeaders"] = true.into();
     }
-    let path = all(options);
-    let call = Call::new(Method::POST, &path, Some(record.to_string().into_bytes()));
-    let answer = Api::config(options)?.call(call).await?.accept()?;
+    let call = paths::domains(&options.space).post().json(&record);
+    let answer = Api::config(options)?.request(call).await?;
     warn_of_default_format(options, function_id).await;
     if options.json {
         return Ok(console.json(&answer.text())?);
@@ -102,9 +100,11 @@ async fn add(options: &Options, args: &AddArgs, console: &mut Console<'_>) -> Re
 
 /// A manifest with `domains` sets the function's event format, but this command changes no function.
 async fn warn_of_default_format(options: &Options, id: &FunctionId) {
-    let space = options.space.as_str();
-    let path = ["v1", "spaces", space, "functions", id.as_str()];
-    let read = async { Api::config(options)?.get(&path).await?.json::<Function>() };
+    let path = paths::function(&options.space, id);
+    let read = async {
+        let record = Api::config(options)?.request(path.get()).await?;
+        record.json::<Function>()
+    };
     // The domain exists by now, so a failed lookup must not fail the command.
     let Ok(
         function @ Function {
@@ -133,7 +133,7 @@ async fn warn_of_default_format(options: &Options, id: &FunctionId) {
 
 async fn list(options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {
     let list = List {
-        path: &all(options),
+        path: paths::domains(&options.space),
         member: "domains",
         none: format!(
             "space {} has no domains; `hearth domain add` adds one",
@@ -157,10 +157,6 @@ fn row(record: &Value) -> [String; 4] {
         authorizer,
         text(&record["urls"][0]),
     ]
-}
-
-fn all(options: &Options) -> [&str; 4] {
-    ["v1", "spaces", options.space.as_str(), "domains"]
 }
 
 #[cfg(test)]

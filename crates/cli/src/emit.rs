@@ -4,10 +4,9 @@ use std::path::PathBuf;
 
 use clap::Args;
 use protocol::Space;
-use reqwest::Method;
 use reqwest::header::HeaderValue;
 
-use crate::api::{Api, Call};
+use crate::api::{Api, paths};
 use crate::console::{Console, shown};
 use crate::failure::Failure;
 use crate::function::invoke;
@@ -73,22 +72,24 @@ pub(crate) async fn run(
     };
     let space = space_header(&options.space);
     let group = args.group.as_deref().map(group_header);
-    let mut call = Call::new(Method::POST, &[], Some(data.get().as_bytes().to_vec()))
+    let mut call = paths::root()
+        .post()
+        .raw_json(data.get().as_bytes().to_vec())
         .header("event", &args.event)
         .header("space", &space);
     if let Some(group) = &group {
         call = call.header("ce-partitionkey", group);
     }
-    let answer = Api::events(options)?.call(call).await?.accept()?;
+    let answer = Api::events(options)?.request(call).await?;
     if args.data.is_none() && args.data_file.is_none() {
         options.warn_of_piped_input("--data-file");
     }
     let id = answer.headers.get("x-hearth-invocation");
     let id = id.and_then(|id| id.to_str().ok()).unwrap_or_default();
     if options.json {
-        console.json(&serde_json::json!({ "id": id }).to_string())?
+        console.json(&serde_json::json!({ "id": id }).to_string())?;
     } else {
-        console.text(id)?
+        console.text(id)?;
     }
     Ok(())
 }

@@ -2,14 +2,13 @@
 
 use clap::{Args, Subcommand};
 use protocol::{EventTypeRecord, FunctionId};
-use reqwest::Method;
 use serde_json::{Map, Value};
 
-use crate::api::{Api, Call};
+use crate::api::{Api, paths};
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::options::{Options, pair};
-use crate::records::{self, List, text};
+use crate::records::{self, List, confirm, text};
 
 /// Subcommands of `hearth event-type`.
 #[derive(Debug, Clone, Subcommand)]
@@ -64,12 +63,12 @@ pub(crate) async fn run(
         EventTypeCommand::Create(args) => create(options, args, console).await,
         EventTypeCommand::List => list(options, console).await,
         EventTypeCommand::Get(args) => {
-            let path = one(options, &args.name);
-            records::get(options, Call::get(&path), console).await
+            let path = paths::event_type(&options.space, &args.name);
+            records::get(options, path.get(), console).await
         }
         EventTypeCommand::Delete(args) => {
-            let path = one(options, &args.name);
-            records::delete(options, Call::delete(&path), &args.name, console).await
+            let path = paths::event_type(&options.space, &args.name);
+            records::delete(options, path.delete(), &args.name, console).await
         }
     }
 }
@@ -96,19 +95,15 @@ async fn create(
     // The node runs the same check, but invalid input should fail without a request.
     EventTypeRecord::parse(options.space.as_str(), None, &body)
         .map_err(|error| Failure::usage(error.to_string()))?;
-    let path = all(options);
-    let call = Call::new(Method::POST, &path, Some(body));
-    let answer = Api::config(options)?.call(call).await?.accept()?;
-    if options.json {
-        return Ok(console.json(&answer.text())?);
-    }
-    console.text(&format!("created {} in space {}", args.name, options.space))?;
-    Ok(())
+    let call = paths::event_types(&options.space).post().raw_json(body);
+    let answer = Api::config(options)?.request(call).await?;
+    let message = format!("created {} in space {}", args.name, options.space);
+    confirm(options, &answer, &message, console)
 }
 
 async fn list(options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {
     let list = List {
-        path: &all(options),
+        path: paths::event_types(&options.space),
         member: "eventTypes",
         none: format!(
             "space {} has no event types; `hearth event-type create` creates one",
@@ -118,14 +113,6 @@ async fn list(options: &Options, console: &mut Console<'_>) -> Result<(), Failur
         row: |record| ["name", "authorizerId"].map(|name| text(&record[name])),
     };
     list.print(options, console).await
-}
-
-fn all(options: &Options) -> [&str; 4] {
-    ["v1", "spaces", options.space.as_str(), "eventtypes"]
-}
-
-fn one<'a>(options: &'a Options, name: &'a str) -> [&'a str; 5] {
-    ["v1", "spaces", options.space.as_str(), "eventtypes", name]
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use url::form_urlencoded;
 
-use crate::api::{Answer, Api, Call};
+use crate::api::{Answer, Api, paths};
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::function::invoke;
@@ -182,9 +182,8 @@ pub(crate) async fn run(
 /// # Errors
 /// When the API refuses the request, or does not respond.
 pub(crate) async fn stop(api: &Api, options: &Options, id: ExecutionId) -> Result<(), Failure> {
-    let id = id.to_string();
-    let path = ["v1", "spaces", options.space.as_str(), "executions", &id];
-    let answer = api.call(Call::delete(&path)).await?;
+    let path = paths::execution(&options.space, id);
+    let answer = api.call(path.delete()).await?;
     if answer.status == StatusCode::CONFLICT {
         return Ok(());
     }
@@ -264,9 +263,8 @@ pub(crate) async fn one(
     method: Method,
     id: ExecutionId,
 ) -> Result<Answer, Failure> {
-    let id = id.to_string();
-    let path = ["v1", "spaces", options.space.as_str(), "executions", &id];
-    accept(api.call(Call::new(method, &path, None)).await?)
+    let path = paths::execution(&options.space, id);
+    accept(api.call(path.method(method)).await?)
 }
 
 /// Like [`Answer::accept`], with a hint if the execution or callback is not known.
@@ -353,7 +351,7 @@ fn print_list(
 }
 
 async fn all(api: &Api, options: &Options, args: &ListArgs) -> Result<Vec<Execution>, Failure> {
-    let path = ["v1", "spaces", options.space.as_str(), "executions"];
+    let path = paths::executions(&options.space);
     let mut wanted = String::new();
     if let Some(function) = &args.function {
         wanted.push_str(&format!("&function={function}"));
@@ -376,8 +374,7 @@ async fn all(api: &Api, options: &Options, args: &ListArgs) -> Result<Vec<Execut
         let limit = (args.limit - found.len()).min(PAGE_LEN);
         let from = after.map_or_else(String::new, |id| format!("&after={id}"));
         let query = format!("limit={limit}{wanted}{from}");
-        let answer = api.call(Call::get(&path).query(&query)).await?.accept()?;
-        let page: api::Executions = answer.json()?;
+        let page = api.fetch(path.get().query(&query)).await?;
         let only_waiting = args.status.is_some_and(|it| it.is_waiting);
         // A node of an earlier version ignores the parameter `group`.
         let is_in_group = |it: &Execution| args.group.is_none() || args.group == it.group;

@@ -3,7 +3,7 @@
 use clap::{Args, Subcommand};
 use protocol::FunctionId;
 
-use crate::api::Call;
+use crate::api::paths;
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::options::Options;
@@ -70,8 +70,8 @@ pub(crate) async fn run(
         FunctionCommand::Register(args) => register::run(options, args, console).await,
         FunctionCommand::List => list::run(options, console).await,
         FunctionCommand::Get(args) => {
-            let path = one(options, &args.id);
-            records::get(options, Call::get(&path), console).await
+            let path = paths::function(&options.space, &args.id);
+            records::get(options, path.get(), console).await
         }
         FunctionCommand::Delete(args) => delete(options, args, console).await,
         FunctionCommand::Pause(args) => pause::run(options, &args.id, true, console).await,
@@ -91,13 +91,8 @@ pub(crate) async fn delete(
     args: &FunctionArgs,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let path = one(options, &args.id);
-    records::delete(options, Call::delete(&path), args.id.as_str(), console).await
-}
-
-fn one<'a>(options: &'a Options, id: &'a FunctionId) -> [&'a str; 5] {
-    let space = options.space.as_str();
-    ["v1", "spaces", space, "functions", id.as_str()]
+    let path = paths::function(&options.space, &args.id);
+    records::delete(options, path.delete(), args.id.as_str(), console).await
 }
 
 /// Parses the ID of a function. `.` and `..` are refused, because URLs resolve them to another path, even when escaped.

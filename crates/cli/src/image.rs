@@ -11,21 +11,19 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use reqwest::Method;
 use reqwest::header::HeaderValue;
-use serde::Deserialize;
 
-use crate::api::{Api, Call};
+use crate::api::types::{ImportedImage, ImportedImages, SharedImage, SharedImages};
+use crate::api::{Api, paths};
 use crate::console::{Console, shown};
 use crate::failure::Failure;
 use crate::options::Options;
+use crate::records::fetch_or_print;
 
 /// Longer than the node's own limit, `docker.pull_timeout`, usually is.
 const IMPORT_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The largest archive that is taken from a pipe, if the disk has room for it.
 const PIPE_BYTES_MAX: u64 = 32 << 30;
-
-const SHARED_PATH: &[&str] = &["v1", "images", "shared"];
 
 /// Subcommands of `hearth image`.
 #[derive(Debug, Clone, Subcommand)]
@@ -69,28 +67,6 @@ pub struct ImportArgs {
     name: Option<String>,
 }
 
-#[derive(Deserialize)]
-struct Imported {
-    node: String,
-    images: Vec<Image>,
-}
-
-#[derive(Deserialize)]
-struct Image {
-    name: String,
-    digest: String,
-}
-
-#[derive(Deserialize)]
-struct SharedImages {
-    images: Vec<SharedImage>,
-}
-
-#[derive(Deserialize)]
-struct SharedImage {
-    name: String,
-}
-
 /// Runs one of the subcommands.
 ///
 /// # Errors
@@ -112,19 +88,17 @@ pub(crate) async fn run(
 
 async fn share(options: &Options, image: &str, console: &mut Console<'_>) -> Result<(), Failure> {
     let query = name_query(image);
-    let call = Call::new(Method::PUT, SHARED_PATH, None).query(&query);
-    let answer = Api::config(options)?.call(call).await?.accept()?;
-    if options.json {
-        return Ok(console.json(&answer.text())?);
-    }
-    let SharedImage { name } = answer.json()?;
+    let call = paths::share_image().put().query(&query);
+    let Some(SharedImage { name }) = fetch_or_print(options, call, console).await? else {
+        return Ok(());
+    };
     Ok(console.text(&format!("shared {name} with all spaces"))?)
 }
 
 async fn unshare(options: &Options, image: &str, console: &mut Console<'_>) -> Result<(), Failure> {
     let query = name_query(image);
-    let call = Call::delete(SHARED_PATH).query(&query);
-    Api::config(options)?.call(call).await?.accept()?;
+    let call = paths::shared_images().delete().query(&query);
+    Api::config(options)?.request(call).await?;
     if !options.json {
         console.text(&format!("stopped sharing {image}"))?;
     }
@@ -132,12 +106,10 @@ async fn unshare(options: &Options, image: &str, console: &mut Console<'_>) -> R
 }
 
 async fn list_shared(options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {
-    let call = Call::get(SHARED_PATH);
-    let answer = Api::config(options)?.call(call).await?.accept()?;
-    if options.json {
-        return Ok(console.json(&answer.text())?);
-    }
-    let SharedImages { images } = answer.json()?;
+    let call = paths::shared_images().get();
+    let Some(SharedImages { images }) = fetch_or_print(options, call, console).await? else {
+        return Ok(());
+    };
     for SharedImage { name } in images {
         console.text(&name)?;
     }
@@ -161,19 +133,17 @@ async fn import(
     let file = open(&args.file, console).map_err(unreadable)?;
     let length = HeaderValue::from(file.metadata().map_err(unreadable)?.len());
     let query = args.name.as_deref().map(name_query).unwrap_or_default();
-    let mut call = Call::new(Method::POST, &["v1", "images"], None)
+    let call = paths::import_images()
+        .post()
+        .query(&query)
         .body("application/x-tar", tokio::fs::File::from_std(file).into())
         .header("content-length", &length)
         .timeout(IMPORT_TIMEOUT);
-    if !query.is_empty() {
-        call = call.query(&query);
-    }
-    let answer = Api::config(options)?.call(call).await?.accept()?;
-    if options.json {
-        return Ok(console.json(&answer.text())?);
-    }
-    let Imported { node, images } = answer.json()?;
-    for Image { name, digest } in images {
+    let Some(ImportedImages { node, images }) = fetch_or_print(options, call, console).await?
+    else {
+        return Ok(());
+    };
+    for ImportedImage { name, digest } in images {
         console.text(&if name.starts_with("sha256:") {
             format!("imported {name} on node {node}; it has no name, which --name would give it")
         } else {

@@ -4,11 +4,10 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use protocol::Space;
-use reqwest::Method;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use crate::api::{Api, Call};
+use crate::api::{Api, paths};
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::options::{Options, duration};
@@ -75,9 +74,8 @@ pub(crate) async fn run(
         KeyCommand::Create(args) => create(options, args, console).await,
         KeyCommand::List => list(options, console).await,
         KeyCommand::Revoke(args) => {
-            let path = ["api", "v1", "keys", &args.id];
-            let call = Call::delete(&path);
-            let answer = Api::functions(options)?.call(call).await?.accept()?;
+            let call = paths::key(&args.id).delete();
+            let answer = Api::functions(options)?.request(call).await?;
             print_message(options, &answer, console)
         }
     }
@@ -116,10 +114,9 @@ async fn create(
     if args.aws {
         body.insert("aws".to_owned(), json!(true));
     }
-    let body = Value::Object(body).to_string().into_bytes();
     console.out.make_private();
-    let call = Call::new(Method::POST, &PATH, Some(body));
-    let answer = Api::functions(options)?.call(call).await?.accept()?;
+    let call = paths::keys().post().json(&body);
+    let answer = Api::functions(options)?.request(call).await?;
     if let (None, Some(at_ms)) = (
         args.expires_in,
         answer.json::<Value>()?["expiresAtMs"].as_u64(),
@@ -147,11 +144,9 @@ async fn create(
     Ok(console.text(&pair.or(key).unwrap_or_default())?)
 }
 
-const PATH: [&str; 3] = ["api", "v1", "keys"];
-
 async fn list(options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {
-    let call = Call::get(&PATH);
-    let answer = Api::functions(options)?.call(call).await?.accept()?;
+    let call = paths::keys().get();
+    let answer = Api::functions(options)?.request(call).await?;
     let space = options.explicit_space();
     if options.json && space.is_none() {
         return Ok(console.json(&answer.text())?);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use protocol::api::NodeAddresses;
 
-use crate::api::{Api, Certificates, Trust};
+use crate::api::{Api, Certificates, Trust, paths};
 use crate::failure::Failure;
 use crate::options::{Options, base_url};
 
@@ -132,7 +132,7 @@ async fn responds(options: &Options) -> bool {
         ..options.anonymous()
     });
     match api {
-        Ok(api) => api.get(&["v1", "status"]).await.is_ok(),
+        Ok(api) => api.request(paths::status().get()).await.is_ok(),
         Err(_) => false,
     }
 }

@@ -2,10 +2,10 @@
 
 use clap::Args;
 use protocol::Space;
-use reqwest::{Method, StatusCode};
+use reqwest::StatusCode;
 use serde_json::json;
 
-use crate::api::{Api, Call};
+use crate::api::{Api, paths};
 use crate::console::Console;
 use crate::credentials::{self, Login};
 use crate::failure::Failure;
@@ -59,9 +59,8 @@ pub(crate) async fn login(
 }
 
 async fn with_password(options: &Options, email: &str, password: &str) -> Result<Login, Failure> {
-    let body = json!({ "email": email, "password": password }).to_string();
-    let path = ["api", "v1", "users", "login"];
-    let call = Call::new(Method::POST, &path, Some(body.into_bytes()));
+    let body = json!({ "email": email, "password": password });
+    let call = paths::login().post().json(&body);
     let answer = Api::functions(options)?
         .call(call)
         .await?
@@ -84,11 +83,13 @@ async fn own_space_without_default(options: &Options, login: &Login) -> Option<S
     };
     let api = Api::functions(&options).ok()?;
     // Any path of the space would do; the functions API has only this one.
-    let call = Call::get(&["v1", "spaces", "default", "executions"]).query("limit=1");
+    let call = paths::executions(&Space::default_space())
+        .get()
+        .query("limit=1");
     if api.call(call).await.ok()?.status != StatusCode::FORBIDDEN {
         return None;
     }
-    let answer = api.call(Call::get(&["api", "v1", "users", "me"])).await;
+    let answer = api.call(paths::me().get()).await;
     let Me { user_id, .. } = answer.ok()?.json().ok()?;
     format!("u-{user_id}").parse().ok()
 }
@@ -102,8 +103,7 @@ pub(crate) async fn logout(options: &Options, console: &mut Console<'_>) -> Resu
         writeln!(console.err, "not logged in at {}", options.functions_api)?;
         return Ok(());
     };
-    let path = ["api", "v1", "users", "logout"];
-    let call = Call::new(Method::POST, &path, None);
+    let call = paths::logout().post();
     let answer = Api::functions(options)?.call(call).await?;
     // The session may have ended already, which is fine.
     if answer.status != StatusCode::UNAUTHORIZED {

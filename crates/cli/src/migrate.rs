@@ -25,12 +25,11 @@ use self::endpoint::{Endpoint, Source, Target};
 use self::function::VersionNumbers;
 use self::plan::Plan;
 use crate::api::Api;
+use crate::api::paths::lambda;
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::options::Options;
 use crate::warnings::Warnings;
-
-const FUNCTIONS: &str = "/2015-03-31/functions";
 
 /// The subcommands of `hearth migrate`.
 #[derive(Debug, Clone, Subcommand)]
@@ -99,21 +98,19 @@ pub(crate) async fn run(
         mappings: Vec::new(),
         copied: BTreeMap::new(),
     };
-    migration
-        .target
-        .require(&format!("{FUNCTIONS}?MaxItems=1"))
-        .await?;
+    let probe = format!("{}?MaxItems=1", lambda::FUNCTIONS);
+    migration.target.require(&probe).await?;
     migration.mappings = migration
         .source
-        .list(mappings::MAPPINGS, "EventSourceMappings")
+        .list(lambda::MAPPINGS, "EventSourceMappings")
         .await?;
     let mut names = args.functions.clone();
     if names.is_empty() {
-        migration
+        migration.source.require(&probe).await?;
+        let all = migration
             .source
-            .require(&format!("{FUNCTIONS}?MaxItems=1"))
+            .list(lambda::FUNCTIONS, "Functions")
             .await?;
-        let all = migration.source.list(FUNCTIONS, "Functions").await?;
         names.extend(
             all.iter()
                 .map(|function| text(&function["FunctionName"]).to_owned()),

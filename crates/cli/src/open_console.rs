@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 use clap::Args;
 use serde_json::json;
 
-use crate::api::{Api, Call};
+use crate::api::{Api, paths};
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::options::Options;
@@ -35,7 +35,7 @@ pub(crate) async fn run(
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     let api = Api::config(options)?;
-    api.call(Call::get(&["v1", "status"])).await?;
+    api.call(paths::status().get()).await?;
     let mut url = format!("{}/console/", api.base().origin().ascii_serialization());
     if let Some(space) = &options.selected_space {
         url = format!("{url}#/overview?space={space}");

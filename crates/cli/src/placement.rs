@@ -6,7 +6,7 @@ use std::time::Duration;
 use protocol::api::{Cluster, ClusterNode};
 use serde::Deserialize;
 
-use crate::api::{Api, Call};
+use crate::api::{Api, paths};
 use crate::options::Options;
 
 /// How long a command waits for the list of nodes, which it only needs for a warning.
@@ -51,8 +51,8 @@ pub(crate) fn describe_unsatisfied(placement: &BTreeMap<String, String>) -> Stri
 
 async fn read_cluster(options: &Options) -> Option<Cluster> {
     let api = Api::config(options).ok()?;
-    let call = Call::get(&["v1", "cluster"]).timeout(CLUSTER_TIMEOUT);
-    api.call(call).await.ok()?.accept().ok()?.json().ok()
+    let call = paths::cluster().get().timeout(CLUSTER_TIMEOUT);
+    api.fetch(call).await.ok()
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use clap::Args;
 use reqwest::StatusCode;
 use tokio::time::Instant;
 
-use crate::api::{Answer, Api, Call};
+use crate::api::{Answer, Api, paths};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::options::{self, Options};
@@ -73,9 +73,7 @@ fn describe(answer: &Answer) -> String {
 }
 
 async fn check(api: &Api) -> Result<Answer, Failure> {
-    let answer = api
-        .call(Call::get(&["v1", "ready"]).query("etcd=true"))
-        .await?;
+    let answer = api.call(paths::ready().get().query("etcd=true")).await?;
     if answer.status == StatusCode::SERVICE_UNAVAILABLE {
         let mut failure = answer.failure();
         failure.message = format!("not ready: {}", failure.message);

@@ -1,17 +1,18 @@
 //! Lists, prints and deletes the records of a space, for all kinds of records.
 
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::api::{Api, Call};
+use crate::api::{Answer, Api, ApiPath, Call};
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::options::Options;
 use crate::table::table;
 
 /// How to list records of one kind.
-pub(crate) struct List<'a, const N: usize> {
+pub(crate) struct List<const N: usize> {
     /// The path of the list.
-    pub(crate) path: &'a [&'a str],
+    pub(crate) path: ApiPath,
     /// The member of the response that has the records.
     pub(crate) member: &'static str,
     /// The message when there are no records.
@@ -22,7 +23,7 @@ pub(crate) struct List<'a, const N: usize> {
     pub(crate) row: fn(&Value) -> [String; N],
 }
 
-impl<const N: usize> List<'_, N> {
+impl<const N: usize> List<N> {
     /// Prints a sorted table with one line per record.
     ///
     /// # Errors
@@ -32,8 +33,8 @@ impl<const N: usize> List<'_, N> {
         options: &Options,
         console: &mut Console<'_>,
     ) -> Result<(), Failure> {
-        let call = Call::get(self.path);
-        let answer = Api::config(options)?.call(call).await?.accept()?;
+        let call = self.path.get();
+        let answer = Api::config(options)?.request(call).await?;
         if options.json {
             return Ok(console.json(&answer.text())?);
         }
@@ -59,16 +60,44 @@ impl<const N: usize> List<'_, N> {
     }
 }
 
+/// Sends a request to the config API and parses the response. With `--json`, prints the response verbatim instead
+/// and returns `None`, so that the output includes fields that this version does not know.
+pub(crate) async fn fetch_or_print<T: DeserializeOwned>(
+    options: &Options,
+    call: Call<T>,
+    console: &mut Console<'_>,
+) -> Result<Option<T>, Failure> {
+    let answer = Api::config(options)?.request(call).await?;
+    if options.json {
+        console.json(&answer.text())?;
+        return Ok(None);
+    }
+    answer.json().map(Some)
+}
+
+/// Prints the response verbatim with `--json`, and `message` otherwise.
+pub(crate) fn confirm(
+    options: &Options,
+    answer: &Answer,
+    message: &str,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    if options.json {
+        return Ok(console.json(&answer.text())?);
+    }
+    Ok(console.text(message)?)
+}
+
 /// Sends a request and prints the response as JSON.
 ///
 /// # Errors
 /// When the request fails, or the node refuses it.
-pub(crate) async fn get(
+pub(crate) async fn get<T>(
     options: &Options,
-    call: Call<'_>,
+    call: Call<T>,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let answer = Api::config(options)?.call(call).await?.accept()?;
+    let answer = Api::config(options)?.request(call).await?;
     Ok(console.json(&answer.text())?)
 }
 
@@ -78,11 +107,11 @@ pub(crate) async fn get(
 /// When the request fails, or the node refuses it.
 pub(crate) async fn delete(
     options: &Options,
-    call: Call<'_>,
+    call: Call,
     id: &str,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let answer = Api::config(options)?.call(call).await?.accept()?;
+    let answer = Api::config(options)?.request(call).await?;
     let confirmation = format!("deleted {id} from space {}", options.space);
     if options.json {
         writeln!(console.err, "{confirmation}")?;

@@ -4,7 +4,7 @@ use std::io;
 
 use serde_json::Value;
 
-use crate::api::{Answer, Api, Call};
+use crate::api::{Answer, Api, ApiPath};
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::options::Options;
@@ -27,8 +27,8 @@ impl Previous {
     ///
     /// # Errors
     /// When the node does not respond.
-    pub(crate) async fn read(options: &Options, path: &[&str]) -> Result<Self, Failure> {
-        let answer = Api::config(options)?.call(Call::get(path)).await?;
+    pub(crate) async fn read(options: &Options, path: &ApiPath) -> Result<Self, Failure> {
+        let answer = Api::config(options)?.call(path.get()).await?;
         let record = answer.accept().and_then(|answer| answer.json());
         Ok(Self(record.unwrap_or_default()))
     }

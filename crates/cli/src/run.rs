@@ -10,12 +10,11 @@ use protocol::one_off::{
     CommandExit, JsonLines, RunCommand, RunInput, RunOutput, TerminalSize, json_line,
 };
 use protocol::{Feature, FunctionId};
-use reqwest::Method;
 use support::terminal::{self, RawMode};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 
-use crate::api::{Api, Call};
+use crate::api::{Api, paths};
 use crate::app::select_environment;
 use crate::capabilities;
 use crate::console::Console;
@@ -79,16 +78,9 @@ pub(crate) async fn run(
     });
     let lines = stream::iter([first]).chain(input_lines(terminal)?);
     let body = reqwest::Body::wrap_stream(lines.map(Ok::<_, io::Error>));
-    let path = [
-        "v1",
-        "spaces",
-        options.space.as_str(),
-        "functions",
-        args.function.as_str(),
-        "run",
-    ];
+    let path = paths::run_command(&options.space, &args.function);
     let api = Api::config(options)?;
-    let call = Call::new(Method::POST, &path, None).body("application/x-ndjson", body);
+    let call = path.post().body("application/x-ndjson", body);
     let response = match api.open(call).await {
         Ok(response) => response,
         Err(failure) => return Err(name_earlier_version(options, failure).await),

@@ -3,12 +3,11 @@
 use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
-use reqwest::Method;
 use reqwest::header::ETAG;
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use crate::api::{Api, Call};
+use crate::api::{Api, paths};
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::options::Options;
@@ -63,21 +62,21 @@ pub(crate) async fn run(
         ScheduleCommand::Create(args) => create::run(options, args, console).await,
         ScheduleCommand::List => list(options, console).await,
         ScheduleCommand::Get(args) => {
-            let path = one(options, &args.id);
-            records::get(options, Call::get(&path), console).await
+            let path = paths::schedule(&options.space, &args.id);
+            records::get(options, path.get(), console).await
         }
         ScheduleCommand::Enable(args) => set_enabled(options, &args.id, true, console).await,
         ScheduleCommand::Disable(args) => set_enabled(options, &args.id, false, console).await,
         ScheduleCommand::Delete(args) => {
-            let path = one(options, &args.id);
-            records::delete(options, Call::delete(&path), &args.id, console).await
+            let path = paths::schedule(&options.space, &args.id);
+            records::delete(options, path.delete(), &args.id, console).await
         }
     }
 }
 
 async fn list(options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {
     let list = List {
-        path: &all(options),
+        path: paths::schedules(&options.space),
         member: "schedules",
         none: format!(
             "space {} has no schedules; `hearth schedule create` creates one",
@@ -123,29 +122,18 @@ async fn set_enabled(
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     let api = Api::config(options)?;
-    let path = one(options, id);
-    let read = api.get(&path).await?;
+    let path = paths::schedule(&options.space, id);
+    let read = api.request(path.get()).await?;
     // Values stay text, so that numbers in the data do not change.
     let mut record: BTreeMap<String, Box<RawValue>> = read.json()?;
     let flag = RawValue::from_string(is_enabled.to_string());
     record.insert("enabled".to_owned(), flag.expect("true and false are JSON"));
-    let body = serde_json::to_vec(&record).expect("a map of JSON is JSON");
-    let mut call = Call::new(Method::PUT, &path, Some(body));
+    let mut call = path.put().json(&record);
     if let Some(tag) = read.headers.get(ETAG) {
         call = call.header("if-match", tag);
     }
-    let answer = api.call(call).await?.accept()?;
-    if options.json {
-        return Ok(console.json(&answer.text())?);
-    }
+    let answer = api.request(call).await?;
     let verb = if is_enabled { "enabled" } else { "disabled" };
-    Ok(console.text(&format!("{verb} {id} in space {}", options.space))?)
-}
-
-fn all(options: &Options) -> [&str; 4] {
-    ["v1", "spaces", options.space.as_str(), "schedules"]
-}
-
-fn one<'a>(options: &'a Options, id: &'a str) -> [&'a str; 5] {
-    ["v1", "spaces", options.space.as_str(), "schedules", id]
+    let message = format!("{verb} {id} in space {}", options.space);
+    records::confirm(options, &answer, &message, console)
 }

@@ -9,10 +9,10 @@ use base64::engine::general_purpose::STANDARD;
 use clap::{Args, Subcommand};
 use protocol::SecretName;
 use protocol::id::InvalidId;
-use reqwest::{Method, StatusCode};
+use reqwest::StatusCode;
 use serde_json::{Value, json};
 
-use crate::api::{Answer, Api, Call};
+use crate::api::{Answer, Api, Call, paths};
 use crate::console::{Console, shown};
 use crate::failure::Failure;
 use crate::options::Options;
@@ -109,15 +109,9 @@ struct CheckArgs {
 }
 
 impl CheckArgs {
-    async fn send(&self, options: &Options, call: Call<'_>) -> Result<Answer, Failure> {
-        let call = if self.force {
-            call.query("force=true")
-        } else {
-            call
-        };
-        let answer = Api::config(options)?
-            .call(call.timeout(SET_TIMEOUT))
-            .await?;
+    async fn send(&self, options: &Options, call: Call) -> Result<Answer, Failure> {
+        let call = call.force(self.force).timeout(SET_TIMEOUT);
+        let answer = Api::config(options)?.call(call).await?;
         let answer = answer.accept().map_err(|failure| {
             if failure.message.contains("no secret was changed") {
                 return failure
@@ -177,8 +171,8 @@ pub(crate) async fn run(
         SecretCommand::List => list(options, console).await,
         SecretCommand::Delete(args) => {
             let name = args.name.as_str();
-            let path = one(options, name);
-            records::delete(options, Call::delete(&path), name, console).await
+            let path = paths::secret(&options.space, name);
+            records::delete(options, path.delete(), name, console).await
         }
     }
 }
@@ -208,8 +202,7 @@ async fn set(options: &Options, args: &SetArgs, console: &mut Console<'_>) -> Re
         Ok(text) => json!({ "value": text }),
         Err(error) => json!({ "base64": STANDARD.encode(error.as_bytes()) }),
     };
-    let path = one(options, name);
-    let call = Call::new(Method::PUT, &path, Some(body.to_string().into_bytes()));
+    let call = paths::secret(&options.space, name).put().json(&body);
     let answer = args.check.send(options, call).await?;
     if let Some(encoding) = encoding {
         options.warnings.add(&format!("the value of {name} {encoding}, and functions get it unchanged; if it is text, save it as UTF-8 without a byte order mark"));
@@ -276,8 +269,7 @@ async fn import(
         .iter()
         .map(|(name, value)| (name.as_str(), json!({ "value": value })))
         .collect();
-    let path = all(options);
-    let call = Call::new(Method::PATCH, &path, Some(body.to_string().into_bytes()));
+    let call = paths::secrets(&options.space).patch().json(&body);
     let answer = args.check.send(options, call).await?;
     if options.json {
         return Ok(console.json(&answer.text())?);
@@ -292,7 +284,7 @@ async fn import(
 
 async fn list(options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {
     let list = List {
-        path: &all(options),
+        path: paths::secrets(&options.space),
         member: "secrets",
         none: format!(
             "space {} has no secrets; `hearth secret set` creates one",
@@ -318,12 +310,4 @@ fn functions(secret: &Value) -> String {
     let named = secret["functions"].as_array().into_iter().flatten();
     let named: Vec<&str> = named.filter_map(Value::as_str).collect();
     named.join(", ")
-}
-
-fn all(options: &Options) -> [&str; 4] {
-    ["v1", "spaces", options.space.as_str(), "secrets"]
-}
-
-fn one<'a>(options: &'a Options, name: &'a str) -> [&'a str; 5] {
-    ["v1", "spaces", options.space.as_str(), "secrets", name]
 }

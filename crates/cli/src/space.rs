@@ -1,11 +1,10 @@
 //! `hearth space …`: lists spaces, and shows and changes the settings of one.
 
 use clap::{Args, Subcommand};
-use reqwest::Method;
-use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use crate::api::{Api, Call};
+use crate::api::types::SpaceList;
+use crate::api::{Api, paths};
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::options::Options;
@@ -109,21 +108,16 @@ pub(crate) async fn run(
     match command {
         SpaceCommand::List => list(options, console).await,
         SpaceCommand::Get => {
-            let path = one(options);
-            records::get(options, Call::get(&path), console).await
+            let path = paths::space(&options.space);
+            records::get(options, path.get(), console).await
         }
         SpaceCommand::Set(args) => set(options, args, console).await,
     }
 }
 
 async fn list(options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {
-    #[derive(Deserialize)]
-    struct Listed {
-        spaces: Vec<String>,
-    }
-    let call = Call::get(&["v1", "spaces"]);
-    let answer = Api::config(options)?.call(call).await?.accept()?;
-    let Listed { mut spaces } = answer.json()?;
+    let call = paths::spaces().get();
+    let SpaceList { mut spaces } = Api::config(options)?.fetch(call).await?;
     if let Some(only) = options.explicit_space() {
         spaces.retain(|space| space == only.as_str());
     }
@@ -169,11 +163,10 @@ async fn set(options: &Options, args: &SetArgs, console: &mut Console<'_>) -> Re
             "no change given: see hearth space set --help",
         ));
     }
-    let body = Value::from(body).to_string().into_bytes();
-    let path = one(options);
-    let call = Call::new(Method::PATCH, &path, Some(body));
+    let path = paths::space(&options.space);
+    let call = path.patch().json(&body);
     let previous = Previous::read(options, &path).await?;
-    let answer = Api::config(options)?.call(call).await?.accept()?;
+    let answer = Api::config(options)?.request(call).await?;
     previous.report(
         options,
         &format!("space {}", options.space),
@@ -202,8 +195,4 @@ pub(crate) fn shown(limits: &Value) -> String {
         Some(_) => limits.to_string(),
         None => "default".to_owned(),
     }
-}
-
-fn one(options: &Options) -> [&str; 3] {
-    ["v1", "spaces", options.space.as_str()]
 }

@@ -5,7 +5,7 @@ use protocol::{Subscription, SubscriptionId};
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::api::Call;
+use crate::api::paths;
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::options::Options;
@@ -50,13 +50,11 @@ pub(crate) async fn run(
         SubscriptionCommand::Create(args) => create::run(options, args, console).await,
         SubscriptionCommand::List => list(options, console).await,
         SubscriptionCommand::Get(args) => {
-            let path = path(options);
-            let call = Call::get(&path).escaped(&args.id);
+            let call = paths::subscription(&options.space, &args.id).get();
             records::get(options, call, console).await
         }
         SubscriptionCommand::Delete(args) => {
-            let path = path(options);
-            let call = Call::delete(&path).escaped(&args.id);
+            let call = paths::subscription(&options.space, &args.id).delete();
             records::delete(options, call, &args.id, console).await
         }
     }
@@ -64,7 +62,7 @@ pub(crate) async fn run(
 
 async fn list(options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {
     let list = List {
-        path: &path(options),
+        path: paths::subscriptions(&options.space),
         member: "subscriptions",
         none: format!(
             "space {} has no subscriptions; `hearth subscription create` creates one",
@@ -109,10 +107,6 @@ fn row(record: &Value) -> [String; 6] {
         },
         crate::jwt::guards(record),
     ]
-}
-
-fn path(options: &Options) -> [&str; 4] {
-    ["v1", "spaces", options.space.as_str(), "subscriptions"]
 }
 
 /// Parses an ID. It goes into the URL without escaping, so characters that are not valid there are refused.

@@ -2,14 +2,13 @@
 
 use clap::{Args, Subcommand};
 use protocol::TrustRule;
-use reqwest::Method;
 use serde_json::{Value, json};
 
-use crate::api::{Api, Call, default_audience};
+use crate::api::{Api, default_audience, paths};
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::options::Options;
-use crate::records::{self, List, text};
+use crate::records::{self, List, confirm, text};
 
 /// Subcommands of `hearth trust`.
 #[derive(Debug, Clone, Subcommand)]
@@ -73,29 +72,23 @@ pub(crate) async fn run(
     command: &TrustCommand,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let space = options.space.as_str();
-    let path = ["v1", "spaces", space, "trust-rules"];
+    let space = &options.space;
+    let path = paths::trust_rules(space);
     match command {
         TrustCommand::Add(args) => {
             let rule = args.clone().into_rule(options);
             rule.check().map_err(Failure::usage)?;
-            let call = Call::new(
-                Method::POST,
-                &path,
-                Some(json!(rule).to_string().into_bytes()),
-            );
-            let answer = Api::config(options)?.call(call).await?.accept()?;
-            if options.json {
-                return Ok(console.json(&answer.text())?);
-            }
-            Ok(console.text(&format!(
+            let call = path.post().json(&json!(rule));
+            let answer = Api::config(options)?.request(call).await?;
+            let message = format!(
                 "added {} to space {space}, for tokens with the audience {}",
                 rule.name, rule.audience
-            ))?)
+            );
+            confirm(options, &answer, &message, console)
         }
         TrustCommand::List => {
             let list = List {
-                path: &path,
+                path,
                 member: "trustRules",
                 none: format!("space {space} has no trust rules; `hearth trust add` adds one"),
                 heading: ["NAME", "ISSUER", "AUDIENCE", "JOBS"],
@@ -104,8 +97,8 @@ pub(crate) async fn run(
             list.print(options, console).await
         }
         TrustCommand::Remove { name } => {
-            let path = [&path[..], &[name]].concat();
-            records::delete(options, Call::delete(&path), name, console).await
+            let path = paths::trust_rule(space, name);
+            records::delete(options, path.delete(), name, console).await
         }
     }
 }

@@ -5,14 +5,14 @@ use std::time::{Duration, SystemTime};
 
 use clap::Args;
 use protocol::{Feature, Function, FunctionId, Space};
+use reqwest::StatusCode;
 use reqwest::header::{ETAG, HeaderMap, HeaderValue};
-use reqwest::{Method, StatusCode};
 use serde_json::Value;
 use tokio::process::Command;
 use tokio::time::Instant;
 
 use self::trial::Trial;
-use crate::api::{Api, Call, is_loopback};
+use crate::api::{Api, ApiPath, is_loopback, paths};
 use crate::build::{self, ImageOptions, Source};
 use crate::capabilities;
 use crate::console::Console;
@@ -215,10 +215,8 @@ pub(crate) async fn run(
 /// Whether schedules are the only triggers of a single function. Its manifest cannot list triggers, so the cluster is asked.
 async fn is_scheduled_job(options: &Options, id: &FunctionId) -> Result<bool, Failure> {
     let api = Api::config(options)?;
-    let has = async |kind: &'static str| -> Result<bool, Failure> {
-        let answer = api
-            .call(Call::get(&["v1", "spaces", options.space.as_str(), kind]))
-            .await?;
+    let has = async |path: ApiPath, kind: &'static str| -> Result<bool, Failure> {
+        let answer = api.call(path.get()).await?;
         // A node of an earlier version may not have this kind of record.
         if answer.status == StatusCode::NOT_FOUND {
             return Ok(false);
@@ -228,7 +226,10 @@ async fn is_scheduled_job(options: &Options, id: &FunctionId) -> Result<bool, Fa
             .iter()
             .any(|record| record["functionId"] == id.as_str()))
     };
-    Ok(has("schedules").await? && !has("subscriptions").await? && !has("domains").await?)
+    let space = &options.space;
+    Ok(has(paths::schedules(space), "schedules").await?
+        && !has(paths::subscriptions(space), "subscriptions").await?
+        && !has(paths::domains(space), "domains").await?)
 }
 
 /// A function that is built.
@@ -342,10 +343,10 @@ async fn existing(
     manifest: &Manifest,
     may_replace: bool,
 ) -> Result<Option<Existing>, Failure> {
-    let space = options.space.as_str();
+    let space = &options.space;
     let id = manifest.id();
-    let path = ["v1", "spaces", space, "functions", id.as_str()];
-    let answer = Api::config(options)?.call(Call::get(&path)).await?;
+    let path = paths::function(space, id);
+    let answer = Api::config(options)?.call(path.get()).await?;
     if answer.status == StatusCode::NOT_FOUND {
         return Ok(None);
     }
@@ -403,14 +404,13 @@ async fn register(
     before: Option<&Existing>,
     record: Vec<u8>,
 ) -> Result<HeaderValue, Failure> {
-    let space = options.space.as_str();
-    let functions = ["v1", "spaces", space, "functions"];
-    let function = ["v1", "spaces", space, "functions", id.as_str()];
+    let space = &options.space;
+    let function = paths::function(space, id);
     let call = match before {
         Some(Existing { revision, .. }) => {
-            Call::new(Method::PUT, &function, Some(record)).header("if-match", revision)
+            function.put().raw_json(record).header("if-match", revision)
         }
-        None => Call::new(Method::POST, &functions, Some(record)),
+        None => paths::functions(space).post().raw_json(record),
     };
     let answer = Api::config(options)?.call(call).await?;
     if answer.status.is_success() {

@@ -3,11 +3,10 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use reqwest::Method;
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::json;
 
-use crate::api::{Answer, Api, Call};
+use crate::api::{Answer, Api, Call, paths};
 use crate::console::Console;
 use crate::credentials;
 use crate::failure::Failure;
@@ -65,13 +64,13 @@ pub(crate) async fn run(
         UserCommand::SignUp(args) => {
             let password = args.password.read_new(console)?;
             let body = json!({ "email": args.email, "password": password });
-            let answer = send(options, Method::POST, &[], Some(&body)).await?;
+            let answer = send(options, paths::accounts().post().json(&body)).await?;
             print_message(options, &answer, console)
         }
         UserCommand::Me => me(options, console).await,
         UserCommand::Password(args) => change_password(options, args, console).await,
         UserCommand::Delete => {
-            let answer = send(options, Method::DELETE, &["me"], None).await?;
+            let answer = send(options, paths::me().delete()).await?;
             credentials::forget(options)?;
             print_message(options, &answer, console)
         }
@@ -87,7 +86,7 @@ pub(crate) struct Me {
 }
 
 async fn me(options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {
-    let answer = send(options, Method::GET, &["me"], None).await?;
+    let answer = send(options, paths::me().get()).await?;
     if options.json {
         return Ok(console.json(&answer.text())?);
     }
@@ -103,21 +102,13 @@ async fn change_password(
     let password = args.password.read(console)?;
     let new = read_new_password(args.new_password_file.as_deref(), "new password", console)?;
     let body = json!({ "password": password, "newPassword": new });
-    let answer = send(options, Method::POST, &["me", "password"], Some(&body)).await?;
+    let answer = send(options, paths::password().post().json(&body)).await?;
     credentials::forget(options)?;
     print_message(options, &answer, console)
 }
 
-async fn send(
-    options: &Options,
-    method: Method,
-    below: &[&str],
-    body: Option<&Value>,
-) -> Result<Answer, Failure> {
-    let path = [&["api", "v1", "users"], below].concat();
-    let body = body.map(|body| body.to_string().into_bytes());
-    let call = Call::new(method, &path, body);
-    Api::functions(options)?.call(call).await?.accept()
+async fn send(options: &Options, call: Call) -> Result<Answer, Failure> {
+    Api::functions(options)?.request(call).await
 }
 
 /// Prints the message of the API's response.

@@ -3,11 +3,10 @@
 use clap::{Args, Subcommand};
 use protocol::id::InvalidId;
 use protocol::{FunctionId, Version};
-use reqwest::{Method, StatusCode};
-use serde::Deserialize;
+use reqwest::StatusCode;
 use serde_json::{Value, json};
 
-use crate::api::{Api, Call};
+use crate::api::{Api, paths};
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::function::function_id;
@@ -108,14 +107,12 @@ async fn publish(
     args: &PublishArgs,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let id = args.function.as_str();
-    let body = match &args.description {
-        Some(text) => json!({ "description": text }),
-        None => json!({}),
+    let id = &args.function;
+    let body = protocol::api::PublishVersion {
+        description: args.description.clone(),
     };
-    let path = all(options, id);
-    let call = Call::new(Method::POST, &path, Some(body.to_string().into_bytes()));
-    let answer = Api::config(options)?.call(call).await?.accept()?;
+    let call = paths::new_version(&options.space, id).post().json(&body);
+    let answer = Api::config(options)?.request(call).await?;
     let is_new = answer.status == StatusCode::CREATED;
     if !is_new && args.description.is_some() {
         options
@@ -136,23 +133,17 @@ async fn publish(
     Ok(console.text(&told)?)
 }
 
-/// The response. Elements are parsed one by one, so that one with unknown fields does not hide the others.
-#[derive(Deserialize)]
-struct Listed {
-    versions: Vec<Value>,
-}
-
 async fn list(
     options: &Options,
     id: &FunctionId,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let path = all(options, id.as_str());
-    let answer = Api::config(options)?.get(&path).await?;
+    let path = paths::versions(&options.space, id);
+    let answer = Api::config(options)?.request(path.get()).await?;
     if options.json {
         return Ok(console.json(&answer.text())?);
     }
-    let Listed { versions } = answer.json()?;
+    let versions = answer.list("versions")?;
     if versions.is_empty() {
         writeln!(
             console.err,
@@ -180,17 +171,10 @@ async fn delete(
     args: &DeleteArgs,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let id = args.function.as_str();
-    let version = args.version.to_string();
-    let [root, spaces, space, functions, _, versions] = all(options, id);
-    let path = [root, spaces, space, functions, id, versions, &version];
-    let call = Call::new(Method::DELETE, &path, None);
+    let id = &args.function;
+    let version = args.version;
+    let call = paths::version(&options.space, id, version).delete();
     crate::records::delete(options, call, &format!("{id}:{version}"), console).await
-}
-
-fn all<'a>(options: &'a Options, id: &'a str) -> [&'a str; 6] {
-    let space = options.space.as_str();
-    ["v1", "spaces", space, "functions", id, "versions"]
 }
 
 #[cfg(test)]

@@ -5,23 +5,21 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use protocol::VolumeName;
 use protocol::api::{VolumePassword, VolumeRestore, VolumeState};
-use reqwest::Method;
 use serde_json::json;
 
-use crate::api::{Api, Call};
+use crate::api::{Api, paths};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::options::Options;
 use crate::password::read_secret;
 use crate::records;
+use crate::records::fetch_or_print;
 
 mod list;
 mod operation;
 
 pub(crate) use list::of_cluster;
 pub(crate) use operation::wait_for_backups;
-
-const PASSWORD: [&str; 4] = ["v1", "cluster", "backups", "password"];
 
 /// Subcommands of `hearth volume`.
 #[derive(Debug, Clone, Subcommand)]
@@ -110,7 +108,8 @@ pub(crate) async fn run(
         VolumeCommand::List { all } => list::volumes(options, *all, console).await,
         VolumeCommand::Backups { name } => list::backups(options, name, console).await,
         VolumeCommand::Backup { name } => {
-            operation::run(options, (space, name), "backups", None, console).await
+            let call = paths::back_up_volume(space, name).post();
+            operation::run(options, space, call, console).await
         }
         VolumeCommand::Restore(args) => restore(options, args, console).await,
         VolumeCommand::Move { name, node } => {
@@ -118,14 +117,9 @@ pub(crate) async fn run(
                 console.err,
                 "moving volume {name} in space {space} to node {node}"
             )?;
-            operation::run(
-                options,
-                (space, name),
-                "move",
-                Some(json!({ "node": node })),
-                console,
-            )
-            .await
+            let body = protocol::api::VolumeMove { node: node.clone() };
+            let call = paths::move_volume(space, name).post().json(&body);
+            operation::run(options, space, call, console).await
         }
         VolumeCommand::Delete {
             name, yes: false, ..
@@ -134,14 +128,9 @@ pub(crate) async fn run(
         ))
         .hint("confirm with --yes")),
         VolumeCommand::Delete { name, force, .. } => {
-            let path = ["v1", "spaces", space.as_str(), "volumes", name.as_str()];
-            records::delete(
-                options,
-                forced(Call::delete(&path), *force),
-                name.as_str(),
-                console,
-            )
-            .await
+            let path = paths::volume(space, name);
+            let call = path.delete().force(*force);
+            records::delete(options, call, name.as_str(), console).await
         }
         VolumeCommand::Password { set: None, .. } => show_password(options, console).await,
         VolumeCommand::Password {
@@ -164,12 +153,12 @@ async fn restore(
         node_is_off,
         ..
     } = args.clone();
-    let body = Some(json!(VolumeRestore {
+    let body = json!(VolumeRestore {
         backup,
         new_name,
         node,
         node_is_off
-    }));
+    });
     if let Some(name) = &name {
         let space = &options.space;
         match &args.new_name {
@@ -182,7 +171,8 @@ async fn restore(
                 "restoring volume {name} in space {space}, with any other volumes of its function"
             )?,
         }
-        return operation::run(options, (&options.space, name), "restore", body, console).await;
+        let call = paths::restore_volume(space, name).post().json(&body);
+        return operation::run(options, space, call, console).await;
     }
     let node = args.node_is_off.as_deref().unwrap_or_default();
     let mut lost = of_cluster(&Api::config(options)?).await?;
@@ -217,14 +207,9 @@ async fn restore(
         if !options.json {
             console.text(&format!("{name}:"))?;
         }
-        if let Err(failure) = operation::run(
-            options,
-            (&volume.space, &volume.name),
-            "restore",
-            body.clone(),
-            console,
-        )
-        .await
+        let call = paths::restore_volume(&volume.space, &volume.name).post();
+        if let Err(failure) =
+            operation::run(options, &volume.space, call.json(&body), console).await
         {
             writeln!(console.err, "{failure}")?;
             failed.push(name);
@@ -241,18 +226,15 @@ async fn restore(
 
 async fn show_password(options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {
     console.out.make_private();
-    let answer = Api::config(options)?
-        .call(Call::new(Method::POST, &PASSWORD, None))
-        .await?
-        .accept()?;
-    if options.json {
-        return Ok(console.json(&answer.text())?);
-    }
+    let call = paths::volume_password().post();
+    let Some(VolumePassword { password }) = fetch_or_print(options, call, console).await? else {
+        return Ok(());
+    };
     writeln!(
         console.err,
         "keep it away from the cluster and its backups: without it, no backup of a volume can be read"
     )?;
-    Ok(console.text(&answer.json::<VolumePassword>()?.password)?)
+    Ok(console.text(&password)?)
 }
 
 async fn set_password(
@@ -262,18 +244,7 @@ async fn set_password(
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     let body = json!({ "password": read_secret(Some(file), "password", console)?.trim() });
-    let call = Call::new(Method::PUT, &PASSWORD, Some(body.to_string().into_bytes()));
-    Api::config(options)?
-        .call(forced(call, force))
-        .await?
-        .accept()?;
+    let call = paths::volume_password().put().json(&body);
+    Api::config(options)?.request(call.force(force)).await?;
     Ok(writeln!(console.err, "the cluster has the password")?)
-}
-
-fn forced(call: Call<'_>, force: bool) -> Call<'_> {
-    if force {
-        call.query("force=true")
-    } else {
-        call
-    }
 }

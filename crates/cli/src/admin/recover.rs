@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use protocol::api::RECOVERY_TOKEN_FILE;
-use reqwest::{Method, StatusCode};
+use reqwest::StatusCode;
 use serde_json::json;
 use support::files::NewFile;
 
-use crate::api::{Api, Call};
+use crate::api::{Api, paths};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::local::SERVICE_DATA_DIR;
@@ -69,8 +69,7 @@ pub(super) async fn run(
     let file = dir.join(RECOVERY_TOKEN_FILE);
     write_token(&file, &token, &node).map_err(|error| unusable(dir, &error))?;
     let body = json!({ "token": token, "email": args.email, "password": password });
-    let path = ["api", "v1", "admin", "recover"];
-    let call = Call::new(Method::POST, &path, Some(body.to_string().into_bytes()));
+    let call = paths::recover_admin().post().json(&body);
     let answer = api.call(call).await;
     // A node that accepted the token has removed it, and one that stays expires.
     let _ = fs::remove_file(file);

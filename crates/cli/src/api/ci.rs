@@ -7,14 +7,14 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use http_client::UrlSource;
 use protocol::Space;
-use reqwest::Method;
 use reqwest::header::HeaderValue;
 use serde::Deserialize;
 use serde_json::json;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use super::{Api, Call, Endpoint, discover, token};
+use super::types::ExchangedToken;
+use super::{Api, Endpoint, discover, paths, token};
 use crate::failure::{Exit, Failure};
 use crate::options::Options;
 
@@ -43,13 +43,6 @@ struct Exchange {
     space: Space,
     authorization: Result<HeaderValue, Failure>,
     renew_at: Instant,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct Exchanged {
-    token: String,
-    expires_in_seconds: u32,
 }
 
 #[derive(Deserialize)]
@@ -116,7 +109,7 @@ impl CiJob {
         })
     }
 
-    async fn exchange(&self, options: &Options) -> Result<Exchanged, Failure> {
+    async fn exchange(&self, options: &Options) -> Result<ExchangedToken, Failure> {
         let audience = default_audience(options);
         let (token, hint) = match &self.source {
             Source::Variable(token) => (
@@ -145,10 +138,8 @@ impl CiJob {
         };
         // A command may send requests before it has read its space from `hearth.toml`.
         let space = Some(&options.space).filter(|space| **space != Space::default_space());
-        let body = json!({"token": token, "space": space})
-            .to_string()
-            .into_bytes();
-        let call = Call::new(Method::POST, &["api", "v1", "oidc", "exchange"], Some(body));
+        let body = json!({"token": token, "space": space});
+        let call = paths::oidc_exchange().post().json(&body);
         let mut options = options.clone();
         if options.assumed.contains(&Endpoint::Functions) {
             discover(&mut options).await?;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use reqwest::StatusCode;
 use url::Url;
 
-use super::{Api, Call, Endpoint, is_loopback};
+use super::{Api, Endpoint, is_loopback, paths};
 use crate::context::Node;
 use crate::failure::{Exit, Failure};
 use crate::options::{CONFIG_PORT, Options};
@@ -20,7 +20,7 @@ const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// When the address is wrong, so that the default ports may belong to another node.
 pub(crate) async fn discover(options: &mut Options) -> Result<(), Failure> {
     let api = Api::new(&options.anonymous(), Endpoint::Config, &options.api)?;
-    let call = Call::get(&["v1", "addresses"]).timeout(DISCOVERY_TIMEOUT);
+    let call = paths::addresses().get().timeout(DISCOVERY_TIMEOUT);
     let answer = match api.call(call).await {
         // The port wants TLS.
         Ok(answer) if answer.status == StatusCode::BAD_REQUEST => return Err(answer.failure()),

@@ -7,7 +7,7 @@ use reqwest::header::CONTENT_TYPE;
 use reqwest::{Method, Response};
 use url::Url;
 
-use super::{Api, Call, Endpoint, WARNING, is_loopback, token};
+use super::{Api, Endpoint, Request, WARNING, is_loopback, paths, token};
 use crate::context::Node;
 use crate::failure::Failure;
 
@@ -61,21 +61,25 @@ impl Api {
         self.nodes.bases(self.endpoint, &self.named)
     }
 
-    pub(super) async fn send(&self, call: Call<'_>) -> Result<Response, Failure> {
+    pub(super) async fn send(&self, mut call: Box<Request>) -> Result<Response, Failure> {
         let is_stream = matches!(&call.body, Some((_, body)) if body.as_bytes().is_none());
         if is_stream && self.bases().len() > 1 {
             // A stream can be sent only once, so a read finds the node.
-            Box::pin(self.send_in_turn(Call::get(&["v1", "status"]))).await?;
+            Box::pin(self.send_in_turn(paths::status().get().0)).await?;
         }
         if let Some(session) = &self.session {
             let value = token::of_login(&session.token().await?)?;
-            return Box::pin(self.send_in_turn(call.header("authorization", &value))).await;
+            call.headers.push(("authorization", value));
+            return Box::pin(self.send_in_turn(call)).await;
         }
         let Some((job, options)) = &self.ci_job else {
             return Box::pin(self.send_in_turn(call)).await;
         };
         match job.authorization(options).await {
-            Ok(value) => Box::pin(self.send_in_turn(call.header("authorization", &value))).await,
+            Ok(value) => {
+                call.headers.push(("authorization", value));
+                Box::pin(self.send_in_turn(call)).await
+            }
             // The node, or this request, may need no credential.
             Err(failure) => match Box::pin(self.send_in_turn(call)).await? {
                 response if response.status() == reqwest::StatusCode::UNAUTHORIZED => Err(failure),
@@ -84,14 +88,14 @@ impl Api {
         }
     }
 
-    async fn send_in_turn(&self, mut call: Call<'_>) -> Result<Response, Failure> {
+    async fn send_in_turn(&self, mut call: Box<Request>) -> Result<Response, Failure> {
         let bases = self.bases();
         let mut request = self.http.request(call.method.clone(), call.url(&bases[0]));
         if let Some((content_type, body)) = call.body.take() {
             request = request.header(CONTENT_TYPE, content_type).body(body);
         }
         for (name, value) in &call.headers {
-            request = request.header(*name, *value);
+            request = request.header(*name, value);
         }
         let request = request.build();
         let mut next = Some(request.map_err(|error| self.unreachable(&bases[0], &error))?);

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use protocol::application::{RecordChange, ReleasePlan, ReleaseStatus, ReleaseView};
 use protocol::{ApplicationName, FunctionId};
-use reqwest::{Method, StatusCode};
+use reqwest::StatusCode;
 use tokio::time::{Instant, sleep};
 
-use crate::api::{Api, Call};
+use crate::api::{Api, Call, paths};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::image::send::UNKNOWN_PATH;
@@ -29,19 +29,11 @@ const CHECK_LINES_MAX: usize = 40;
 ///
 /// # Errors
 /// When the API refuses the request, or does not respond.
-pub(crate) async fn post(
+pub(crate) async fn begin(
     options: &Options,
-    name: &ApplicationName,
-    action: &str,
-    query: Option<&str>,
-    body: Vec<u8>,
+    call: Call<ReleasePlan>,
 ) -> Result<ReleasePlan, Failure> {
-    let space = options.space.as_str();
-    let path = ["v1", "spaces", space, "applications", name.as_str(), action];
-    let mut call = Call::new(Method::POST, &path, Some(body)).timeout(BEGIN_TIMEOUT);
-    if let Some(query) = query {
-        call = call.query(query);
-    }
+    let call = call.timeout(BEGIN_TIMEOUT);
     let answer = Api::config(options)?.call(call).await?;
     if answer.status == StatusCode::NOT_FOUND && answer.text().trim_end() == UNKNOWN_PATH {
         let message = "the node is of an earlier version, which has no applications";
@@ -136,18 +128,10 @@ async fn follow(
     mut release: ReleaseView,
     console: &mut Console<'_>,
 ) -> Result<ReleaseView, Failure> {
-    let space = options.space.as_str();
+    let space = &options.space;
     let app = name.as_str();
-    let number = release.number.to_string();
-    let path = [
-        "v1",
-        "spaces",
-        space,
-        "applications",
-        app,
-        "releases",
-        number.as_str(),
-    ];
+    let number = release.number;
+    let path = paths::release(space, name, number);
     let unknown_end = |failure: Failure| {
         failure.hint(format!(
             "release {number} does not need this command; `hearth releases {app} --space {space}` shows how it ends"
@@ -168,8 +152,7 @@ async fn follow(
             return Err(unknown_end(Failure::new(Exit::Failed, message)));
         }
         sleep(POLL_INTERVAL).await;
-        let answer = api.call(Call::get(&path).timeout(POLL_TIMEOUT)).await;
-        match answer.and_then(|answer| answer.accept()?.json::<ReleaseView>()) {
+        match api.fetch(path.get().timeout(POLL_TIMEOUT)).await {
             Ok(read) => {
                 release = read;
                 answered = Instant::now();

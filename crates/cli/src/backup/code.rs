@@ -11,13 +11,12 @@ use indicatif::ProgressBar;
 use protocol::image::{StoredImage, format_digest, owner, parse_digest};
 use protocol::package::Digest;
 use protocol::{Function, PublishedVersion, Record, Space};
-use reqwest::Method;
 use serde::Deserialize;
 use serde_json::Value;
 use serde_json::value::RawValue;
 use support::files::NewFile;
 
-use crate::api::{Api, Call};
+use crate::api::{Api, ApiPath, paths};
 use crate::failure::{Exit, Failure};
 use crate::image::send::{blob_path, upload_blob};
 
@@ -104,14 +103,12 @@ impl Code {
         let mut errors = BTreeMap::new();
         for Listed { space, sha256 } in &self.archives {
             let file = zip_file(*sha256);
-            let sha256 = sha256.to_string();
-            let path = ["v1", "spaces", space.as_str(), "archives", &sha256];
+            let path = paths::archive(space, *sha256);
             download(api, &path, file, &mut errors).await?;
         }
         for (space, sha256) in &self.blobs {
             let file = blob_file(*sha256);
-            let sha256 = sha256.to_string();
-            let path = blob_path(space.as_ref(), &sha256);
+            let path = blob_path(space.as_ref(), *sha256);
             download(api, &path, file, &mut errors).await?;
         }
         support::files::sync_parent(dir).map_err(failed)?;
@@ -148,16 +145,14 @@ impl Code {
     /// Uploads the archives, and the blobs that the directory has.
     pub(super) async fn upload(&self, api: &Api, dir: &Path) -> Result<Sent, Failure> {
         for Listed { space, sha256 } in &self.archives {
-            let sha256 = sha256.to_string();
             let file = dir.join(format!("{sha256}.zip"));
             let bytes = support::input::read_bytes(&file, ARCHIVE_BYTES_MAX).map_err(|error| {
                 Failure::new(Exit::Failed, format!("cannot read {}: {error}", file.display()))
                     .hint("keep the directory FILE.code that `hearth export --out FILE` wrote beside FILE")
             })?;
-            let path = ["v1", "spaces", space.as_str(), "archives", &sha256];
-            let call =
-                Call::new(Method::PUT, &path, None).body("application/octet-stream", bytes.into());
-            api.call(call.timeout(TRANSFER_TIMEOUT)).await?.accept()?;
+            let path = paths::archive(space, *sha256);
+            let call = path.put().body("application/octet-stream", bytes.into());
+            api.request(call.timeout(TRANSFER_TIMEOUT)).await?;
         }
         let mut uploaded = BTreeSet::new();
         for (space, sha256) in &self.blobs {
@@ -211,7 +206,7 @@ fn image_use(key: &str, record: &RawValue) -> Option<(Digest, Space)> {
 /// Downloads a file, unless another space had the same. If the node responds but does not deliver it, `errors` gets the reason.
 async fn download(
     api: &Api,
-    path: &[&str],
+    path: &ApiPath,
     file: PathBuf,
     errors: &mut BTreeMap<PathBuf, String>,
 ) -> Result<(), Failure> {
@@ -219,7 +214,7 @@ async fn download(
         return Ok(());
     }
     let failed = |error: io::Error| unwritable(&file, &error);
-    let undelivered = match api.open(Call::get(path).timeout(TRANSFER_TIMEOUT)).await {
+    let undelivered = match api.open(path.get().timeout(TRANSFER_TIMEOUT)).await {
         Ok(mut response) => {
             let new = NewFile::begin(&file).map_err(failed)?;
             loop {

@@ -6,17 +6,13 @@ use bytesize::ByteSize;
 use clap::{Args, Subcommand};
 use protocol::api::{BackupReport, BackupSchedule, BackupStatus};
 use protocol::time::duration_ms;
-use reqwest::Method;
 use tokio::time::{Instant, sleep};
 
-use crate::api::{Answer, Api, Call};
+use crate::api::{Answer, Api, paths};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::options::{Options, duration};
 use crate::volume;
-
-const BACKUPS: [&str; 3] = ["v1", "cluster", "backups"];
-const SCHEDULE: [&str; 4] = ["v1", "cluster", "backups", "schedule"];
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -66,13 +62,13 @@ pub(super) async fn run(
 ) -> Result<(), Failure> {
     let api = Api::config(options)?;
     let answer = match &args.command {
-        None => api.get(&BACKUPS).await?,
+        None => api.request(paths::backups().get()).await?,
         Some(BackupCommand::Schedule {
             destination,
             every,
             keep,
         }) => {
-            let previous = api.get(&BACKUPS).await?.json::<BackupReport>()?.status;
+            let previous = api.fetch(paths::backups().get()).await?.status;
             // A lower default would delete backups that nobody asked to delete.
             let keep_default = previous
                 .as_ref()
@@ -82,9 +78,8 @@ pub(super) async fn run(
                 every_ms: Some(duration_ms(*every)),
                 keep: Some(keep.unwrap_or(keep_default)),
             };
-            let body = serde_json::to_vec(&schedule).expect("a schedule has string keys only");
-            let call = Call::new(Method::PUT, &SCHEDULE, Some(body));
-            let answer = api.call(call).await?.accept()?;
+            let call = paths::backup_schedule().put().json(&schedule);
+            let answer = api.request(call).await?;
             if let Some(previous) = &previous {
                 writeln!(
                     console.err,
@@ -95,11 +90,11 @@ pub(super) async fn run(
             answer
         }
         Some(BackupCommand::Unschedule) => {
-            let answer = api.call(Call::delete(&SCHEDULE)).await?.accept()?;
+            let answer = api.request(paths::backup_schedule().delete()).await?;
             if answer.is_unchanged() {
                 writeln!(console.err, "nothing changed: there was no schedule")?;
             }
-            api.get(&BACKUPS).await?
+            api.request(paths::backups().get()).await?
         }
         Some(BackupCommand::Now { wait }) => Box::pin(back_up(&api, *wait, console)).await?,
     };
@@ -115,11 +110,11 @@ pub(super) async fn run(
 async fn back_up(api: &Api, wait: Duration, console: &mut Console<'_>) -> Result<Answer, Failure> {
     let deadline = Instant::now() + wait;
     let unscheduled = || Failure::new(Exit::Failed, "the schedule was removed meanwhile");
-    let request = Call::new(Method::POST, &BACKUPS, None);
-    let accepted: BackupReport = api.call(request).await?.accept()?.json()?;
+    let request = paths::backups().post();
+    let accepted = api.fetch(request).await?;
     let requested = accepted.status.ok_or_else(unscheduled)?.requested;
     loop {
-        let answer = api.get(&BACKUPS).await?;
+        let answer = api.request(paths::backups().get()).await?;
         let status = answer.json::<BackupReport>()?.status;
         let status = status.filter(|status| status.requested >= requested);
         let status = status.ok_or_else(unscheduled)?;

@@ -4,11 +4,10 @@ use std::time::Duration;
 
 use clap::Args;
 use protocol::api::{Cluster, DrainRequested};
-use reqwest::Method;
 use serde_json::json;
 use tokio::time::{Instant, sleep_until};
 
-use crate::api::{Api, Call};
+use crate::api::{Api, paths};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::options::{Options, duration};
@@ -95,8 +94,7 @@ pub(super) async fn undrain(
 /// # Errors
 /// When the request fails.
 pub(super) async fn delete_mark(api: &Api, node: &str) -> Result<bool, Failure> {
-    let path = ["v1", "cluster", "nodes", node, "drain"];
-    let answer = api.call(Call::delete(&path)).await?.accept()?;
+    let answer = api.request(paths::drain(node).delete()).await?;
     Ok(!answer.is_unchanged())
 }
 
@@ -105,7 +103,7 @@ pub(super) async fn delete_mark(api: &Api, node: &str) -> Result<bool, Failure> 
 /// # Errors
 /// When the request fails.
 pub(super) async fn is_drained(api: &Api, name: &str) -> Result<bool, Failure> {
-    let cluster: Cluster = api.get(&["v1", "cluster"]).await?.json()?;
+    let cluster = api.fetch(paths::cluster().get()).await?;
     let mut nodes = cluster.nodes.iter();
     Ok(nodes.any(|node| node.name == name && node.drain.is_some()))
 }
@@ -121,12 +119,8 @@ pub(crate) async fn drain_and_wait(
     wait: Duration,
     console: &mut Console<'_>,
 ) -> Result<DrainRequested, Failure> {
-    let path = ["v1", "cluster", "nodes", node, "drain"];
-    let mut call = Call::new(Method::PUT, &path, None);
-    if force {
-        call = call.query("force=true");
-    }
-    let requested: DrainRequested = api.call(call).await?.accept()?.json()?;
+    let call = paths::drain(node).put().force(force);
+    let requested = api.fetch(call).await?;
     for volume in &requested.volumes {
         writeln!(
             console.err,
@@ -136,7 +130,7 @@ pub(crate) async fn drain_and_wait(
     let until = Instant::now() + wait;
     let mut shown = String::new();
     loop {
-        let cluster: Cluster = api.get(&["v1", "cluster"]).await?.json()?;
+        let cluster = api.fetch(paths::cluster().get()).await?;
         let Some(work) = waiting_for(&cluster, &requested)? else {
             return Ok(requested);
         };

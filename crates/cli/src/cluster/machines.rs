@@ -4,19 +4,18 @@ use std::time::Duration;
 
 use clap::Args;
 use protocol::api::{AdminToken, Cluster, EtcdRole, Machines, VolumeState};
-use reqwest::Method;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::drain::{delete_mark, drain_and_wait, is_drained};
-use crate::api::{Api, Call};
+use crate::api::{Api, paths};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::options::{Options, duration};
+use crate::records::fetch_or_print;
 use crate::table::table;
 use crate::volume;
 
-const PATH: [&str; 3] = ["v1", "cluster", "machines"];
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// For new credentials, which take about ten seconds, and for the new voter to copy the data.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(300);
@@ -46,12 +45,12 @@ pub(super) struct RemoveArgs {
 /// When the request fails.
 pub(super) async fn list(options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {
     let api = Api::config(options)?;
-    let answer = api.get(&PATH).await?;
+    let answer = api.request(paths::machines().get()).await?;
     if options.json {
         return Ok(console.json(&answer.text())?);
     }
     let machines: Machines = answer.json()?;
-    let cluster: Cluster = api.get(&["v1", "cluster"]).await?.json()?;
+    let cluster = api.fetch(paths::cluster().get()).await?;
     let rows = machines.machines.iter().map(|machine| {
         let state = match (machine.is_up, machine.is_healthy) {
             (false, _) => "down",
@@ -87,7 +86,7 @@ pub(super) async fn remove(
 ) -> Result<(), Failure> {
     let api = Api::config(options)?;
     let node = args.node.as_str();
-    let mut before: Machines = api.get(&PATH).await?.json()?;
+    let mut before = api.fetch(paths::machines().get()).await?;
     if before.is_rotating {
         before = wait_until(&api, |machines| !machines.is_rotating).await?;
     }
@@ -111,13 +110,7 @@ pub(super) async fn remove(
     if drains {
         drain_and_wait(&api, node, true, args.wait, console).await?;
     }
-    let path = ["v1", "cluster", "machines", node];
-    let call = Call::delete(&path);
-    let call = if args.force {
-        call.query("force=true")
-    } else {
-        call
-    };
+    let call = paths::machine(node).delete().force(args.force);
     let outcome = api.call(call).await?.accept().map(drop);
     match outcome {
         Err(refusal) if is_own_drain => return Err(undo_drain(&api, node, refusal).await),
@@ -152,13 +145,7 @@ pub(super) async fn remove(
 /// When the cluster was set up by hand, or does not finish in time.
 pub(super) async fn rotate(options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {
     let api = Api::config(options)?;
-    let answer = api
-        .call(Call::new(
-            Method::POST,
-            &["v1", "cluster", "rotation"],
-            None,
-        ))
-        .await?;
+    let answer = api.call(paths::rotate_secret().post()).await?;
     answer
         .accept()
         .map_err(|failure| failure.hint("a cluster that was set up by hand needs --secret-file"))?;
@@ -177,16 +164,15 @@ pub(super) async fn rotate_admin_token(
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     console.out.make_private();
-    let call = Call::new(Method::POST, &["v1", "cluster", "admin-token"], None);
-    let answer = Api::config(options)?.call(call).await?.accept()?;
-    if options.json {
-        return Ok(console.json(&answer.text())?);
-    }
+    let call = paths::admin_token().post();
+    let Some(AdminToken { token }) = fetch_or_print(options, call, console).await? else {
+        return Ok(());
+    };
     writeln!(
         console.err,
         "the old admin token no longer works; save this one, since it cannot be shown again"
     )?;
-    Ok(console.text(&answer.json::<AdminToken>()?.token)?)
+    Ok(console.text(&token)?)
 }
 
 async fn has_volumes(api: &Api, node: &str) -> Result<bool, Failure> {
@@ -232,10 +218,7 @@ fn is_settled(machines: &Machines) -> bool {
 async fn wait_until(api: &Api, is_done: impl Fn(&Machines) -> bool) -> Result<Machines, Failure> {
     let deadline = Instant::now() + SETTLE_TIMEOUT;
     while Instant::now() < deadline {
-        let answer = api
-            .get(&PATH)
-            .await
-            .and_then(|answer| answer.json::<Machines>());
+        let answer = api.fetch(paths::machines().get()).await;
         if let Some(machines) = answer.ok().filter(&is_done) {
             return Ok(machines);
         }

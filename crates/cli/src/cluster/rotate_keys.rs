@@ -4,13 +4,11 @@ use clap::Args;
 use protocol::api::KeyRotation;
 use reqwest::Method;
 
-use crate::api::{Api, Call};
+use crate::api::{Api, paths};
 use crate::console::Console;
 use crate::credentials;
 use crate::failure::Failure;
 use crate::options::Options;
-
-const PATH: [&str; 3] = ["v1", "cluster", "key-rotation"];
 
 /// Arguments of `hearth cluster rotate-keys`.
 #[derive(Debug, Clone, Args)]
@@ -30,10 +28,8 @@ pub(super) async fn run(
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     let method = if args.yes { Method::POST } else { Method::GET };
-    let answer = Api::config(options)?
-        .call(Call::new(method, &PATH, None))
-        .await?
-        .accept()?;
+    let call = paths::key_rotation().method(method);
+    let answer = Api::config(options)?.request(call).await?;
     if args.yes {
         credentials::expire(options).await;
     }

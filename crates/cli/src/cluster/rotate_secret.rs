@@ -10,11 +10,10 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use clap::Args;
-use protocol::api::Cluster;
 use protocol::secret_id;
 use tokio::time::{Instant, sleep};
 
-use crate::api::Api;
+use crate::api::{Api, paths};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::options::{Options, duration};
@@ -240,8 +239,7 @@ async fn agree(
 ) -> Result<Vec<String>, Failure> {
     let until = Instant::now() + wait;
     loop {
-        let answer = api.get(&["v1", "cluster"]).await?;
-        let cluster: Cluster = answer.json()?;
+        let cluster = api.fetch(paths::cluster().get()).await?;
         let ids: Vec<String> = secrets
             .iter()
             .map(|secret| secret_id(&cluster.cluster, secret.as_bytes()))

@@ -3,17 +3,15 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use clap::{Args, Subcommand};
-use protocol::api::{JOIN_TOKEN_PREFIX, JoinToken, JoinTokens};
-use reqwest::Method;
+use protocol::api::{JOIN_TOKEN_PREFIX, JoinToken};
 use serde_json::json;
 
-use crate::api::{Api, Call};
+use crate::api::{Api, paths};
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::options::{Options, duration};
+use crate::records::fetch_or_print;
 use crate::table::table;
-
-const PATH: [&str; 3] = ["v1", "cluster", "tokens"];
 
 /// Arguments of `hearth cluster token`.
 #[derive(Debug, Clone, Args)]
@@ -47,25 +45,21 @@ pub(super) async fn run(
     args: &TokenArgs,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let api = Api::config(options)?;
     match &args.command {
         None => {
             console.out.make_private();
             let query = format!("expiresInSeconds={}", args.expires_in.as_secs().max(1));
-            let answer = api
-                .call(Call::new(Method::POST, &PATH, None).query(&query))
-                .await?
-                .accept()?;
-            if options.json {
-                return Ok(console.json(&answer.text())?);
-            }
-            Ok(console.text(&answer.json::<JoinToken>()?.token.unwrap_or_default())?)
+            let call = paths::new_join_token().post().query(&query);
+            let Some(created) = fetch_or_print(options, call, console).await? else {
+                return Ok(());
+            };
+            Ok(console.text(&created.token.unwrap_or_default())?)
         }
         Some(TokenCommand::List) => {
-            let answer = api.get(&PATH).await?;
-            if options.json {
-                return Ok(console.json(&answer.text())?);
-            }
+            let call = paths::join_tokens().get();
+            let Some(list) = fetch_or_print(options, call, console).await? else {
+                return Ok(());
+            };
             let row = |token: JoinToken| {
                 let expiry = UNIX_EPOCH + Duration::from_millis(token.expires_at);
                 [
@@ -73,10 +67,7 @@ pub(super) async fn run(
                     humantime::format_rfc3339_seconds(expiry).to_string(),
                 ]
             };
-            Ok(console.text(&table(
-                ["ID", "EXPIRES"],
-                answer.json::<JoinTokens>()?.tokens.into_iter().map(row),
-            ))?)
+            Ok(console.text(&table(["ID", "EXPIRES"], list.tokens.into_iter().map(row)))?)
         }
         Some(TokenCommand::Revoke { id }) => {
             // Only the ID goes into the URL, which proxies log.
@@ -86,9 +77,8 @@ pub(super) async fn run(
                 .split('-')
                 .next()
                 .unwrap_or_default();
-            api.call(Call::delete(&["v1", "cluster", "tokens", id]))
-                .await?
-                .accept()?;
+            let call = paths::join_token(id).delete();
+            Api::config(options)?.request(call).await?;
             if options.json {
                 return Ok(console.json(&json!({ "id": id }).to_string())?);
             }

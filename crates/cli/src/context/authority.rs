@@ -1,18 +1,11 @@
 //! Gets the certificate of a cluster's authority from a node: first by its hash, later over a connection that the previous one verifies.
 
 use reqwest::StatusCode;
-use serde::Deserialize;
 
-use crate::api::{Api, Call, Certificates, Trust};
+use crate::api::types::ClusterCa;
+use crate::api::{Api, Certificates, Trust, paths};
 use crate::failure::{Exit, Failure};
 use crate::options::Options;
-
-const PATH: [&str; 3] = ["v1", "cluster", "authority"];
-
-#[derive(Deserialize)]
-struct Reported {
-    certificate: Certificates,
-}
 
 /// Fetches the authority that has this hash, and checks that it verifies the node.
 ///
@@ -25,7 +18,7 @@ pub(super) async fn fetch(options: &Options, hash: &str) -> Result<Certificates,
         return Err(Failure::usage(message));
     }
     let api = client(options, Trust::Unverified)?;
-    let answer = api.call(Call::get(&PATH)).await?;
+    let answer = api.call(paths::authority().get()).await?;
     // Earlier versions want a token for a path that they do not have.
     if matches!(
         answer.status,
@@ -35,7 +28,7 @@ pub(super) async fn fetch(options: &Options, hash: &str) -> Result<Certificates,
         return Err(Failure::new(Exit::Failed, message)
             .hint("specify the certificates to trust with --ca-file FILE"));
     }
-    let Reported { certificate } = answer.accept()?.json()?;
+    let ClusterCa { certificate } = answer.accept()?.json()?;
     if certificate.hash().as_deref() != Some(hash) {
         // Without the hash that was found, which a user might copy unchecked.
         let message = format!("the authority at {url} does not have the hash {hash}");
@@ -58,7 +51,7 @@ pub(super) async fn replacement(options: &Options) -> Option<Certificates> {
     if api.base().scheme() != "https" {
         return None;
     }
-    let Reported { certificate } = api.get(&PATH).await.ok()?.json().ok()?;
+    let ClusterCa { certificate } = api.fetch(paths::authority().get()).await.ok()?;
     if certificate.hash()? == trusted {
         return None;
     }
@@ -69,7 +62,7 @@ pub(super) async fn replacement(options: &Options) -> Option<Certificates> {
 
 async fn verify(options: &Options, authority: &Certificates) -> Result<(), Failure> {
     let api = client(options, Trust::Authority(authority.clone()))?;
-    api.call(Call::get(&["v1", "status"])).await.map(drop)
+    api.call(paths::status().get()).await.map(drop)
 }
 
 /// A client for the current node only, without a credential.

@@ -4,12 +4,12 @@ use std::time::{Duration, SystemTime};
 
 use protocol::time::unix_ms;
 use reqwest::StatusCode;
-use serde::Deserialize;
 use url::Url;
 
 use super::authority;
 use super::store::{Context, LockedContexts, Node, SelectedContext};
-use crate::api::{self, Api, Call, Endpoint, may_replace};
+use crate::api::types::NodeList;
+use crate::api::{self, Api, Endpoint, may_replace, paths};
 use crate::failure::Failure;
 use crate::options::Options;
 use crate::warnings::Warnings;
@@ -28,11 +28,6 @@ pub(crate) enum Refresh {
     /// If that was last done a while ago, or a node has failed.
     IfDue,
     Now,
-}
-
-#[derive(Deserialize)]
-struct Listed {
-    nodes: Vec<Node>,
 }
 
 /// Stores what the command has found out about the cluster of its context. A failure leaves the context as it was.
@@ -85,12 +80,12 @@ async fn refresh_record(options: &mut Options, record: &mut Context) -> Result<(
         return Ok(());
     }
     let api = Api::config(options)?;
-    let answer = api.call(Call::get(&["v1", "cluster", "addresses"])).await?;
+    let answer = api.call(paths::cluster_addresses().get()).await?;
     if answer.status == StatusCode::UNAUTHORIZED {
         // The next command may have a credential.
         record.refreshed_at_ms = None;
     }
-    let Listed { mut nodes } = answer.accept()?.json()?;
+    let NodeList { mut nodes } = answer.accept()?.json()?;
     if !are_usable(record, &nodes) {
         nodes.clear();
         record.last_node = None;

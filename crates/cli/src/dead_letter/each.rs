@@ -4,11 +4,10 @@ use std::collections::BTreeSet;
 
 use indicatif::ProgressBar;
 use protocol::Space;
-use protocol::api::DeadLetter;
-use reqwest::{Method, StatusCode};
+use reqwest::StatusCode;
 
 use super::{ChosenArgs, is_forbidden, pages, require_space};
-use crate::api::{Api, Call};
+use crate::api::{Api, paths};
 use crate::bulk::{self, Tally};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
@@ -88,8 +87,10 @@ async fn chosen(
 async fn spaces_of(api: &Api, ids: &[String]) -> BTreeSet<Space> {
     let mut spaces = BTreeSet::new();
     for id in ids {
-        match api.get(&["v1", "dead-letters", id]).await {
-            Ok(answer) => spaces.extend(answer.json().map(|letter: DeadLetter| letter.space)),
+        match api.fetch(paths::dead_letter(id).get()).await {
+            Ok(letter) => {
+                spaces.insert(letter.space);
+            }
             Err(failure) if matches!(failure.exit, Exit::Unauthorised | Exit::Unreachable) => break,
             Err(_) => {}
         }
@@ -162,12 +163,10 @@ impl Action {
 
     /// Sends the request for one ID. Returns false if the dead letter no longer exists and `may_be_gone` is set.
     async fn call(self, api: &Api, id: &str, may_be_gone: bool) -> Result<bool, Failure> {
-        let path = ["v1", "dead-letters", id, "redrive"];
-        let call = match self {
-            Self::Redrive => Call::new(Method::POST, &path, None),
-            Self::Purge => Call::new(Method::DELETE, &path[..3], None),
+        let answer = match self {
+            Self::Redrive => api.call(paths::redrive_dead_letter(id).post()).await?,
+            Self::Purge => api.call(paths::dead_letter(id).delete()).await?,
         };
-        let answer = api.call(call).await?;
         if may_be_gone && answer.status == StatusCode::NOT_FOUND {
             return Ok(false);
         }

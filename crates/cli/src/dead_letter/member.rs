@@ -2,15 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use protocol::api::DeadLetter;
-use reqwest::Method;
-use serde::Deserialize;
+use protocol::Space;
 use serde_json::{Value, json};
 use url::form_urlencoded::byte_serialize;
 
 use super::each::Action;
 use super::{ChosenArgs, DeadLetterCommand, print_list};
-use crate::api::{Api, Call};
+use crate::api::types::{DeadLetterSearch, MissingNode};
+use crate::api::{Api, paths};
 use crate::bulk;
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
@@ -22,33 +21,11 @@ const PAGE_LEN: usize = 1_000;
 /// The dead letters of the selected space.
 struct SpaceLetters<'a> {
     api: Api,
-    space: &'a str,
+    space: &'a Space,
     /// The nodes that a response did not cover, with the reasons.
     missing: BTreeMap<String, String>,
     /// How many were redriven or purged so far.
     changed: usize,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct Found {
-    total: usize,
-    /// The newest first.
-    dead_letters: Vec<DeadLetter>,
-    missing: Vec<MissingNode>,
-}
-
-#[derive(Deserialize)]
-struct Changed {
-    changed: usize,
-    remaining: usize,
-    missing: Vec<MissingNode>,
-}
-
-#[derive(Deserialize)]
-struct MissingNode {
-    node: String,
-    error: String,
 }
 
 /// Runs one of the subcommands.
@@ -62,7 +39,7 @@ pub(super) async fn run(
 ) -> Result<(), Failure> {
     let mut letters = SpaceLetters {
         api: Api::config(options)?,
-        space: options.space.as_str(),
+        space: &options.space,
         missing: BTreeMap::new(),
         changed: 0,
     };
@@ -123,7 +100,7 @@ impl SpaceLetters<'_> {
         args: &ChosenArgs,
         console: &mut Console<'_>,
     ) -> Result<(), Failure> {
-        what.announce(self.space, console)?;
+        what.announce(self.space.as_str(), console)?;
         let work = async {
             if args.all {
                 self.change_all(what).await
@@ -169,15 +146,14 @@ impl SpaceLetters<'_> {
 
     /// Repeats the request while fewer remain each time: a node works on one for a limited time.
     async fn change_matching(&mut self, what: Action, filter: Value) -> Result<(), Failure> {
-        let verb = match what {
-            Action::Redrive => "redrive",
-            Action::Purge => "delete",
+        let path = match what {
+            Action::Redrive => paths::redrive_dead_letters(self.space),
+            Action::Purge => paths::purge_dead_letters(self.space),
         };
-        let path = ["v1", "spaces", self.space, "dead-letters", verb];
         let mut remaining = usize::MAX;
         while remaining > 0 {
-            let call = Call::new(Method::POST, &path, Some(filter.to_string().into_bytes()));
-            let answer: Changed = self.api.call(call).await?.accept()?.json()?;
+            let call = path.post().json(&filter);
+            let answer = self.api.fetch(call).await?;
             self.changed += answer.changed;
             self.add_missing(&answer.missing);
             if answer.remaining >= remaining {
@@ -189,10 +165,9 @@ impl SpaceLetters<'_> {
         Ok(())
     }
 
-    async fn search(&mut self, query: &str) -> Result<Found, Failure> {
-        let path = ["v1", "spaces", self.space, "dead-letters"];
-        let answer = self.api.call(Call::get(&path).query(query)).await?;
-        let found: Found = answer.accept()?.json()?;
+    async fn search(&mut self, query: &str) -> Result<DeadLetterSearch, Failure> {
+        let call = paths::dead_letters(self.space).get().query(query);
+        let found = self.api.fetch(call).await?;
         self.add_missing(&found.missing);
         Ok(found)
     }

@@ -3,12 +3,11 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use protocol::ExecutionId;
-use reqwest::Method;
+use protocol::{ExecutionId, Space};
 use serde_json::json;
 
 use super::{Reference, accept, timeline};
-use crate::api::{Api, Call};
+use crate::api::{Api, ApiPath, paths};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::function::invoke::space_option;
@@ -87,7 +86,8 @@ pub(super) async fn complete(
         None => args.result.clone().unwrap_or_default().into_bytes(),
     };
     let body = ("text/plain; charset=utf-8", result);
-    let id = send(api, options, &args.callback, "succeed", Some(body)).await?;
+    let path = paths::complete_callback;
+    let id = send(api, options, &args.callback, path, Some(body)).await?;
     if args.result.is_none() && args.result_file.is_none() {
         options.warn_of_piped_input("--result-file");
     }
@@ -107,7 +107,8 @@ pub(super) async fn fail(
         }
     }
     let body = ("application/json", error.to_string().into_bytes());
-    let id = send(api, options, &args.callback, "fail", Some(body)).await?;
+    let path = paths::fail_callback;
+    let id = send(api, options, &args.callback, path, Some(body)).await?;
     writeln!(
         console.err,
         "sent the error to a workflow in space {}",
@@ -122,7 +123,7 @@ pub(super) async fn heartbeat(
     args: &CallbackArgs,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let id = send(api, options, args, "heartbeat", None).await?;
+    let id = send(api, options, args, paths::callback_heartbeat, None).await?;
     report(options, "sent a heartbeat to", &id, console)
 }
 
@@ -131,7 +132,7 @@ async fn send(
     api: &Api,
     options: &Options,
     args: &CallbackArgs,
-    action: &str,
+    path: fn(&Space, &str) -> ApiPath,
     body: Option<(&'static str, Vec<u8>)>,
 ) -> Result<String, Failure> {
     let id = match &args.id {
@@ -140,17 +141,7 @@ async fn send(
             only_open(api, options, execution.resolve(api, options).await?).await?
         }
     };
-    let space = options.space.as_str();
-    let path = [
-        "v1",
-        "spaces",
-        space,
-        "executions",
-        "callbacks",
-        &id,
-        action,
-    ];
-    let mut call = Call::new(Method::POST, &path, None);
+    let mut call = path(&options.space, &id).post();
     if let Some((content_type, body)) = body {
         call = call.body(content_type, body.into());
     }

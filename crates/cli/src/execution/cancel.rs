@@ -8,7 +8,7 @@ use reqwest::{Method, StatusCode};
 use super::each::{self, Outcome, Terms};
 use super::filter::{FilterArgs, print_dry_run};
 use super::{Reference, one};
-use crate::api::{Api, Call};
+use crate::api::{Api, paths};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::options::Options;
@@ -95,9 +95,7 @@ pub(super) async fn run(
 }
 
 async fn cancel(api: &Api, space: &Space, id: ExecutionId) -> Result<Outcome, Failure> {
-    let text = id.to_string();
-    let path = ["v1", "spaces", space.as_str(), "executions", &text];
-    let answer = api.call(Call::delete(&path)).await?;
+    let answer = api.call(paths::execution(space, id).delete()).await?;
     if matches!(answer.status, StatusCode::NOT_FOUND | StatusCode::CONFLICT) {
         return Ok(Outcome::Skipped);
     }

@@ -7,7 +7,7 @@ use protocol::execution::Status;
 use protocol::{Execution, FunctionId};
 
 use super::{ListArgs, WAITING, WantedStatus, group, print_list, status};
-use crate::api::Api;
+use crate::api::{Api, paths};
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::options::{self, Options};
@@ -79,10 +79,8 @@ impl FilterArgs {
             && found.is_empty()
         {
             // A misspelt name is not the same as nothing to do.
-            let space = options.space.as_str();
-            let function = function.as_str();
-            let path = ["v1", "spaces", space, "functions", function];
-            api.get(&path).await?;
+            let path = paths::function(&options.space, function);
+            api.request(path.get()).await?;
         }
         found.sort_by_key(|execution| execution.id);
         // An execution whose status changed meanwhile may be in two lists.

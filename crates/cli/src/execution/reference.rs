@@ -3,9 +3,9 @@
 use std::str::FromStr;
 
 use protocol::workflow::name_of_key;
-use protocol::{ExecutionId, FunctionId, api};
+use protocol::{ExecutionId, FunctionId};
 
-use crate::api::{Api, Call};
+use crate::api::{Api, paths};
 use crate::failure::{Exit, Failure};
 use crate::function::function_id;
 use crate::function::invoke::space_option;
@@ -35,11 +35,11 @@ impl Reference {
         };
         let space = &options.space;
         let name = name_of_key(key);
-        let path = ["v1", "spaces", space.as_str(), "executions"];
+        let path = paths::executions(space);
         let query = format!("function={function}&name={name}");
-        let answer = api.call(Call::get(&path).query(&query)).await?.accept()?;
+        let page = api.fetch(path.get().query(&query)).await?;
         // An older node ignores the name, and lists other executions.
-        let mut listed = answer.json::<api::Executions>()?.executions.into_iter();
+        let mut listed = page.executions.into_iter();
         let found = listed.find(|it| it.workflow.as_ref().is_some_and(|it| it.name == name));
         found.map(|execution| execution.id).ok_or_else(|| {
             let message =

@@ -9,7 +9,7 @@ use reqwest::{Method, StatusCode};
 use super::each::{self, Outcome, Terms};
 use super::filter::{FAILED, FilterArgs, print_dry_run};
 use super::{Reference, accept, one};
-use crate::api::{Answer, Api, Call};
+use crate::api::{Answer, Api, paths};
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::function::invoke::space_option;
@@ -133,11 +133,8 @@ async fn send(
     args: &ResumeArgs,
     id: ExecutionId,
 ) -> Result<Answer, Failure> {
-    let space = options.space.as_str();
-    let id = id.to_string();
-    let path = ["v1", "spaces", space, "executions", &id, "resume"];
+    let path = paths::resume_execution(&options.space, id);
     let force = args.force;
     let latest = args.latest;
-    let body = serde_json::to_vec(&Resume { force, latest }).expect("options have a JSON form");
-    api.call(Call::new(Method::POST, &path, Some(body))).await
+    api.call(path.post().json(&Resume { force, latest })).await
 }

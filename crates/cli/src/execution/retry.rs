@@ -2,11 +2,10 @@
 
 use clap::Args;
 use protocol::{ExecutionId, Space, api};
-use reqwest::Method;
 
 use super::each::{self, Done, Outcome, Refused, Terms};
 use super::filter::{FAILED, FilterArgs, print_dry_run};
-use crate::api::{Api, Call};
+use crate::api::{Api, paths};
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::options::Options;
@@ -74,9 +73,7 @@ pub(super) async fn run(
 }
 
 async fn retry(api: &Api, space: &Space, id: ExecutionId) -> Result<Outcome, Failure> {
-    let text = id.to_string();
-    let path = ["v1", "spaces", space.as_str(), "executions", &text, "retry"];
-    let answer = api.call(Call::new(Method::POST, &path, None)).await?;
+    let answer = api.call(paths::retry_execution(space, id).post()).await?;
     if let Some(refusal) = Outcome::refusal(id, &answer) {
         return Ok(refusal);
     }

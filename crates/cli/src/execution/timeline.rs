@@ -6,10 +6,9 @@ use protocol::execution::Status;
 use protocol::workflow::{OperationType, Timeline, TimelineOperation, Workflow};
 use protocol::{Execution, ExecutionId, InvocationId};
 use reqwest::Method;
-use serde_json::Value;
 
 use super::{Answered, accept, format_time, one, resume, shown_status};
-use crate::api::{Api, Call};
+use crate::api::{Api, paths};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::function::invoke::space_option;
@@ -129,10 +128,8 @@ async fn paused_at_ms(api: &Api, options: &Options, execution: &Execution) -> Op
     if !is_waiting {
         return None;
     }
-    let space = options.space.as_str();
-    let function = execution.function_id.as_str();
-    let path = ["v1", "spaces", space, "functions", function];
-    let record: Value = api.get(&path).await.ok()?.json().ok()?;
+    let path = paths::function(&options.space, &execution.function_id);
+    let record = api.fetch(path.get()).await.ok()?;
     record["pausedAtMs"].as_u64()
 }
 
@@ -142,10 +139,8 @@ async fn read_page(
     id: ExecutionId,
     query: &str,
 ) -> Result<Timeline, Failure> {
-    let space = options.space.as_str();
-    let id = id.to_string();
-    let path = ["v1", "spaces", space, "executions", &id, "operations"];
-    let answer = api.call(Call::get(&path).query(query)).await?;
+    let path = paths::timeline(&options.space, id);
+    let answer = api.call(path.get().query(query)).await?;
     accept(answer)?.json()
 }
 

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::timeline::lacks_details;
 use super::{Answered, Reference, accept, print_result, resume, shown_status};
-use crate::api::{Answer, Api, Call};
+use crate::api::{Answer, Api, paths};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::options::{self, Options};
@@ -49,10 +49,9 @@ pub(super) async fn run(
     let give_up = args.within.map(|within| Instant::now() + within);
     let mut backoff = WAIT_BACKOFF;
     let mut read_at = None::<Instant>;
-    let id = args.execution.resolve(api, options).await?.to_string();
-    let path = ["v1", "spaces", options.space.as_str(), "executions", &id];
+    let id = args.execution.resolve(api, options).await?;
     loop {
-        let answer = api.call(Call::get(&path)).await;
+        let answer = api.call(paths::execution(&options.space, id).get()).await;
         let may_retry = is_outage(&answer) && read_at.is_some_and(|at| at.elapsed() < OUTAGE_MAX);
         let unfinished = match answer.and_then(accept) {
             Ok(answer) => {

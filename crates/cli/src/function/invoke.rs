@@ -6,12 +6,11 @@ use std::time::Duration;
 
 use clap::Args;
 use protocol::{ErrorCode, FunctionId, Qualifier, Space, api};
-use reqwest::Method;
 use reqwest::header::HeaderValue;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-use crate::api::{Answer, Api, Call};
+use crate::api::{Answer, Api, paths};
 use crate::console::{Console, shown};
 use crate::failure::Failure;
 use crate::options::{self, Options};
@@ -179,8 +178,7 @@ pub(crate) async fn run(
         callback: args.callback.as_deref(),
         group: args.group.as_deref(),
     };
-    let body = serde_json::to_vec(&body).expect("ids and JSON text have a JSON form");
-    let mut call = Call::new(Method::POST, &["invoke"], Some(body)).timeout(INVOKE_TIMEOUT);
+    let mut call = paths::invoke().post().json(&body).timeout(INVOKE_TIMEOUT);
     if let Some(key) = &args.idempotency_key {
         call = call.header("idempotency-key", key);
     }
@@ -216,16 +214,8 @@ async fn notice_workflow(
     console: &mut Console<'_>,
 ) -> Infallible {
     tokio::time::sleep(WORKFLOW_NOTICE_AFTER).await;
-    let path = [
-        "v1",
-        "spaces",
-        options.space.as_str(),
-        "functions",
-        id.as_str(),
-    ];
     if let Ok(api) = Api::config(options)
-        && let Ok(answer) = api.get(&path).await
-        && let Ok(record) = answer.json::<serde_json::Value>()
+        && let Ok(record) = api.fetch(paths::function(&options.space, id).get()).await
         && record["durable"].is_object()
     {
         let space = space_option(options);
@@ -285,8 +275,7 @@ async fn post(
         callback: None,
         group: None,
     };
-    let body = serde_json::to_vec(&body).expect("ids and JSON text have a JSON form");
-    let call = Call::new(Method::POST, &["invoke"], Some(body)).timeout(INVOKE_TIMEOUT);
+    let call = paths::invoke().post().json(&body).timeout(INVOKE_TIMEOUT);
     Api::functions(options)?.call(call).await
 }
 

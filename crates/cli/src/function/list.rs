@@ -1,11 +1,11 @@
 //! `hearth function list`.
 
-use protocol::Function;
 use protocol::function::Provider;
+use protocol::{Function, Space};
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::api::Api;
+use crate::api::{Api, ApiPath, paths};
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::options::Options;
@@ -17,7 +17,7 @@ use crate::records::{List, text};
 /// When the request fails, or the response cannot be printed.
 pub(crate) async fn run(options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {
     let list = List {
-        path: &["v1", "spaces", options.space.as_str(), "functions"],
+        path: paths::functions(&options.space),
         member: "functions",
         none: format!(
             "space {} has no functions; `hearth function register` registers one",
@@ -32,17 +32,17 @@ pub(crate) async fn run(options: &Options, console: &mut Console<'_>) -> Result<
         return list.print(options, console).await;
     }
     let api = Api::config(options)?;
-    let answer = api.get(list.path).await?;
+    let answer = api.request(list.path.get()).await?;
     let mut records = answer.list(list.member)?;
     if !records.is_empty() {
-        Box::pin(use_live_scaling(&api, options.space.as_str(), &mut records)).await;
+        Box::pin(use_live_scaling(&api, &options.space, &mut records)).await;
     }
     list.print_records(&records, console)
 }
 
 /// Gives the functions of applications the `scaling` of their versions in service, since only those have a minimum.
-async fn use_live_scaling(api: &Api, space: &str, records: &mut [Value]) {
-    let listed = read(api, &["v1", "spaces", space, "applications"]).await;
+async fn use_live_scaling(api: &Api, space: &Space, records: &mut [Value]) {
+    let listed = read(api, &paths::applications(space)).await;
     let Some(applications) = listed["applications"].as_array() else {
         return;
     };
@@ -51,19 +51,10 @@ async fn use_live_scaling(api: &Api, space: &str, records: &mut [Value]) {
         let version = applications
             .iter()
             .find_map(|it| it["functions"][id.as_str()].as_u64());
-        let Some(version) = version.map(|number| number.to_string()) else {
+        let Some((version, id)) = version.zip(id.parse().ok()) else {
             continue;
         };
-        let path = [
-            "v1",
-            "spaces",
-            space,
-            "functions",
-            id.as_str(),
-            "versions",
-            version.as_str(),
-        ];
-        let live = read(api, &path).await;
+        let live = read(api, &paths::version(space, &id, version)).await;
         let scaling = &live["function"]["scaling"];
         if scaling.is_object() {
             record["scaling"] = scaling.clone();
@@ -72,8 +63,8 @@ async fn use_live_scaling(api: &Api, space: &str, records: &mut [Value]) {
 }
 
 /// Null if the request fails: a node may have no applications, and a release may just have removed a version.
-async fn read(api: &Api, path: &[&str]) -> Value {
-    let answer = api.get(path).await;
+async fn read<T>(api: &Api, path: &ApiPath<T>) -> Value {
+    let answer = api.request(path.get()).await;
     let value = answer.and_then(|answer| answer.json::<Value>());
     value.unwrap_or_default()
 }

@@ -10,7 +10,7 @@ use reqwest::Response;
 use serde::Deserialize;
 use url::form_urlencoded;
 
-use crate::api::{Api, Call};
+use crate::api::{Api, paths};
 use crate::app::select_environment;
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
@@ -350,16 +350,11 @@ impl<'a> LineReader<'a> {
         args: &'a LogsArgs,
         query: &str,
     ) -> Result<Self, Failure> {
-        let mut path = vec!["v1", "spaces", options.space.as_str()];
-        if let Some(id) = &args.id {
-            path.extend(["functions", id.as_str()]);
-        }
-        path.push("logs");
-        let mut call = Call::get(&path);
-        if !query.is_empty() {
-            call = call.query(query);
-        }
-        let response = api.open(call).await?;
+        let path = match &args.id {
+            Some(id) => paths::function_logs(&options.space, id),
+            None => paths::logs(&options.space),
+        };
+        let response = api.open(path.get().query(query)).await?;
         let follows = args.follow && !query.is_empty();
         Ok(Self {
             api,

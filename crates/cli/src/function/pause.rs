@@ -1,13 +1,13 @@
 //! `hearth function pause` and `hearth function resume`.
 
 use protocol::FunctionId;
-use reqwest::Method;
 use serde_json::Value;
 
-use crate::api::{Api, Call};
+use crate::api::{Api, paths};
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::options::Options;
+use crate::records::confirm;
 
 /// Pauses or resumes a function, and prints a confirmation.
 ///
@@ -19,11 +19,13 @@ pub(super) async fn run(
     is_paused: bool,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let space = options.space.as_str();
-    let action = if is_paused { "pause" } else { "resume" };
-    let path = ["v1", "spaces", space, "functions", id.as_str(), action];
-    let call = Call::new(Method::POST, &path, None);
-    let answer = Api::config(options)?.call(call).await?.accept()?;
+    let space = &options.space;
+    let (action, path) = if is_paused {
+        ("pause", paths::pause_function(space, id))
+    } else {
+        ("resume", paths::resume_function(space, id))
+    };
+    let answer = Api::config(options)?.request(path.post()).await?;
     if is_paused && answer.json::<Value>()?["durable"].is_object() {
         writeln!(
             console.err,
@@ -34,10 +36,8 @@ pub(super) async fn run(
             "warning: waiting workflows keep their code, also those accepted during the pause; to move them to a fix, run `hearth execution resume --all --function {id} --latest --status waiting` before `hearth function resume`"
         )?;
     }
-    if options.json {
-        return Ok(console.json(&answer.text())?);
-    }
-    Ok(console.text(&format!("{action}d {id} in space {space}"))?)
+    let message = format!("{action}d {id} in space {space}");
+    confirm(options, &answer, &message, console)
 }
 
 #[cfg(test)]

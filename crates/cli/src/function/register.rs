@@ -6,10 +6,10 @@ use clap::{ArgGroup, Args, ValueEnum};
 use protocol::function::SecretHeader;
 use protocol::id::InvalidId;
 use protocol::{Destination, Function, FunctionId, SecretUse};
-use reqwest::{Method, StatusCode};
+use reqwest::StatusCode;
 
 use super::record;
-use crate::api::{Api, Call};
+use crate::api::{Api, paths};
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::options::{Options, function_and_alias, pair};
@@ -279,9 +279,8 @@ pub(super) async fn run(
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     let record = record::read(options, args, console)?;
-    let space = options.space.as_str();
-    let functions = ["v1", "spaces", space, "functions"];
-    let function = ["v1", "spaces", space, "functions", record.id.as_str()];
+    let space = &options.space;
+    let function = paths::function(space, &record.id);
     warn_of_ignored_options(options, args);
     let mut previous = None;
     if args.update {
@@ -297,9 +296,9 @@ pub(super) async fn run(
         }
     }
     let call = if args.update {
-        Call::new(Method::PUT, &function, Some(record.body.clone()))
+        function.put().raw_json(record.body.clone())
     } else {
-        Call::new(Method::POST, &functions, Some(record.body.clone()))
+        paths::functions(space).post().raw_json(record.body.clone())
     };
     let answer = Api::config(options)?.call(call).await?;
     if !answer.status.is_success() {

@@ -4,10 +4,10 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use clap::Args;
 use protocol::api::{FunctionScaling, NodeScaling};
-use protocol::{Alias, FunctionId, Qualifier, Version};
-use serde_json::{Value, json};
+use protocol::{Alias, FunctionId, Qualifier, Space, Version};
+use serde_json::json;
 
-use crate::api::Api;
+use crate::api::{Api, paths};
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::options::Options;
@@ -48,16 +48,14 @@ pub(super) async fn run(
 ) -> Result<(), Failure> {
     let QualifiedId { id, qualifier } = &args.function;
     let api = Api::config(options)?;
-    let function = super::one(options, id);
-    let mut path = function.to_vec();
-    path.push("scaling");
-    let answer = api.get(&path).await?;
+    let space = &options.space;
+    let answer = api.request(paths::scaling(space, id).get()).await?;
     if options.json && qualifier.is_none() {
         return Ok(console.json(&answer.text())?);
     }
     let mut report: FunctionScaling = answer.json()?;
     if let Some(qualifier) = qualifier {
-        let versions = resolve(&api, &function, qualifier).await?;
+        let versions = resolve(&api, space, id, qualifier).await?;
         for node in &mut report.nodes {
             node.expected.retain(|it| versions.contains(&it.version));
             node.instances.retain(|it| versions.contains(&it.version));
@@ -68,7 +66,7 @@ pub(super) async fn run(
         return Ok(console.json(&json!(report).to_string())?);
     }
     // The report knows only calls, so a worker is always idle in it.
-    let record: Value = api.get(&function).await?.json()?;
+    let record = api.fetch(paths::function(space, id).get()).await?;
     let is_worker = record["worker"] == true;
     let nodes = &report.nodes;
     for node in nodes {
@@ -94,22 +92,20 @@ pub(super) async fn run(
 /// The versions that a qualifier names. `None` is the record that can still be changed.
 async fn resolve(
     api: &Api,
-    function: &[&str],
+    space: &Space,
+    id: &FunctionId,
     qualifier: &Qualifier,
 ) -> Result<Vec<Option<Version>>, Failure> {
-    let name = qualifier.to_string();
-    let mut path = function.to_vec();
     match qualifier {
         Qualifier::Latest => Ok(vec![None]),
         Qualifier::Version(number) => {
             // A version that does not exist must not look like one without instances.
-            path.extend(["versions", name.as_str()]);
-            api.get(&path).await?;
+            api.request(paths::version(space, id, number).get()).await?;
             Ok(vec![Some(*number)])
         }
-        Qualifier::Alias(_) => {
-            path.extend(["aliases", name.as_str()]);
-            let alias: Alias = api.get(&path).await?.json()?;
+        Qualifier::Alias(name) => {
+            let record = api.request(paths::alias(space, id, name).get()).await?;
+            let alias: Alias = record.json()?;
             Ok(match &alias.target {
                 Some(target) => target.versions().map(Some).collect(),
                 None => vec![None],

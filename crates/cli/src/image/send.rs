@@ -13,15 +13,15 @@ use protocol::Space;
 use protocol::image::format_digest;
 use protocol::package::Digest;
 use reqwest::header::HeaderValue;
-use reqwest::{Body, Method, StatusCode};
-use serde::Deserialize;
+use reqwest::{Body, StatusCode};
 use serde_json::json;
 use tokio::io::AsyncReadExt;
 
 use super::archive::{self, Part};
 use super::name_query;
 use super::progress::Progress;
-use crate::api::{Api, Call};
+use crate::api::types::MissingBlobs;
+use crate::api::{Api, ApiPath, paths};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::options::Options;
@@ -31,11 +31,6 @@ pub(crate) const BLOB_TIMEOUT: Duration = Duration::from_secs(3600);
 const PIECE_BYTES: usize = 64 << 10;
 /// The config API's response to a path that it does not have. The other listeners respond with JSON.
 pub(crate) const UNKNOWN_PATH: &str = "404 page not found";
-
-#[derive(Deserialize)]
-struct Missing {
-    blobs: Vec<Digest>,
-}
 
 /// Sends the image of an archive, which the cluster keeps while a function or version uses it. Returns false if the cluster is of
 /// a version that takes no images.
@@ -58,9 +53,9 @@ pub(crate) async fn send(
     let space = &options.space;
 
     let digests: Vec<Digest> = parts.iter().map(|part| part.sha256).collect();
-    let body = json!({ "blobs": digests }).to_string().into_bytes();
-    let path = ["v1", "spaces", space.as_str(), "missing-blobs"];
-    let answer = api.call(Call::new(Method::POST, &path, Some(body))).await?;
+    let body = json!({ "blobs": digests });
+    let path = paths::missing_blobs(space);
+    let answer = api.call(path.post().json(&body)).await?;
     let is_not_found = answer.status == StatusCode::NOT_FOUND;
     if is_not_found && answer.text().trim_end() != UNKNOWN_PATH {
         let hint =
@@ -74,7 +69,7 @@ pub(crate) async fn send(
         )?;
         return Ok(false);
     }
-    let Missing { blobs } = answer.accept()?.json()?;
+    let MissingBlobs { blobs } = answer.accept()?.json()?;
 
     let lacked = parts.iter().filter(|part| blobs.contains(&part.sha256));
     let missing: Vec<Part> = lacked.copied().collect();
@@ -104,9 +99,8 @@ pub(crate) async fn send(
     progress.track(uploading, console.err).await?;
 
     let body = json!({"digest": format_digest(digests[0]), "keep": false});
-    let path = ["v1", "spaces", space.as_str(), "images"];
     let query = name_query(image);
-    let call = Call::new(Method::PUT, &path, Some(body.to_string().into_bytes()));
+    let call = paths::images(space).put().json(&body);
     let call = call.query(&query).timeout(BLOB_TIMEOUT);
     let progress = Progress::new("waiting for the cluster to store the image");
     let answer = progress
@@ -161,9 +155,9 @@ pub(crate) async fn upload_blob(
         bar.inc(len as u64);
         Ok::<_, io::Error>((len > 0).then_some((piece.freeze(), (file, bar))))
     });
-    let sha256 = sha256.to_string();
-    let path = blob_path(space, &sha256);
-    let call = Call::new(Method::PUT, &path, None)
+    let path = blob_path(space, sha256);
+    let call = path
+        .put()
         .body("application/octet-stream", Body::wrap_stream(pieces))
         .header("content-length", &length)
         .timeout(BLOB_TIMEOUT);
@@ -171,9 +165,9 @@ pub(crate) async fn upload_blob(
 }
 
 /// The path of a blob of a space, or of an imported image.
-pub(crate) fn blob_path<'a>(space: Option<&'a Space>, sha256: &'a str) -> Vec<&'a str> {
+pub(crate) fn blob_path(space: Option<&Space>, sha256: Digest) -> ApiPath {
     match space {
-        Some(space) => vec!["v1", "spaces", space.as_str(), "blobs", sha256],
-        None => vec!["v1", "images", "blobs", sha256],
+        Some(space) => paths::blob(space, sha256),
+        None => paths::imported_blob(sha256),
     }
 }

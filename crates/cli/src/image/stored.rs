@@ -3,13 +3,14 @@
 use bytesize::ByteSize;
 use clap::Args;
 use reqwest::StatusCode;
-use serde::Deserialize;
 
 use super::name_query;
-use crate::api::{Api, Call};
+use crate::api::types::{ImageList, ImageSummary};
+use crate::api::{Api, ApiPath, paths};
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::options::Options;
+use crate::records::fetch_or_print;
 use crate::table::table;
 
 /// The most functions that a row names.
@@ -35,32 +36,16 @@ pub struct DeleteArgs {
     pub(crate) imported: bool,
 }
 
-#[derive(Deserialize)]
-struct Images {
-    images: Vec<Image>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct Image {
-    digest: String,
-    space: Option<String>,
-    names: Vec<String>,
-    size: u64,
-    used_by: Vec<String>,
-}
-
 pub(super) async fn list(
     options: &Options,
     args: &ListArgs,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     let path = path(options, args.imported)?;
-    let answer = Api::config(options)?.get(&path).await?;
-    if options.json {
-        return Ok(console.json(&answer.text())?);
-    }
-    let Images { images } = answer.json()?;
+    let call = path.get();
+    let Some(ImageList { images }) = fetch_or_print(options, call, console).await? else {
+        return Ok(());
+    };
     let heading = ["NAMES", "DIGEST", "SIZE", "OWNER", "USED BY"];
     Ok(console.text(&table(heading, images.into_iter().map(row)))?)
 }
@@ -72,7 +57,7 @@ pub(super) async fn delete(
 ) -> Result<(), Failure> {
     let path = path(options, args.imported)?;
     let query = name_query(&args.image);
-    let call = Call::delete(&path).query(&query);
+    let call = path.delete().query(&query);
     let answer = Api::config(options)?.call(call).await?;
     if [StatusCode::NOT_FOUND, StatusCode::BAD_REQUEST].contains(&answer.status) {
         let option = if args.imported { " --imported" } else { "" };
@@ -100,18 +85,18 @@ pub(super) async fn delete(
     Ok(())
 }
 
-fn path(options: &Options, is_imported: bool) -> Result<Vec<&str>, Failure> {
+fn path(options: &Options, is_imported: bool) -> Result<ApiPath<ImageList>, Failure> {
     if !is_imported {
-        return Ok(vec!["v1", "spaces", options.space.as_str(), "images"]);
+        return Ok(paths::images(&options.space));
     }
     if options.explicit_space().is_some() {
         let why = "imported images belong to no space: remove --space or --imported";
         return Err(Failure::usage(why));
     }
-    Ok(vec!["v1", "images"])
+    Ok(paths::imported_images())
 }
 
-fn row(mut image: Image) -> [String; 5] {
+fn row(mut image: ImageSummary) -> [String; 5] {
     let more = image.used_by.len().saturating_sub(USERS_SHOWN_MAX);
     image.used_by.truncate(USERS_SHOWN_MAX);
     image.used_by.extend((more > 0).then(|| format!("+{more}")));

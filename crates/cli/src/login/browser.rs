@@ -9,8 +9,7 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use reqwest::Method;
-use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
@@ -18,7 +17,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use crate::api::{Answer, Api, Call};
+use crate::api::types::SignInStarted;
+use crate::api::{Api, Call, paths};
 use crate::console::Console;
 use crate::credentials::Login;
 use crate::failure::{Exit, Failure};
@@ -33,19 +33,13 @@ const CONNECTIONS_MAX: usize = 16;
 
 type Parameters = BTreeMap<String, String>;
 
-#[derive(Deserialize)]
-struct Started {
-    url: String,
-    state: String,
-}
-
 pub(super) async fn sign_in(
     options: &Options,
     no_browser: bool,
     console: &mut Console<'_>,
 ) -> Result<Login, Failure> {
     let api = Api::functions(options)?;
-    let methods = api.call(Call::get(&["api", "v1", "oidc"])).await?;
+    let methods = api.call(paths::oidc().get()).await?;
     if !methods
         .json::<Value>()
         .is_ok_and(|methods| methods["issuer"].is_string())
@@ -59,13 +53,8 @@ pub(super) async fn sign_in(
     let verifier = URL_SAFE_NO_PAD.encode(rand::random::<[u8; 32]>());
     let challenge = URL_SAFE_NO_PAD.encode(Sha256::digest(&verifier));
     let return_to = format!("http://{}/callback", listener.local_addr()?);
-    let Started { url, state } = post(
-        &api,
-        "start",
-        json!({"codeChallenge": challenge, "returnTo": return_to}),
-    )
-    .await?
-    .json()?;
+    let body = json!({"codeChallenge": challenge, "returnTo": return_to});
+    let SignInStarted { url, state } = fetch(&api, paths::oidc_start().post().json(&body)).await?;
     writeln!(console.err, "sign in with a browser at:\n{url}")?;
     if !no_browser && console.is_terminal && protocol::jwt::secure_url(&url).is_some() {
         open_browser(&url, console)?;
@@ -85,40 +74,27 @@ pub(super) async fn sign_in(
             ),
         ));
     };
-    let tokens = post(
-        &api,
-        "token",
-        json!({"code": code, "state": state, "codeVerifier": verifier}),
-    )
-    .await?;
-    let mut login = Login::new(options, "", tokens.json()?);
+    let body = json!({"code": code, "state": state, "codeVerifier": verifier});
+    let tokens = fetch(&api, paths::oidc_token().post().json(&body)).await?;
+    let mut login = Login::new(options, "", tokens);
     login.is_federated = true;
     let options = Options {
         token_file: None,
         login: Some(login.clone()),
         ..options.clone()
     };
-    let me: Value = Api::functions(&options)?
-        .get(&["api", "v1", "users", "me"])
-        .await?
-        .json()?;
+    let me = Api::functions(&options)?.fetch(paths::me().get()).await?;
     login.email = crate::records::text(&me["email"]);
     Ok(login)
 }
 
-async fn post(api: &Api, step: &str, body: Value) -> Result<Answer, Failure> {
-    let path = ["api", "v1", "oidc", step];
-    let answer = api
-        .call(Call::new(
-            Method::POST,
-            &path,
-            Some(body.to_string().into_bytes()),
-        ))
-        .await?;
+async fn fetch<T: DeserializeOwned>(api: &Api, call: Call<T>) -> Result<T, Failure> {
+    let answer = api.call(call).await?;
     // The usual hints ask for a login.
     answer
         .accept()
-        .map_err(|failure| Failure::new(failure.exit, failure.message))
+        .map_err(|failure| Failure::new(failure.exit, failure.message))?
+        .json()
 }
 
 /// Waits for the browser, or for the user to paste the address that a browser on another machine could not open.

@@ -6,7 +6,8 @@ use serde_json::{Value, json};
 use super::endpoint::{Endpoint, failed};
 use super::location::Location;
 use super::plan::Action;
-use super::{FUNCTIONS, Migration, differences, is_empty, items, pick, text};
+use super::{Migration, differences, is_empty, items, pick, text};
+use crate::api::paths::lambda;
 use crate::failure::Failure;
 
 /// What a version consists of, in a form that both sides give alike.
@@ -117,8 +118,7 @@ impl Migration<'_> {
                 names.join(", ")
             ));
         }
-        self.deploy(name, &format!("{FUNCTIONS}/{name}"), wanted)
-            .await?;
+        self.deploy(name, &lambda::function(name), wanted).await?;
         let (action, detail) = match before.map(|before| wanted.differences(&before)) {
             None if wanted.is_image => (Action::Create, text(&wanted.code).to_owned()),
             None => (Action::Create, text(&wanted.settings["Runtime"]).to_owned()),
@@ -135,7 +135,7 @@ impl Migration<'_> {
         name: &str,
         number: &str,
     ) -> Result<String, Failure> {
-        let path = format!("{FUNCTIONS}/{name}?Qualifier={number}");
+        let path = lambda::version(name, number);
         let source = self.source.require(&path).await?;
         let wanted = self.define(&source).await?;
         let (action, version) = match self.find_version(name, &wanted).await? {
@@ -145,11 +145,7 @@ impl Migration<'_> {
                 (
                     Action::Create,
                     self.target
-                        .write(
-                            Method::POST,
-                            &format!("{FUNCTIONS}/{name}/versions"),
-                            &json!({}),
-                        )
+                        .write(Method::POST, &lambda::VERSIONS.of(name), &json!({}))
                         .await?,
                 )
             }
@@ -196,7 +192,7 @@ impl Migration<'_> {
     ) -> Result<Option<Value>, Failure> {
         let versions = self
             .target
-            .list(&format!("{FUNCTIONS}/{name}/versions"), "Versions")
+            .list(&lambda::VERSIONS.of(name), "Versions")
             .await?;
         for version in versions
             .into_iter()
@@ -204,10 +200,7 @@ impl Migration<'_> {
         {
             let present = self
                 .target
-                .require(&format!(
-                    "{FUNCTIONS}/{name}?Qualifier={}",
-                    text(&version["Version"])
-                ))
+                .require(&lambda::version(name, text(&version["Version"])))
                 .await?;
             if wanted.differences(&Definition::of(&present)).is_empty() {
                 return Ok(Some(version));
@@ -226,7 +219,7 @@ impl Migration<'_> {
         if !self.args.apply {
             return Ok(());
         }
-        let path = format!("{FUNCTIONS}/{name}");
+        let path = lambda::function(name);
         let Some(present) = self.target.get(&path).await? else {
             let mut body = wanted.settings.clone();
             body["FunctionName"] = json!(name);
@@ -236,7 +229,7 @@ impl Migration<'_> {
             body["Architectures"] = architectures;
             return self
                 .target
-                .write(Method::POST, FUNCTIONS, &body)
+                .write(Method::POST, lambda::FUNCTIONS, &body)
                 .await
                 .map(drop);
         };
@@ -245,14 +238,14 @@ impl Migration<'_> {
             let (mut body, architectures) = self.fetch_code(source_path, wanted).await?;
             body["Architectures"] = architectures;
             self.target
-                .write(Method::PUT, &format!("{path}/code"), &body)
+                .write(Method::PUT, &lambda::CODE.of(name), &body)
                 .await?;
         }
         if !differences(&wanted.settings, &present.settings).is_empty() {
             self.target
                 .write(
                     Method::PUT,
-                    &format!("{path}/configuration"),
+                    &lambda::CONFIGURATION.of(name),
                     &wanted.settings,
                 )
                 .await?;

@@ -5,9 +5,9 @@ use reqwest::Method;
 use serde_json::{Value, json};
 
 use super::endpoint::{Endpoint, encode};
-use super::function::qualified_path;
 use super::plan::Action;
-use super::{FUNCTIONS, Migration, is_empty, pick, qualifier, text};
+use super::{Migration, is_empty, pick, qualifier, text};
+use crate::api::paths::lambda;
 use crate::failure::Failure;
 
 const LIMITS: [&str; 2] = ["MaximumRetryAttempts", "MaximumEventAgeInSeconds"];
@@ -24,7 +24,7 @@ impl Migration<'_> {
         if is_empty(&wanted) {
             return Ok(());
         }
-        let path = format!("{FUNCTIONS}/{name}/configuration");
+        let path = lambda::CONFIGURATION.of(name);
         let present = self.target.get(&path).await?;
         let present = present.filter(|present| !is_empty(&present["DeadLetterConfig"]));
         let action = Action::to_reach(&wanted, present.as_ref());
@@ -41,7 +41,7 @@ impl Migration<'_> {
         if !self.copied.contains_key(name) {
             return Ok(());
         }
-        let path = qualified_path("2019-09-25", name, "event-invoke-config/list");
+        let path = lambda::INVOKE_CONFIGS.of(name);
         let configs = self
             .source
             .list(&path, "FunctionEventInvokeConfigs")
@@ -98,7 +98,7 @@ impl Migration<'_> {
         if is_empty(&wanted) {
             return Ok(());
         }
-        let path = qualified_path("2019-09-25", here, "event-invoke-config");
+        let path = lambda::INVOKE_CONFIG.of(here);
         let present = self.target.get(&path).await?;
         let action = Action::to_reach(
             &comparable(&wanted),
@@ -124,7 +124,7 @@ impl Migration<'_> {
         if !source_arn.starts_with(account) || name.contains(':') {
             return Ok(false);
         }
-        let path = format!("{FUNCTIONS}/{}", encode(name));
+        let path = lambda::function(&encode(name));
         Ok(self.copied.contains_key(name) || self.target.get(&path).await?.is_some())
     }
 }

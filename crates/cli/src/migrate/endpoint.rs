@@ -12,7 +12,8 @@ use support::Backoff;
 
 use super::location::Location;
 use super::{AccountError, LambdaAccount, items, text};
-use crate::api::{Answer, Api, Call};
+use crate::api::paths::lambda;
+use crate::api::{Answer, Api};
 use crate::failure::{Exit, Failure};
 
 /// The pauses before retries. AWS throttles most of these operations at 15 requests a second.
@@ -148,18 +149,11 @@ impl Target {
         body: Option<Vec<u8>>,
     ) -> Result<Answer, Failure> {
         let (path, query) = path.split_once('?').unwrap_or((path, ""));
-        let segments: Vec<_> = path.split('/').skip(1).collect();
-        let call = match body {
-            Some(body) => Call::new(method, &segments, Some(body)).timeout(WRITE_TIMEOUT),
-            None => Call::new(method, &segments, None),
-        };
-        self.api
-            .call(if query.is_empty() {
-                call
-            } else {
-                call.query(query)
-            })
-            .await
+        let mut call = lambda::in_cluster(path).method(method).query(query);
+        if let Some(body) = body {
+            call = call.raw_json(body).timeout(WRITE_TIMEOUT);
+        }
+        self.api.call(call).await
     }
 }
 

@@ -8,7 +8,8 @@ use serde_json::{Value, json};
 use super::code::Definition;
 use super::endpoint::{Endpoint, encode, failed};
 use super::plan::Action;
-use super::{FUNCTIONS, Migration, is_empty, items, qualifier, text};
+use super::{Migration, is_empty, items, qualifier, text};
+use crate::api::paths::lambda;
 use crate::failure::Failure;
 
 /// Settings that are not copied: where they are in a configuration, and what that means.
@@ -49,7 +50,7 @@ impl Migration<'_> {
     pub(super) async fn copy_function(&mut self, name: &str) -> Result<(), Failure> {
         let source = self
             .source
-            .require(&format!("{FUNCTIONS}/{}", encode(name)))
+            .require(&lambda::function(&encode(name)))
             .await?;
         let config = &source["Configuration"];
         if config["FunctionName"] != name {
@@ -58,12 +59,12 @@ impl Migration<'_> {
                 config["FunctionName"]
             )));
         }
-        let path = format!("{FUNCTIONS}/{name}");
+        let path = lambda::function(name);
         let aliases = self
             .source
-            .list(&format!("{path}/aliases"), "Aliases")
+            .list(&lambda::ALIASES.of(name), "Aliases")
             .await?;
-        let provisioned = format!("/2019-09-30/functions/{name}/provisioned-concurrency?List=ALL");
+        let provisioned = format!("{}?List=ALL", lambda::PROVISIONED.of(name));
         let provisioned = self
             .source
             .list(&provisioned, "ProvisionedConcurrencyConfigs")
@@ -104,7 +105,7 @@ impl Migration<'_> {
     ) -> Result<VersionNumbers, Failure> {
         let all = self
             .source
-            .list(&format!("{FUNCTIONS}/{name}/versions"), "Versions")
+            .list(&lambda::VERSIONS.of(name), "Versions")
             .await?;
         let published = all
             .iter()
@@ -148,8 +149,8 @@ impl Migration<'_> {
             "Description": text(&alias["Description"]),
             "RoutingConfig": {"AdditionalVersionWeights": translated},
         });
-        let all = format!("{FUNCTIONS}/{function}/aliases");
-        let path = format!("{all}/{name}");
+        let all = lambda::ALIASES.of(function);
+        let path = lambda::item(&all, name);
         let action = Action::to_reach(&wanted, self.target.get(&path).await?.as_ref());
         if action == Action::Create {
             wanted["Name"] = json!(name);
@@ -195,7 +196,7 @@ impl Migration<'_> {
     async fn list_triggers(&mut self, qualified: &str) -> Result<(), Failure> {
         let response = self
             .source
-            .get(&qualified_path("2015-03-31", qualified, "policy"))
+            .get(&lambda::POLICY.of(qualified))
             .await?
             .unwrap_or_default();
         let policy: Value = serde_json::from_str(text(&response["Policy"])).unwrap_or_default();
@@ -217,16 +218,6 @@ impl Migration<'_> {
             }
         }
         Ok(())
-    }
-}
-
-/// The path of a resource of `NAME` or `NAME:QUALIFIER`.
-pub(super) fn qualified_path(api_version: &str, qualified: &str, resource: &str) -> String {
-    match qualified.split_once(':') {
-        Some((name, qualifier)) => {
-            format!("/{api_version}/functions/{name}/{resource}?Qualifier={qualifier}")
-        }
-        None => format!("/{api_version}/functions/{qualified}/{resource}"),
     }
 }
 

@@ -7,14 +7,13 @@ use super::endpoint::{Endpoint, encode, failed};
 use super::location::Location;
 use super::plan::Action;
 use super::{Migration, pick, text};
+use crate::api::paths::lambda;
 use crate::failure::Failure;
-
-const LAYERS: &str = "/2018-10-31/layers";
 
 impl Migration<'_> {
     /// Copies the newest version of each layer of the account, also if no function uses it.
     pub(super) async fn copy_newest_layers(&mut self) -> Result<(), Failure> {
-        for layer in self.source.list(LAYERS, "Layers").await? {
+        for layer in self.source.list(lambda::LAYERS, "Layers").await? {
             let arn = text(&layer["LatestMatchingVersion"]["LayerVersionArn"]);
             let copied = self.copy_layer(arn).await;
             self.plan
@@ -30,17 +29,15 @@ impl Migration<'_> {
         }
         let (layer, number) = arn.rsplit_once(':').unwrap_or_default();
         let name = layer.rsplit(':').next().unwrap_or_default();
-        let source = self
-            .source
-            .get(&format!("{LAYERS}/{}/versions/{number}", encode(layer)))
-            .await?;
+        let versions = lambda::layer_versions(&encode(layer));
+        let source = self.source.get(&lambda::item(&versions, number)).await?;
         let source = source.ok_or_else(|| {
             failed(format!(
                 "layer {arn} was deleted, so it cannot be downloaded"
             ))
         })?;
         let location = Location::of(&source["Content"])?;
-        let path = format!("{LAYERS}/{name}/versions");
+        let path = lambda::layer_versions(name);
         let (action, version) = match self
             .find_layer(&path, &source["Content"]["CodeSha256"])
             .await?
@@ -81,7 +78,7 @@ impl Migration<'_> {
         for listed in self.target.list(path, "LayerVersions").await? {
             let version = self
                 .target
-                .require(&format!("{path}/{}", listed["Version"]))
+                .require(&lambda::item(path, &listed["Version"]))
                 .await?;
             if version["Content"]["CodeSha256"] == *hash {
                 return Ok(Some(version));

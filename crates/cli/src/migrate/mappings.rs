@@ -7,9 +7,8 @@ use super::endpoint::{Endpoint, encode, failed};
 use super::function::VersionNumbers;
 use super::plan::Action;
 use super::{Migration, items, pick, qualifier, text};
+use crate::api::paths::lambda;
 use crate::failure::Failure;
-
-pub(super) const MAPPINGS: &str = "/2015-03-31/event-source-mappings";
 
 impl Migration<'_> {
     /// The account's mappings of a function, its versions and its aliases.
@@ -56,7 +55,7 @@ impl Migration<'_> {
         // Lists leave out encrypted filters.
         let source = self
             .source
-            .require(&format!("{MAPPINGS}/{}", text(&listed["UUID"])))
+            .require(&lambda::item(lambda::MAPPINGS, text(&listed["UUID"])))
             .await?;
         if let Some(why) = source["FilterCriteriaError"]["Message"].as_str() {
             return Err(failed(format!("its filters cannot be read: {why}")));
@@ -68,7 +67,7 @@ impl Migration<'_> {
         let of_queue = self
             .target
             .list(
-                &format!("{MAPPINGS}?EventSourceArn={}", encode(queue)),
+                &format!("{}?EventSourceArn={}", lambda::MAPPINGS, encode(queue)),
                 "EventSourceMappings",
             )
             .await?;
@@ -86,7 +85,7 @@ impl Migration<'_> {
                 self.target
                     .write(
                         Method::PUT,
-                        &format!("{MAPPINGS}/{}", text(&present["UUID"])),
+                        &lambda::item(lambda::MAPPINGS, text(&present["UUID"])),
                         &wanted,
                     )
                     .await?;
@@ -95,7 +94,9 @@ impl Migration<'_> {
                 wanted["EventSourceArn"] = json!(queue);
                 wanted["FunctionName"] =
                     json!(here.map_or_else(|| name.to_owned(), |here| format!("{name}:{here}")));
-                self.target.write(Method::POST, MAPPINGS, &wanted).await?;
+                self.target
+                    .write(Method::POST, lambda::MAPPINGS, &wanted)
+                    .await?;
             }
         }
         Ok((action, if is_enabled { "enabled" } else { "disabled" }))

@@ -4,9 +4,10 @@ use reqwest::Method;
 use serde_json::{Value, json};
 
 use super::endpoint::Endpoint;
-use super::function::{VersionNumbers, qualified_path};
+use super::function::VersionNumbers;
 use super::plan::Action;
 use super::{Migration, is_empty, pick, qualifier, text};
+use crate::api::paths::lambda;
 use crate::failure::Failure;
 
 impl Migration<'_> {
@@ -31,7 +32,7 @@ impl Migration<'_> {
     }
 
     pub(super) async fn copy_url(&mut self, qualified: &str) -> Result<(), Failure> {
-        let path = qualified_path("2021-10-31", qualified, "url");
+        let path = lambda::URL.of(qualified);
         let Some(source) = self.source.get(&path).await? else {
             return Ok(());
         };
@@ -75,7 +76,7 @@ impl Migration<'_> {
         let member = "RequestedProvisionedConcurrentExecutions";
         let qualifier = qualifier(&config["FunctionArn"]).unwrap_or_default();
         let here = format!("{name}:{}", numbers.translate(qualifier)?);
-        let path = qualified_path("2019-09-30", &here, "provisioned-concurrency");
+        let path = lambda::PROVISIONED.of(&here);
         let action = Action::to_reach(
             &pick(config, &[member]),
             self.target.get(&path).await?.as_ref(),
@@ -99,7 +100,7 @@ impl Migration<'_> {
 
     /// Allows loops for a function that may have them; others keep the default, which is that of AWS.
     async fn copy_loops(&mut self, name: &str) -> Result<(), Failure> {
-        let path = qualified_path("2024-08-31", name, "recursion-config");
+        let path = lambda::RECURSION.of(name);
         let wanted = json!({"RecursiveLoop": "Allow"});
         let setting = |config: Value| pick(&config, &["RecursiveLoop"]);
         // Emulators and older policies lack the operation.
@@ -123,7 +124,7 @@ impl Migration<'_> {
         if tags.is_empty() {
             return Ok(());
         }
-        let path = format!("/2017-03-31/tags/{name}");
+        let path = lambda::item(lambda::TAGS, name);
         let wanted = Value::Object(tags);
         let present = self.target.get(&path).await?.unwrap_or_default();
         let action = Action::to_reach(
@@ -143,21 +144,14 @@ impl Migration<'_> {
         let Some(reserved) = wanted["ReservedConcurrentExecutions"].as_u64() else {
             return Ok(());
         };
-        let present = self
-            .target
-            .get(&qualified_path("2019-09-30", name, "concurrency"))
-            .await?;
+        let present = self.target.get(&lambda::GET_CONCURRENCY.of(name)).await?;
         let action = Action::to_reach(
             wanted,
             present.as_ref().filter(|present| !is_empty(present)),
         );
         if action != Action::Keep {
             self.target
-                .write(
-                    Method::PUT,
-                    &qualified_path("2017-10-31", name, "concurrency"),
-                    wanted,
-                )
+                .write(Method::PUT, &lambda::PUT_CONCURRENCY.of(name), wanted)
                 .await?;
         }
         self.plan

@@ -2,10 +2,10 @@
 
 use clap::Args;
 use protocol::{AliasName, FunctionId, ScheduleId, ScheduleRecord};
-use reqwest::{Method, StatusCode};
+use reqwest::StatusCode;
 use serde_json::{Map, Value};
 
-use crate::api::{Api, Call};
+use crate::api::{Api, paths};
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::options::{Options, function_and_alias, pair};
@@ -96,20 +96,19 @@ pub(super) async fn run(
     ScheduleRecord::parse(options.space.as_str(), None, &body)
         .map_err(|error| Failure::usage(error.to_string()))?;
     let id = args.id.as_str();
-    let all = super::all(options);
-    let one = super::one(options, id);
+    let path = paths::schedule(&options.space, id);
     options
         .warnings
         .add_repeated_keys("--metadata", &args.metadata);
     let previous = if args.update {
-        Some(Previous::read(options, &one).await?)
+        Some(Previous::read(options, &path).await?)
     } else {
         None
     };
     let call = if args.update {
-        Call::new(Method::PUT, &one, Some(body))
+        path.put().raw_json(body)
     } else {
-        Call::new(Method::POST, &all, Some(body))
+        paths::schedules(&options.space).post().raw_json(body)
     };
     let answer = Api::config(options)?.call(call).await?;
     if !answer.status.is_success() {

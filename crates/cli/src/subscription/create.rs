@@ -4,14 +4,14 @@ use std::path::PathBuf;
 
 use clap::Args;
 use protocol::{AliasName, FunctionId, Subscription};
-use reqwest::Method;
 use serde_json::{Map, Value, json};
 
-use crate::api::{Api, Call};
+use crate::api::paths;
 use crate::console::{Console, shown};
 use crate::failure::Failure;
 use crate::jwt::JwtArgs;
 use crate::options::{Options, function_and_alias, pair};
+use crate::records::fetch_or_print;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -160,14 +160,11 @@ pub(super) async fn run(
     options
         .warnings
         .add_repeated_keys("--metadata", &args.metadata);
-    let path = super::path(options);
-    let call = Call::new(Method::POST, &path, Some(body));
-    let answer = Api::config(options)?.call(call).await?.accept()?;
-    if options.json {
-        return Ok(console.json(&answer.text())?);
-    }
-    let id = answer.json::<Value>()?;
-    let id = id["subscriptionId"].as_str().unwrap_or_default();
+    let call = paths::subscriptions(&options.space).post().raw_json(body);
+    let Some(created) = fetch_or_print(options, call, console).await? else {
+        return Ok(());
+    };
+    let id = created["subscriptionId"].as_str().unwrap_or_default();
     console.text(&format!("created {id} in space {}", options.space))?;
     Ok(())
 }

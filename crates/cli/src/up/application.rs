@@ -6,13 +6,13 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use protocol::application::{ApplicationSpec, RecordChange, ReleasePlan};
-use protocol::{DomainName, FunctionId};
+use protocol::{DomainName, FunctionId, Space};
 use serde_json::Value;
 use tokio::process::Command;
 use tokio::time::{Instant, sleep};
 
 use super::{UpArgs, compile, hint_at_secret, send_image};
-use crate::api::{Api, Call, is_loopback};
+use crate::api::{Api, ApiPath, is_loopback, paths};
 use crate::app::release;
 use crate::build::{self, Images};
 use crate::console::Console;
@@ -89,9 +89,7 @@ pub(super) async fn run(
         // With a placeholder every function would count as changed, and a release has room for only some changes.
         unbuilt = deploy.hash_sources()?;
     }
-    let checked = deploy
-        .post(&deploy.spec(&unbuilt)?, Some(DRY_RUN), console)
-        .await;
+    let checked = deploy.post(&deploy.spec(&unbuilt)?, DRY_RUN, console).await;
     let explain = |failure: Failure| hint_at_secret(options, application.locate(failure));
     let checked = checked.map_err(explain)?;
     let (builds, images) = if args.process {
@@ -109,7 +107,7 @@ pub(super) async fn run(
         placement::warn_if_unsatisfied(options, &record).await;
     }
     let plan = if args.dry_run {
-        deploy.post(&spec, Some(DRY_RUN), console).await
+        deploy.post(&spec, DRY_RUN, console).await
     } else {
         Box::pin(deploy.send(&spec, images, console)).await
     };
@@ -153,15 +151,17 @@ impl Deploy<'_> {
     async fn post(
         &self,
         spec: &ApplicationSpec,
-        query: Option<&str>,
+        query: &str,
         console: &mut Console<'_>,
     ) -> Result<ReleasePlan, Failure> {
-        let body = serde_json::to_vec(spec).expect("its maps have texts as keys");
         let name = &self.application.name;
         let began = Instant::now();
         let mut is_announced = false;
         loop {
-            let posted = release::post(self.options, name, "releases", query, body.clone()).await;
+            let call = paths::new_release(&self.options.space, name)
+                .post()
+                .query(query);
+            let posted = release::begin(self.options, call.json(spec)).await;
             let is_blocked =
                 matches!(&posted, Err(failure) if failure.message.contains(" is under way"));
             if !is_blocked || !self.args.wait || began.elapsed() >= OTHER_RELEASE_WAIT_MAX {
@@ -221,7 +221,7 @@ impl Deploy<'_> {
         let args = self.args;
         if !unsent.is_empty() {
             // The first dry run took all images for unchanged. New ones can make the release too large.
-            self.post(spec, Some(DRY_RUN), console).await?;
+            self.post(spec, DRY_RUN, console).await?;
         }
         if args.how.push.is_some() {
             build::push(&unsent, &args.source, &args.how, console).await?;
@@ -229,7 +229,7 @@ impl Deploy<'_> {
         }
         // A node of this machine usually has the images in its engine.
         if !unsent.is_empty() && !is_loopback(&options.api) {
-            let stored = self.list("images").await;
+            let stored = self.list(paths::images, "images").await;
             let missing = unsent.values().filter(|image| !is_stored(&stored, image));
             let missing: BTreeSet<_> = missing.collect();
             for image in missing {
@@ -237,7 +237,7 @@ impl Deploy<'_> {
             }
         }
         loop {
-            let failure = match self.post(spec, None, console).await {
+            let failure = match self.post(spec, "", console).await {
                 Ok(plan) => return Ok(plan),
                 Err(failure) => failure,
             };
@@ -277,8 +277,8 @@ impl Deploy<'_> {
         if names.is_empty() {
             return Ok(());
         }
-        let domains = self.list("domains").await;
-        let certificates = self.list("certificates").await;
+        let domains = self.list(paths::domains, "domains").await;
+        let certificates = self.list(paths::certificates, "certificates").await;
         for (id, name) in names {
             let domain = domains.iter().find(|it| it["name"] == name.as_str());
             let urls = domain.and_then(|domain| domain["urls"].as_array());
@@ -293,12 +293,12 @@ impl Deploy<'_> {
     }
 
     /// A list of the space; empty if it cannot be read.
-    async fn list(&self, name: &'static str) -> Vec<Value> {
-        let path = ["v1", "spaces", self.options.space.as_str(), name];
+    async fn list<T>(&self, path: fn(&Space) -> ApiPath<T>, name: &'static str) -> Vec<Value> {
+        let path = path(&self.options.space);
         let Ok(api) = Api::config(self.options) else {
             return Vec::new();
         };
-        let answer = api.call(Call::get(&path).timeout(LOOKUP_TIMEOUT)).await;
+        let answer = api.call(path.get().timeout(LOOKUP_TIMEOUT)).await;
         let listed = answer.and_then(|answer| answer.accept()?.list(name));
         listed.unwrap_or_default()
     }

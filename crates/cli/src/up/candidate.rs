@@ -5,13 +5,13 @@
 use std::time::Duration;
 
 use protocol::FunctionId;
+use reqwest::StatusCode;
 use reqwest::header::HeaderValue;
-use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 
 use super::trial::{Invocation, Trial};
 use super::{output, register, revision};
-use crate::api::{Answer, Api, Call};
+use crate::api::{Answer, Api, paths};
 use crate::bulk::ctrl_c;
 use crate::console::Console;
 use crate::execution;
@@ -147,8 +147,8 @@ impl Candidate<'_> {
     /// # Errors
     /// When a function has this ID that is no candidate.
     async fn leftover(&self) -> Result<Option<HeaderValue>, Failure> {
-        let path = self.path();
-        let call = Call::get(&path).timeout(DELETE_TIMEOUT);
+        let path = paths::function(&self.options.space, &self.id);
+        let call = path.get().timeout(DELETE_TIMEOUT);
         let answer = Api::config(self.options)?.call(call).await?;
         if answer.status == StatusCode::NOT_FOUND {
             return Ok(None);
@@ -191,10 +191,10 @@ impl Candidate<'_> {
 
     /// Deletes the candidate if it has this revision. Returns whether it had.
     async fn delete_revision(&self, revision: &HeaderValue) -> Result<bool, Failure> {
-        let path = self.path();
+        let path = paths::function(&self.options.space, &self.id);
         let api = Api::config(self.options)?;
         let delete = || {
-            let call = Call::new(Method::DELETE, &path, None).header("if-match", revision);
+            let call = path.delete().header("if-match", revision);
             call.timeout(DELETE_TIMEOUT)
         };
         let mut answer = api.call(delete()).await?;
@@ -207,11 +207,6 @@ impl Candidate<'_> {
             StatusCode::NOT_FOUND | StatusCode::PRECONDITION_FAILED => Ok(false),
             _ => answer.accept().map(|_| true),
         }
-    }
-
-    fn path(&self) -> [&str; 5] {
-        let space = self.options.space.as_str();
-        ["v1", "spaces", space, "functions", self.id.as_str()]
     }
 
     /// The failure with the ID that the user knows.

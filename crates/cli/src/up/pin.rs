@@ -1,12 +1,12 @@
 //! Publishes each deploy of a single durable function as a version, so that running executions keep their code.
 
 use protocol::FunctionId;
+use reqwest::StatusCode;
 use reqwest::header::HeaderValue;
-use reqwest::{Method, StatusCode};
-use serde::Deserialize;
 use serde_json::json;
 
-use crate::api::{Api, Call};
+use crate::api::types::{VersionList, VersionSummary};
+use crate::api::{Api, paths};
 use crate::console::Console;
 use crate::execution;
 use crate::failure::Failure;
@@ -17,17 +17,6 @@ const DESCRIPTION: &str = "published by hearth up";
 
 /// The newest versions stay, since a node that lags may still start an execution on one.
 const KEPT: usize = 3;
-
-#[derive(Deserialize)]
-struct Listed {
-    versions: Vec<Published>,
-}
-
-#[derive(Deserialize)]
-struct Published {
-    version: u64,
-    description: Option<String>,
-}
 
 /// Publishes the record with this revision, and deletes the versions of earlier deploys that nothing uses.
 ///
@@ -40,23 +29,24 @@ pub(super) async fn publish(
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     let api = Api::config(options)?;
-    let space = options.space.as_str();
-    let path = ["v1", "spaces", space, "functions", id.as_str(), "versions"];
-    let body = json!({ "description": DESCRIPTION }).to_string();
-    let call = Call::new(Method::POST, &path, Some(body.into())).header("if-match", revision);
-    let Published { version, .. } = api.call(call).await?.accept()?.json()?;
+    let space = &options.space;
+    let body = json!({ "description": DESCRIPTION });
+    let call = paths::new_version(space, id)
+        .post()
+        .json(&body)
+        .header("if-match", revision);
+    let VersionSummary { version, .. } = api.fetch(call).await?;
     writeln!(
         console.err,
         "new executions run {id}:{version} to their end"
     )?;
 
-    let Listed { mut versions } = api.get(&path).await?.json()?;
+    let VersionList { mut versions } = api.fetch(paths::versions(space, id).get()).await?;
     versions.sort_unstable_by_key(|it| std::cmp::Reverse(it.version));
     let older = versions.iter().skip(KEPT);
     for old in older.filter(|it| it.description.as_deref() == Some(DESCRIPTION)) {
-        let number = old.version.to_string();
-        let path = [path.as_slice(), &[&number]].concat();
-        let answer = api.call(Call::delete(&path)).await?;
+        let path = paths::version(space, id, old.version);
+        let answer = api.call(path.delete()).await?;
         // An alias or a running execution uses it, or another deploy was quicker.
         if ![StatusCode::CONFLICT, StatusCode::NOT_FOUND].contains(&answer.status) {
             answer.accept()?;

@@ -6,12 +6,12 @@ use protocol::api::{Accepted, CheckFunction, FunctionChecked};
 use protocol::application::VersionCheck;
 use protocol::time::duration_ms;
 use protocol::{ErrorCode, FunctionId};
-use reqwest::{Method, StatusCode};
+use reqwest::StatusCode;
 use serde_json::value::{RawValue, to_raw_value};
 use tokio::time::{Instant, sleep};
 
 use super::workflow::{self, Progress};
-use crate::api::{Answer, Api, Call};
+use crate::api::{Answer, Api, paths};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::function::invoke;
@@ -106,14 +106,11 @@ async fn get(
     path: &str,
     status_below: u16,
 ) -> Result<(Answer, Option<Result<String, String>>), Failure> {
-    let space = options.space.as_str();
-    let function = id.as_str();
-    let route = ["v1", "spaces", space, "functions", function, "check"];
+    let route = paths::check_function(&options.space, id);
     let body = CheckFunction {
         path: path.to_owned(),
     };
-    let body = serde_json::to_vec(&body).expect("a text has a JSON form");
-    let call = Call::new(Method::POST, &route, Some(body)).timeout(invoke::INVOKE_TIMEOUT);
+    let call = route.post().json(&body).timeout(invoke::INVOKE_TIMEOUT);
     let answer = Api::config(options)?.call(call).await?;
     if answer.status == StatusCode::NOT_FOUND && answer.text().trim_end() == UNKNOWN_PATH {
         // A node of an earlier version has only invocations.

@@ -7,17 +7,16 @@ use protocol::VolumeName;
 use protocol::api::{VolumeBackups, VolumeList, VolumeView};
 use reqwest::StatusCode;
 
-use crate::api::{Api, Call};
+use crate::api::{Api, paths};
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::options::Options;
+use crate::records::fetch_or_print;
 use crate::table::table;
-
-const ALL: [&str; 2] = ["v1", "volumes"];
 
 /// The volumes of all spaces; none if the node is of a version without volumes.
 pub(crate) async fn of_cluster(api: &Api) -> Result<Vec<VolumeView>, Failure> {
-    let answer = api.call(Call::get(&ALL)).await?;
+    let answer = api.call(paths::cluster_volumes().get()).await?;
     if answer.status == StatusCode::NOT_FOUND {
         return Ok(Vec::new());
     }
@@ -30,14 +29,14 @@ pub(super) async fn volumes(
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     let all = all && options.explicit_space().is_none();
-    let of_space = ["v1", "spaces", options.space.as_str(), "volumes"];
-    let answer = Api::config(options)?
-        .get(if all { &ALL } else { &of_space })
-        .await?;
-    if options.json {
-        return Ok(console.json(&answer.text())?);
-    }
-    let VolumeList { volumes } = answer.json()?;
+    let path = if all {
+        paths::cluster_volumes()
+    } else {
+        paths::volumes(&options.space)
+    };
+    let Some(VolumeList { volumes }) = fetch_or_print(options, path.get(), console).await? else {
+        return Ok(());
+    };
     if volumes.is_empty() {
         return Ok(writeln!(
             console.err,
@@ -103,19 +102,10 @@ pub(super) async fn backups(
     name: &VolumeName,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let path = [
-        "v1",
-        "spaces",
-        options.space.as_str(),
-        "volumes",
-        name.as_str(),
-        "backups",
-    ];
-    let answer = Api::config(options)?.get(&path).await?;
-    if options.json {
-        return Ok(console.json(&answer.text())?);
-    }
-    let VolumeBackups { backups } = answer.json()?;
+    let call = paths::volume_backups(&options.space, name).get();
+    let Some(VolumeBackups { backups }) = fetch_or_print(options, call, console).await? else {
+        return Ok(());
+    };
     if backups.is_empty() {
         return Ok(writeln!(
             console.err,

@@ -4,14 +4,14 @@ use std::io;
 use std::time::Duration;
 
 use bytesize::ByteSize;
+use protocol::Space;
 use protocol::api::{VolumeOperation, VolumeState};
-use protocol::{Space, VolumeName};
-use reqwest::{Method, StatusCode};
-use serde_json::{Value, json};
+use reqwest::StatusCode;
+use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::list::of_cluster;
-use crate::api::{Answer, Api, Call};
+use crate::api::{Answer, Api, Call, paths};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::options::Options;
@@ -29,39 +29,19 @@ struct Progress(Option<(String, Instant)>);
 /// Begins an operation, waits for its end, and prints its result. The node limits its time.
 pub(super) async fn run(
     options: &Options,
-    (space, name): (&Space, &VolumeName),
-    action: &str,
-    body: Option<Value>,
+    space: &Space,
+    call: Call<VolumeOperation>,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     let api = Api::config(options)?;
-    let path = [
-        "v1",
-        "spaces",
-        space.as_str(),
-        "volumes",
-        name.as_str(),
-        action,
-    ];
-    let call = Call::new(
-        Method::POST,
-        &path,
-        body.map(|body| body.to_string().into_bytes()),
-    );
-    let mut operation: VolumeOperation = api.call(call).await?.accept()?.json()?;
+    let mut operation = api.fetch(call).await?;
     let mut progress = Progress::default();
     let mut answered_at = Instant::now();
     while !operation.has_ended {
         progress.show(&operation, console)?;
         sleep(POLL_INTERVAL).await;
         let answer = api
-            .call(Call::get(&[
-                "v1",
-                "spaces",
-                space.as_str(),
-                "volume-operations",
-                &operation.id,
-            ]))
+            .call(paths::volume_operation(space, &operation.id).get())
             .await;
         let is_refused = answer.as_ref().is_ok_and(|it| {
             it.status.is_client_error() && it.status != StatusCode::TOO_MANY_REQUESTS

@@ -3,10 +3,9 @@
 use std::path::Path;
 
 use protocol::api::{BATCH_ITEMS_MAX, BatchItem, BatchRequest, BatchResults};
-use reqwest::Method;
 
 use super::{Named, failure};
-use crate::api::{Api, Call};
+use crate::api::{Api, paths};
 use crate::console::{Console, shown};
 use crate::failure::{Exit, Failure};
 use crate::options::Options;
@@ -28,8 +27,7 @@ pub(super) async fn run(
         space: Some(options.space.clone()),
         items,
     };
-    let body = serde_json::to_vec(&body).expect("ids and JSON text have a JSON form");
-    let call = Call::new(Method::POST, &["invoke", "batch"], Some(body));
+    let call = paths::invoke_batch().post().json(&body);
     let api = Api::functions(options)?;
     let answer = Box::pin(api.call(call)).await?;
     if !answer.status.is_success() {

@@ -3,11 +3,10 @@
 use futures_util::future::try_join_all;
 use futures_util::{TryStreamExt, stream};
 use protocol::FunctionId;
-use protocol::application::ApplicationView;
 use serde_json::{Map, Value, json};
 
 use super::{LineReader, LogsArgs, at_ms, print, tail, warn};
-use crate::api::Api;
+use crate::api::{Api, paths};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::options::Options;
@@ -67,17 +66,16 @@ async fn function_ids(
     options: &Options,
     args: &LogsArgs,
 ) -> Result<Vec<FunctionId>, Failure> {
-    let space = options.space.as_str();
+    let space = &options.space;
     let (owner, ids): (_, Vec<FunctionId>) = if let Some(app) = &args.app {
-        let path = ["v1", "spaces", space, "applications", app.as_str()];
-        let application: ApplicationView = api.get(&path).await?.json()?;
+        let application = api.fetch(paths::application(space, app).get()).await?;
         (
             format!("application {app}"),
             application.functions.into_keys().collect(),
         )
     } else {
         let records = api
-            .get(&["v1", "spaces", space, "functions"])
+            .request(paths::functions(space).get())
             .await?
             .list("functions")?;
         let ids = records

@@ -15,7 +15,7 @@ pub mod event_gateway;
 #[derive(Debug, Parser)]
 #[command(verbatim_doc_comment)]
 // `r#defer` is the method of `clap::Command`. Without `r#`, the macro takes it for an attribute of its own.
-#[command(name = "hearth", version, after_help = cli::EXIT_CODES, r#defer = cli::group_commands)]
+#[command(name = "hearth", version, after_help = cli::EXIT_CODES, r#defer = cli::customize_help)]
 pub struct Arguments {
     #[command(flatten)]
     pub options: cli::Options,
@@ -274,7 +274,7 @@ mod tests {
         let mut command = Arguments::command();
         command.build();
         let help = command.render_help().to_string();
-        let (list, _) = help.split_once("\nOptions:\n").expect("options follow");
+        let (list, _) = help.split_once("\nGlobal options:\n").unwrap();
         let visible = command.get_subcommands().filter(|sub| !sub.is_hide_set());
         for name in visible.map(clap::Command::get_name) {
             if name == "help" {

@@ -84,7 +84,7 @@ const EVERYDAY: [&str; 21] = [
 /// Groups the commands in the help of the program. The help of its subcommands stays as it is.
 ///
 /// It reads names and descriptions from the command itself, so use it with `Command::defer`, when all subcommands are there.
-pub fn group_commands(command: Command) -> Command {
+pub(crate) fn group_commands(command: Command) -> Command {
     let header = command.get_styles().get_header();
     let name = command.get_name();
     let list = list(&command, |_| true);
@@ -93,7 +93,7 @@ pub fn group_commands(command: Command) -> Command {
          {{usage-heading}} {{usage}}\n\n\
          {list}\
          `{name} COMMAND --help` describes a command with its options and subcommands.\n\n\
-         {header}Options:{header:#}\n\
+         {header}Global options:{header:#}\n\
          {{options}}{{after-help}}"
     );
     command.help_template(template)
@@ -174,7 +174,7 @@ mod tests {
 
     #[test]
     fn help_of_subcommands_has_no_groups() {
-        let mut command = Hearth::command().defer(group_commands);
+        let mut command = Hearth::command();
         command.build();
         let function = command.find_subcommand_mut("function").unwrap();
         let help = function.render_help().to_string();

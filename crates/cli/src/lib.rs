@@ -74,9 +74,9 @@ mod warnings;
 
 pub use cluster::setup::{MachineArgs, SetUpMachine, SetupCommand, SetupError};
 pub use command::{Command, run};
-pub use command_groups::{group_commands, missing_command};
+pub use command_groups::missing_command;
 pub use failure::{EXIT_CODES, usage_error};
-pub use help::markdown_help;
+pub use help::{customize_help, markdown_help};
 pub use local::{LocalNode, LocalSettings, SERVICE_DATA_DIR};
 pub use manifest::outside_function_dirs;
 pub use migrate::{AccountArgs, AccountError, ConnectAccount, LambdaAccount};

@@ -22,7 +22,7 @@ use crate::scope::{self, ExplicitOptions};
 use crate::warnings::Warnings;
 
 /// Set on each option, not on the struct: clap would apply a struct's heading to later options of the binary as well.
-const HEADING: &str = "Options for API requests";
+const HEADING: &str = "Global options";
 
 /// The port of the config API of a node with default settings.
 pub(crate) const CONFIG_PORT: u16 = 4001;

@@ -122,6 +122,11 @@ pub fn commands_without_scope(program: &Command) -> Vec<String> {
     commands
 }
 
+/// Whether passing `--space` to this command is an error.
+pub(crate) fn rejects_space(command: &str) -> bool {
+    space_use(command) == Some(SpaceUse::Refused)
+}
+
 fn space_use(command: &str) -> Option<SpaceUse> {
     let found = COMMANDS
         .iter()

@@ -17,7 +17,7 @@ pub(crate) mod node;
 
 /// The command line of the binary, without the subcommands that run a node.
 #[derive(Debug, Parser)]
-#[command(name = "hearth")]
+#[command(name = "hearth", r#defer = crate::customize_help)]
 pub(crate) struct Hearth {
     #[command(flatten)]
     pub(crate) options: Options,

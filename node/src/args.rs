@@ -28,15 +28,15 @@ pub struct Arguments {
 pub enum Command {
     /// Run a node; SIGTERM drains and stops it
     Node(NodeArguments),
-    /// Run a node or a cluster on this machine for development; local commands are allowed
+    /// Run a local node or cluster for development; functions may run as local processes
     Dev(DevArguments),
     /// Print the effective settings as TOML, with secrets redacted
     Settings(NodeArguments),
     #[command(flatten)]
     Operator(cli::Command),
-    /// Print the completion script for a shell
+    /// Generate shell completions
     Completions(cli::CompletionsArgs),
-    /// Write a man page for each command
+    /// Generate man pages
     Man(cli::ManArgs),
 }
 
@@ -46,25 +46,25 @@ pub struct NodeArguments {
     /// Settings file, in TOML format
     #[arg(long, value_name = "FILE", env = "HEARTH_SETTINGS_FILE")]
     pub settings: Option<PathBuf>,
-    /// Name of the node, in headers and logs [setting: node.name]
+    /// Node name, shown in headers and logs [setting: node.name]
     #[arg(long)]
     pub name: Option<String>,
     /// Directory for the node's ID, snapshot and embedded store, created if missing [default: `.hearth` in the project's root, or an existing `hearth-data`] [setting: node.data_dir]
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// Client URLs of etcd, separated by commas; without them, the node uses its embedded store [setting: store.etcd.endpoints]
+    /// Comma-separated etcd client URLs; if omitted, the node uses its embedded store [setting: store.etcd.endpoints]
     #[arg(long, value_name = "URL", value_delimiter = ',')]
     pub etcd: Vec<String>,
-    /// Address of a peer through which the node joins the cluster; repeatable [setting: cluster.seeds]
+    /// Address of a peer to join the cluster through; repeatable [setting: cluster.seeds]
     #[arg(long, value_name = "HOST:PORT")]
     pub seed: Vec<String>,
-    /// Host at which peers reach the node [default: the host of --peer-listen] [setting: node.advertise]
+    /// Host that peers use to reach this node [default: the host of --peer-listen] [setting: node.advertise]
     #[arg(long, value_name = "HOST")]
     pub advertise: Option<String>,
     /// Failure domain of the node, such as a rack or an availability zone [setting: node.zone]
     #[arg(long)]
     pub zone: Option<String>,
-    /// Label of the node, which the placement of a function can select; repeatable [setting: node.labels]
+    /// Node label for function placement; repeatable [setting: node.labels]
     #[arg(long, value_name = "NAME=VALUE", value_parser = parse_label)]
     pub label: Vec<(String, String)>,
     /// File with the cluster's secrets, one per line, at least 32 bytes each [setting: cluster.secret_file]
@@ -88,7 +88,7 @@ pub struct NodeArguments {
     /// Listen address for peers, TCP and UDP [setting: listen.peer]
     #[arg(long, value_name = "ADDRESS")]
     pub peer_listen: Option<String>,
-    /// Certificate of all client listeners, in PEM format; without one, they use plain HTTP [setting: tls.cert_file]
+    /// PEM certificate for all client listeners; if omitted, they use plain HTTP [setting: tls.cert_file]
     #[arg(long, value_name = "FILE")]
     pub tls_cert_file: Option<PathBuf>,
     /// Private key of the certificate, in PEM format [setting: tls.key_file]
@@ -103,13 +103,14 @@ pub struct NodeArguments {
     /// Allow functions of type process, which run local commands [setting: process.allow]
     #[arg(long)]
     pub allow_process: bool,
-    /// Plugin to load, a WebAssembly module; repeatable, and replaces the plugins of other settings [setting: plugins.load]
+    /// WebAssembly plugin to load; repeatable, and overrides plugins configured elsewhere [setting: plugins.load]
     #[arg(long, value_name = "FILE")]
     pub plugin: Vec<PathBuf>,
-    /// URL of the container engine [default: that of `DOCKER_HOST` or the Docker context, otherwise the first socket of Docker or Podman] [setting: docker.host]
+    /// Container engine URL [default: from `DOCKER_HOST` or the Docker context, otherwise the first Docker or Podman
+    /// socket found] [setting: docker.host]
     #[arg(long, value_name = "URL")]
     pub docker_host: Option<String>,
-    /// Any other setting, by its key, such as queue.permits=100; repeatable
+    /// Override any setting, such as queue.permits=100; repeatable
     #[arg(long, value_name = "KEY=VALUE", value_parser = pair)]
     pub set: Vec<(String, String)>,
 }
@@ -124,7 +125,8 @@ pub struct DevArguments {
     /// Number of nodes. With etcd on PATH, each is a separate process that you can kill; send SIGUSR1 to `hearth dev` to restart it
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=9))]
     pub nodes: u16,
-    /// Do not deploy the application or function in the current directory. Otherwise its `hearth.toml` is deployed at the start and after each change of its files
+    /// Do not deploy the project in the current directory. By default, it is deployed at startup and whenever its files
+    /// change
     #[arg(long)]
     pub no_watch: bool,
     /// The space to which the function is deployed: that of the global option

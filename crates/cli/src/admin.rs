@@ -27,7 +27,7 @@ pub enum AdminCommand {
     /// Create the first admin, with the one-time token from a node's log
     Init(InitArgs),
 
-    /// Get an admin back, as root on the machine of a node
+    /// Recover admin access; run as root on a node's machine
     #[command(after_help = recover::AFTER_HELP)]
     Recover(recover::RecoverArgs),
 
@@ -40,19 +40,19 @@ pub enum AdminCommand {
     /// Set the role of a user: admin or member
     SetRole(RoleArgs),
 
-    /// Set a new password for a user and end the user's sessions
+    /// Set a user's password and revoke their sessions
     SetPassword(SetPasswordArgs),
 
     /// Set the rate and concurrency limits of a user
     SetLimits(SetLimitsArgs),
 
-    /// Delete a user and all of the user's functions
+    /// Delete a user and all of their functions
     DeleteUser(UserArgs),
 
-    /// Add a user to the members or the viewers of the space
+    /// Add a user to the space, as a member or a viewer
     Join(JoinArgs),
 
-    /// Remove a user from the members and the viewers of the space
+    /// Remove a user from the space
     Leave(UserArgs),
 }
 
@@ -127,7 +127,7 @@ pub struct JoinArgs {
     #[arg(value_name = "USER")]
     user: String,
 
-    /// Let the user read the space, but neither change nor call anything in it
+    /// Grant read-only access; viewers cannot change or invoke anything
     #[arg(long)]
     viewer: bool,
 }

@@ -34,7 +34,7 @@ Examples:
   hearth rollback hello prod
 
 Exit codes:
-  0 success, 1 refused, 64 invalid usage or value, 69 no response, 77 not authorised";
+  0 success, 1 rejected, 64 invalid usage or value, 69 no response, 77 not authorised";
 
 /// Subcommands of `hearth alias`.
 #[derive(Debug, Clone, Subcommand)]
@@ -59,15 +59,15 @@ pub struct SetArgs {
     #[command(flatten)]
     alias: AliasArgs,
 
-    /// Version that gets all invocations that no other option routes, or `$LATEST` for the current record
+    /// Version that receives invocations by default, or `$LATEST` for the current function
     #[arg(long, value_name = "VERSION", value_parser = number_or_latest)]
     version: Qualifier,
 
-    /// Another version and its share of the invocations, from 0 to 1; repeatable
+    /// Route a share of invocations, from 0 to 1, to another version; repeatable
     #[arg(long = "weight", value_name = "VERSION=SHARE", value_parser = weight)]
     weights: Vec<(Version, f64)>,
 
-    /// Version for all invocations with this header, and with this value if one is given
+    /// Route invocations with this header (and value, if given) to a version
     #[arg(long, value_name = "HEADER[=VALUE]:VERSION", value_parser = canary)]
     canary_header: Option<Canary>,
 

@@ -21,16 +21,15 @@ pub(crate) mod release;
 
 const ROLLBACK_EXAMPLES: &str = "\
 Examples:
-  # The application of ./hearth.toml, to the release before the live one.
+  # Roll back the application in ./hearth.toml to its previous release.
   hearth rollback
   hearth rollback --environment staging
   hearth rollback shop --to 12 --dry-run
-  # The alias prod of the function hello, to its previous version; repeat to
-  # undo.
+  # Roll back the alias hello:prod. Run it again to undo the rollback.
   hearth rollback hello prod
 
 Exit codes:
-  0 success, 1 refused or failed, 64 invalid usage or hearth.toml, 69 no response, 77 not authorised";
+  0 success, 1 rejected or failed, 64 invalid usage or hearth.toml, 69 no response, 77 not authorised";
 
 /// Subcommands of `hearth app`.
 #[derive(Debug, Clone, Subcommand)]
@@ -38,7 +37,7 @@ pub enum AppCommand {
     /// List the applications of the space
     List,
 
-    /// Delete an application with its releases, functions, domains, subscriptions and schedules; its volumes stay
+    /// Delete an application and its releases, functions, domains, subscriptions and schedules; volumes are kept
     Delete(DeleteArgs),
 }
 
@@ -53,15 +52,15 @@ pub struct DeleteArgs {
 /// Arguments of `hearth releases`.
 #[derive(Debug, Clone, Args)]
 pub struct ReleasesArgs {
-    /// Name of the application [default: the one of ./hearth.toml]
+    /// Name of the application [default: from ./hearth.toml]
     #[arg(value_name = "APP")]
     app: Option<ApplicationName>,
 
-    /// Name of the application, as `hearth rollback` takes it
+    /// Name of the application; an alternative to the APP argument
     #[arg(long = "app", value_name = "APP", conflicts_with_all = ["app", "environment"])]
     app_option: Option<ApplicationName>,
 
-    /// Environment of ./hearth.toml
+    /// Use this environment from ./hearth.toml
     #[arg(long, value_name = "NAME", conflicts_with = "app")]
     environment: Option<String>,
 }
@@ -70,7 +69,7 @@ pub struct ReleasesArgs {
 #[derive(Debug, Clone, Args)]
 #[command(after_help = ROLLBACK_EXAMPLES)]
 pub struct RollbackArgs {
-    /// Name of an application or, with ALIAS, ID of a function [default: the application of ./hearth.toml]
+    /// Application name, or a function ID if ALIAS is given [default: the application in ./hearth.toml]
     #[arg(value_name = "APP|FUNCTION", value_parser = function_id, conflicts_with_all = ["app", "environment"])]
     function: Option<FunctionId>,
 
@@ -78,19 +77,19 @@ pub struct RollbackArgs {
     #[arg(value_name = "ALIAS", conflicts_with_all = ["app", "environment", "to", "dry_run"])]
     alias: Option<AliasName>,
 
-    /// Name of the application [default: the one of ./hearth.toml]
+    /// Name of the application [default: from ./hearth.toml]
     #[arg(long, value_name = "APP")]
     app: Option<ApplicationName>,
 
-    /// Environment of ./hearth.toml
+    /// Use this environment from ./hearth.toml
     #[arg(long, value_name = "NAME", conflicts_with = "app")]
     environment: Option<String>,
 
-    /// Number of the release to restore [default: the one before the live one]
+    /// Release number to restore [default: the previous release]
     #[arg(long, value_name = "RELEASE", value_parser = clap::value_parser!(u64).range(1..))]
     to: Option<u64>,
 
-    /// Print what the rollback of the application would change and invoke, and change nothing
+    /// Show what rolling back the application would change and invoke, without doing it
     #[arg(long)]
     pub(crate) dry_run: bool,
 }

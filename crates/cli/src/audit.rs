@@ -18,15 +18,15 @@ const PAGE_LEN: usize = 1000;
 /// Arguments of `hearth audit`.
 #[derive(Debug, Clone, Args)]
 pub struct AuditArgs {
-    /// List the changes of all spaces, of users and of the cluster; for admins
+    /// Include changes to all spaces, to users and to the cluster (admins only)
     #[arg(long)]
     pub(crate) all: bool,
 
-    /// List only changes from this time on: an age such as `30s` or `2h`, or a time in UTC such as `2027-01-31T03:00:00Z`
+    /// Show changes since this time: an age such as `30s` or `2h`, or a UTC timestamp such as `2027-01-31T03:00:00Z`
     #[arg(long, value_name = "TIME", value_parser = time_ms)]
     since: Option<u64>,
 
-    /// List only changes up to this time, given like `--since`
+    /// Show changes until this time, in the same format as `--since`
     #[arg(long, value_name = "TIME", value_parser = time_ms)]
     until: Option<u64>,
 

@@ -18,11 +18,12 @@ use code::{Code, Sent};
 /// Arguments of `hearth export`.
 #[derive(Debug, Clone, Args)]
 pub struct ExportArgs {
-    /// New file to write to, which only its owner can read; zip archives and stored images go to the directory FILE.code [default: standard output]
+    /// Write to a new file that only you can read, and save zip archives and stored images in the directory FILE.code
+    /// [default: standard output]
     #[arg(long, short, value_name = "FILE")]
     out: Option<PathBuf>,
 
-    /// Format of the standard output; without the short form `-o`, which is `--out` here [default: table]
+    /// Output format; note that `-o` is short for `--out` in this command [default: table]
     // It replaces the option of all commands, whose short form clap would otherwise add a second time. `Options` reads the value.
     #[arg(id = "output", long = "output", value_enum, value_name = "FORMAT")]
     _output: Option<OutputFormat>,
@@ -31,7 +32,7 @@ pub struct ExportArgs {
 /// Arguments of `hearth import`.
 #[derive(Debug, Clone, Args)]
 pub struct ImportArgs {
-    /// File that `hearth export` wrote, `-` for standard input
+    /// File created by `hearth export`, or `-` for standard input
     #[arg(value_name = "FILE")]
     file: PathBuf,
 }

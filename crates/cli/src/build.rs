@@ -25,8 +25,8 @@ Examples:
   # Standard output has only the image's name.
   hearth function register hello --image \"$(hearth build)\"
 
-Docker builds the image, or podman if docker is not installed. The image is named hearth/NAME, and its tag is the hash of its content.
-For an application, each image is named hearth/APP-NAME, after the first function that uses it.
+Images are built with docker, or with podman if docker is not installed. Each is named hearth/NAME and tagged with its content hash. \
+In an application, the name is hearth/APP-NAME, after the first function that uses the image.
 
 Exit codes:
   0 built, 1 the build failed, 64 invalid usage or hearth.toml, 69 no container engine";
@@ -48,11 +48,11 @@ pub struct BuildArgs {
 /// The function's directory.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Source {
-    /// Directory of the function or application, with a hearth.toml
+    /// Directory that contains hearth.toml
     #[arg(value_name = "DIR", default_value = ".")]
     pub(crate) dir: PathBuf,
 
-    /// Time limit for a build or a push
+    /// Timeout for each build or push
     #[arg(long, value_name = "DURATION", default_value = "30m", value_parser = options::duration)]
     pub(crate) build_timeout: Duration,
 }
@@ -60,7 +60,7 @@ pub(crate) struct Source {
 /// How images are built.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ImageOptions {
-    /// Program that builds images [default: docker, or podman if docker is not installed]
+    /// Container engine to build with [default: docker, or podman if docker is not installed]
     #[arg(
         long,
         value_name = "PROGRAM",

@@ -18,11 +18,11 @@ use crate::table::table;
 /// Arguments of `hearth calls`.
 #[derive(Debug, Clone, Args)]
 pub struct CallsArgs {
-    /// ID of the function; without it, the calls of all functions of the space are listed
+    /// ID of the function [default: all functions in the space]
     #[arg(value_name = "ID", value_parser = crate::function::function_id)]
     id: Option<FunctionId>,
 
-    /// List only calls that ended like this: `failed`, or a status such as `404`
+    /// Filter by outcome: `failed`, or an HTTP status such as `404`
     #[arg(long, value_name = "STATUS")]
     status: Option<String>,
 
@@ -30,19 +30,19 @@ pub struct CallsArgs {
     #[arg(long, value_name = "TEXT")]
     search: Option<String>,
 
-    /// List only calls from this time on: an age such as `30s` or `2h`, or a time in UTC such as `2027-01-31T03:00:00Z`
+    /// Show calls since this time: an age such as `30s` or `2h`, or a UTC timestamp such as `2027-01-31T03:00:00Z`
     #[arg(long, value_name = "TIME", value_parser = time_ms)]
     since: Option<u64>,
 
-    /// List only calls up to this time, given like `--since`
+    /// Show calls until this time, in the same format as `--since`
     #[arg(long, value_name = "TIME", value_parser = time_ms)]
     until: Option<u64>,
 
-    /// List the newest N calls, at most 1000; by default 100
+    /// Number of recent calls to show, up to 1000 [default: 100]
     #[arg(long, value_name = "N")]
     limit: Option<usize>,
 
-    /// Environment of ./hearth.toml, whose space is read
+    /// Use the space of this environment from ./hearth.toml
     #[arg(long, value_name = "NAME")]
     pub(crate) environment: Option<String>,
 }

@@ -17,15 +17,15 @@ use crate::replaced::Previous;
 /// Subcommands of `hearth certificate`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum CertificateCommand {
-    /// List the certificate of each host of the space
+    /// List the certificates for the space's domains
     List,
-    /// Upload a certificate for a host; it goes before one from ACME
+    /// Upload a certificate for a host; it takes precedence over one from ACME
     Upload(UploadArgs),
     /// Remove an uploaded certificate
     Remove(HostArgs),
-    /// Repeat a failed order now, or a minute after its failure
+    /// Retry a failed certificate order, no sooner than a minute after the failure
     Retry(HostArgs),
-    /// Manage how the cluster orders certificates; for admins
+    /// Manage automatic certificates (admins only)
     #[command(subcommand)]
     Acme(AcmeCommand),
 }
@@ -33,7 +33,7 @@ pub enum CertificateCommand {
 /// Subcommands of `hearth certificate acme`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum AcmeCommand {
-    /// Order and renew certificates for all domains; this agrees to the authority's terms of service
+    /// Order and renew certificates for all domains; this accepts the CA's terms of service
     Enable(EnableArgs),
     /// Show whether and where the cluster orders certificates
     Show,
@@ -56,7 +56,7 @@ pub struct UploadArgs {
     #[arg(value_name = "HOST")]
     host: String,
 
-    /// PEM file with the host's certificate, followed by the intermediate ones
+    /// PEM file with the host's certificate, followed by any intermediate certificates
     #[arg(long, value_name = "FILE")]
     chain: PathBuf,
 
@@ -68,7 +68,7 @@ pub struct UploadArgs {
 /// Arguments of `hearth certificate acme enable`.
 #[derive(Debug, Clone, Args)]
 pub struct EnableArgs {
-    /// Contact address of the cluster's account
+    /// Contact email address for the ACME account
     #[arg(long, value_name = "ADDRESS")]
     email: String,
 
@@ -76,7 +76,7 @@ pub struct EnableArgs {
     #[arg(long, value_name = "URL", default_value = LETS_ENCRYPT)]
     directory: String,
 
-    /// PEM file with the certificates to trust for the directory [default: those of each node's machine]
+    /// PEM file with the CA certificates to trust for the ACME directory [default: each node's system certificates]
     #[arg(long, value_name = "FILE")]
     directory_ca: Option<PathBuf>,
 }

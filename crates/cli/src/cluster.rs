@@ -45,23 +45,23 @@ pub struct ClusterArgs {
 enum ClusterCommand {
     #[command(flatten)]
     Setup(SetupCommand),
-    /// Print a token with which machines join
+    /// Create a join token for new machines
     Token(TokenArgs),
     /// List the machines, and their roles in etcd
     Machines,
-    /// Remove a running or lost machine, and lock it out
+    /// Remove a running or lost machine, and revoke its access
     Remove(RemoveArgs),
-    /// Replace the admin token of `hearth cluster init`, and print the new one
+    /// Rotate the admin token created by `hearth cluster init`, and print the new one
     RotateAdminToken,
-    /// Replace the cluster's secret without a restart
+    /// Rotate the cluster secret without a restart
     #[command(after_help = rotate_secret::AFTER_HELP)]
     RotateSecret(RotateSecretArgs),
-    /// Replace the keys for data and tokens, after a stolen machine is removed
+    /// Rotate the encryption and signing keys, for example after removing a stolen machine
     RotateKeys(RotateKeysArgs),
-    /// Move all work off a node, so that its machine can be switched off
+    /// Move all work off a node, so that you can shut down its machine
     #[command(after_help = drain::AFTER_HELP)]
     Drain(DrainArgs),
-    /// Let a drained node take work again
+    /// Return a drained node to service
     Undrain(UndrainArgs),
     /// Show, schedule or take backups to a directory or S3
     Backup(backup::BackupArgs),

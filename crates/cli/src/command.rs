@@ -58,10 +58,10 @@ use crate::volume::{self, VolumeCommand};
 /// The subcommands for operators.
 #[derive(Debug, Clone, Subcommand)]
 pub enum Command {
-    /// Create a directory with a new function: code, test and Dockerfile
+    /// Create a function from a template: code, test and Dockerfile
     New(NewArgs),
 
-    /// Write a hearth.toml for a directory with a Dockerfile
+    /// Create a hearth.toml for a project with a Dockerfile
     Init(InitArgs),
 
     /// Build and deploy the application or function in a directory
@@ -79,7 +79,7 @@ pub enum Command {
     #[command(after_help = EXIT_CODES)]
     Schema,
 
-    /// Build the container images of a directory
+    /// Build a project's container images
     Build(BuildArgs),
 
     /// Import, list, delete and share container images
@@ -101,15 +101,15 @@ pub enum Command {
     /// Invoke a function and print its result; short for `function invoke`
     Invoke(InvokeArgs),
 
-    /// List the functions of the space; short for `function list`
+    /// List the functions in the space; short for `function list`
     #[command(after_help = EXIT_CODES)]
     List,
 
-    /// Print the output of a function; short for `function logs`
+    /// Show function logs; short for `function logs`
     #[command(after_help = EXIT_CODES)]
     Logs(LogsArgs),
 
-    /// List the last calls of functions, with status and duration
+    /// List recent calls, with their status and duration
     #[command(after_help = EXIT_CODES)]
     Calls(CallsArgs),
 
@@ -120,7 +120,7 @@ pub enum Command {
     /// Emit an event to the functions that subscribe to it
     Emit(EmitArgs),
 
-    /// Print Hearth's version, or manage versions of functions; these are immutable copies
+    /// Manage function versions, or print Hearth's version; a function version is an immutable snapshot
     #[command(after_help = EXIT_CODES)]
     Version {
         /// Without one, the version of this program is printed.
@@ -132,7 +132,7 @@ pub enum Command {
     #[command(subcommand, after_help = EXIT_CODES)]
     Alias(AliasCommand),
 
-    /// Restore the previous release, or version of an alias
+    /// Roll back an application or an alias
     Rollback(RollbackArgs),
 
     /// Manage subscriptions, which send events to functions
@@ -151,7 +151,7 @@ pub enum Command {
     #[command(subcommand, after_help = EXIT_CODES)]
     EventType(EventTypeCommand),
 
-    /// Manage asynchronous invocations and workflows; any node knows all of them
+    /// Manage jobs and workflows; any node can access all of them
     #[command(subcommand, after_help = EXIT_CODES)]
     Execution(ExecutionCommand),
 
@@ -159,30 +159,30 @@ pub enum Command {
     #[command(subcommand, after_help = EXIT_CODES)]
     Schedule(ScheduleCommand),
 
-    /// Run a command with the image and secrets of a function
+    /// Run a one-off command with a function's image and secrets
     Run(RunArgs),
 
     /// Manage secrets; functions can read their values, users cannot
     #[command(subcommand, after_help = EXIT_CODES)]
     Secret(SecretCommand),
 
-    /// Manage the certificates of domains; they are ordered by ACME, or uploaded
+    /// Manage TLS certificates for domains; order them with ACME, or upload your own
     #[command(subcommand, after_help = EXIT_CODES)]
     Certificate(CertificateCommand),
 
-    /// Manage dead letters, which are deliveries that failed; with the `embedded` queue, each node has its own
+    /// Inspect and retry failed deliveries; with the `embedded` queue, each node stores its own dead letters
     #[command(subcommand, after_help = EXIT_CODES)]
     DeadLetter(DeadLetterCommand),
 
-    /// Log in; later commands run as this user
+    /// Log in to a cluster; later commands run as this user
     #[command(after_help = EXIT_CODES)]
     Login(LoginArgs),
 
-    /// Log out and end the session on every node
+    /// Log out and revoke the session on every node
     #[command(after_help = EXIT_CODES)]
     Logout,
 
-    /// Manage contexts, which name clusters and their addresses
+    /// Manage saved connections to clusters
     #[command(subcommand, after_help = EXIT_CODES)]
     Context(ContextCommand),
 
@@ -194,7 +194,7 @@ pub enum Command {
     #[command(subcommand, after_help = EXIT_CODES)]
     Key(KeyCommand),
 
-    /// Manage the rules by which CI jobs deploy without a stored key
+    /// Let CI jobs deploy without a stored API key
     #[command(subcommand)]
     Trust(TrustCommand),
 
@@ -202,35 +202,35 @@ pub enum Command {
     #[command(subcommand, after_help = EXIT_CODES)]
     Admin(AdminCommand),
 
-    /// List who changed what in the space, newest first
+    /// Show the audit log, newest first
     #[command(after_help = EXIT_CODES)]
     Audit(AuditArgs),
 
-    /// List spaces, and set their limits and who may emit their events
+    /// List spaces, and manage their limits and access
     #[command(subcommand, after_help = EXIT_CODES)]
     Space(SpaceCommand),
 
-    /// Export the configuration of the cluster
+    /// Export the cluster's configuration
     #[command(after_help = EXIT_CODES)]
     Export(ExportArgs),
 
-    /// Import a configuration into a cluster that has none
+    /// Import a configuration into an empty cluster
     #[command(after_help = EXIT_CODES)]
     Import(ImportArgs),
 
-    /// Show the nodes of the cluster, as one node sees them
+    /// Show, set up and maintain the cluster; without a subcommand, list its nodes as seen by one of them
     #[command(after_help = EXIT_CODES)]
     Cluster(ClusterArgs),
 
-    /// Check the nodes and the cluster; print each problem with its remedy
+    /// Diagnose problems in the cluster and suggest fixes
     #[command(after_help = doctor::AFTER_HELP)]
     Doctor,
 
-    /// Check readiness: exit code 0 if the node is ready, 1 if it is not
+    /// Check whether a node is ready; exits with 0 if it is, and 1 if it is not
     #[command(after_help = EXIT_CODES)]
     Ready(ReadyArgs),
 
-    /// Compare scaling policies by recorded calls: cold starts and memory
+    /// Compare autoscaling policies on recorded calls; reports cold starts and memory use
     Simulate(SimulateArgs),
 }
 

@@ -53,7 +53,10 @@ const GROUPS: [(&str, &[&str]); 7] = [
             "node", "settings", "ready", "doctor", "cluster", "export", "import", "simulate",
         ],
     ),
-    ("This program", &["context", "schema", "completions", "man"]),
+    (
+        "Configure the CLI",
+        &["context", "schema", "completions", "man"],
+    ),
 ];
 
 /// The commands that `hearth` alone lists.

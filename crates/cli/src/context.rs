@@ -39,7 +39,7 @@ Examples:
 /// Subcommands of `hearth context`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum ContextCommand {
-    /// Add a context with the addresses, CA certificates and space of the options for API requests, or replace one with `--update`
+    /// Save the values of --api, --functions-api, --events-api, --ca-file and --space as a context
     #[command(after_help = EXAMPLES)]
     Add(AddArgs),
 
@@ -52,7 +52,7 @@ pub enum ContextCommand {
     /// Print a context
     Show(ShowArgs),
 
-    /// Delete a context; a login is kept until `hearth logout`
+    /// Delete a context; its login is kept until you run `hearth logout`
     Delete(DeleteArgs),
 }
 
@@ -63,11 +63,11 @@ pub struct AddArgs {
     #[arg(value_name = "NAME", value_parser = context_name)]
     name: String,
 
-    /// Replace the context with this name
+    /// Replace an existing context
     #[arg(long)]
     update: bool,
 
-    /// Fetch the cluster's authority from the node, and trust it if it has this hash, which `hearth cluster init` prints
+    /// Download the cluster's CA certificate, and trust it if it matches this hash from `hearth cluster init`
     #[arg(long, value_name = "sha256:HEX", value_parser = authority::hash)]
     ca_hash: Option<String>,
 }
@@ -79,7 +79,7 @@ pub struct UseArgs {
     #[arg(value_name = "NAME", required_unless_present = "none")]
     name: Option<String>,
 
-    /// Select no context; later commands use the default addresses
+    /// Clear the current context, so that commands use the default addresses
     #[arg(long, conflicts_with = "name")]
     none: bool,
 }

@@ -19,13 +19,13 @@ const PAGE_LEN: usize = 500;
 /// Subcommands of `hearth dead-letter`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum DeadLetterCommand {
-    /// List dead letters, oldest first: for admins those of the node, for members those of the space
+    /// List dead letters, oldest first; admins see the node's, and members see the space's
     List(SpacesArgs),
 
     /// Print a dead letter and its event as JSON
     Show(DeadLetterArgs),
 
-    /// Redrive dead letters: deliver them again, like new events
+    /// Deliver dead letters again, as if they were new events
     #[command(after_help = each::EXIT_CODES)]
     Redrive(ChosenArgs),
 
@@ -37,7 +37,7 @@ pub enum DeadLetterCommand {
 /// The spaces whose dead letters a command concerns.
 #[derive(Debug, Clone, Args)]
 pub struct SpacesArgs {
-    /// Include all spaces, although HEARTH_SPACE or the context selects one
+    /// Include all spaces, even if HEARTH_SPACE or the context selects one
     #[arg(long)]
     pub(crate) all_spaces: bool,
 }
@@ -45,7 +45,7 @@ pub struct SpacesArgs {
 /// Arguments of `hearth dead-letter show`.
 #[derive(Debug, Clone, Args)]
 pub struct DeadLetterArgs {
-    /// ID of the dead letter, as `list` prints it
+    /// ID of the dead letter, as shown by `list`
     #[arg(value_name = "ID")]
     id: String,
 
@@ -56,11 +56,11 @@ pub struct DeadLetterArgs {
 /// Arguments that name several dead letters.
 #[derive(Debug, Clone, Args)]
 pub struct ChosenArgs {
-    /// IDs of the dead letters, as `list` prints them
+    /// IDs of the dead letters, as shown by `list`
     #[arg(value_name = "ID", required_unless_present = "all")]
     ids: Vec<String>,
 
-    /// Select all dead letters that `list` prints now; for an admin without a selected space, those of all spaces
+    /// Select everything that `list` shows; for an admin who has not selected a space, this covers all spaces
     #[arg(long, conflicts_with = "ids")]
     all: bool,
 

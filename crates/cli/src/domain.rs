@@ -16,10 +16,10 @@ use crate::records::{self, List, text};
 /// Subcommands of `hearth domain`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum DomainCommand {
-    /// Send all requests for a host name, or for a path below it, to a function; anyone can call it there
+    /// Route a host name, or a path prefix on it, to a function; this makes the function public
     Add(AddArgs),
 
-    /// List the domains of the space
+    /// List the domains in the space
     List,
 
     /// Remove a domain
@@ -32,7 +32,7 @@ pub struct AddArgs {
     #[command(flatten)]
     domain: DomainArgs,
 
-    /// Function that gets the requests, or one of its aliases, such as `web:live`
+    /// Function that handles the requests, optionally with an alias, such as `web:live`
     #[arg(value_name = "FUNCTION[:ALIAS]", value_parser = function_and_alias)]
     target: (FunctionId, Option<AliasName>),
 
@@ -43,7 +43,7 @@ pub struct AddArgs {
     #[command(flatten)]
     jwt: JwtArgs,
 
-    /// Name the node, the route and the timings in the headers of responses
+    /// Add response headers that show the node, route and timings
     #[arg(long)]
     debug_headers: bool,
 }

@@ -19,10 +19,10 @@ Examples:
   # Read the data from a pipe.
   jq -c .order request.json | hearth emit order.placed --data-file -
 
-The command prints the event's ID. An event without a subscriber is accepted, too.
+The command prints the event's ID. Events are accepted even if they have no subscribers.
 
 Exit codes:
-  0 accepted, 1 refused, 64 data is not JSON, 69 no response, 77 not authorised";
+  0 accepted, 1 rejected, 64 data is not JSON, 69 no response, 77 not authorised";
 
 /// Arguments of `hearth emit`.
 #[derive(Debug, Clone, Args)]
@@ -32,7 +32,7 @@ pub struct EmitArgs {
     #[arg(value_name = "EVENT", value_parser = event_name)]
     event: HeaderValue,
 
-    /// Data of the event, any JSON
+    /// Event data, as JSON
     #[arg(
         long,
         visible_alias = "payload",
@@ -42,11 +42,11 @@ pub struct EmitArgs {
     )]
     data: Option<String>,
 
-    /// File with the data, any JSON; `-` for standard input
+    /// Read the JSON data from a file, or `-` for standard input
     #[arg(long, visible_alias = "payload-file", value_name = "FILE")]
     data_file: Option<PathBuf>,
 
-    /// Group of the event, such as a customer; it becomes its `partitionkey`
+    /// Group key, such as a customer ID; sets the event's `partitionkey`
     #[arg(long, value_name = "NAME")]
     group: Option<String>,
 }

@@ -16,10 +16,10 @@ pub enum EventTypeCommand {
     /// Register an event type
     Create(CreateArgs),
 
-    /// List the event types of the space
+    /// List the event types in the space
     List,
 
-    /// Print the record of an event type as JSON
+    /// Print an event type as JSON
     Get(EventTypeArgs),
 
     /// Delete an event type, unless a subscription uses it
@@ -37,7 +37,7 @@ pub struct CreateArgs {
     #[arg(long, value_name = "FUNCTION")]
     authorizer: Option<FunctionId>,
 
-    /// Metadata of the record; repeatable
+    /// Add a metadata entry; repeatable
     #[arg(long, value_name = "KEY=VALUE", value_parser = pair)]
     metadata: Vec<(String, String)>,
 }

@@ -52,10 +52,10 @@ pub enum ExecutionCommand {
     /// Print the state of an execution and, for a workflow, its steps, waits and callbacks
     Show(ExecutionArgs),
 
-    /// Print the output of all invocations of an execution; of a workflow, the last 100
+    /// Show an execution's logs; for a workflow, the logs of its last 100 invocations
     Logs(ExecutionArgs),
 
-    /// Wait for the end of an execution and print its result; exit code 1 if it did not succeed
+    /// Wait for an execution to finish and print its result; exits with 1 unless it succeeded
     Wait(WaitArgs),
 
     /// Cancel executions that are waiting or running
@@ -66,25 +66,25 @@ pub enum ExecutionCommand {
     #[command(after_help = each::after_help(retry::HELP))]
     Retry(RetryArgs),
 
-    /// Continue failed workflows at the operation that failed
+    /// Resume failed workflows from the operation that failed
     #[command(after_help = each::after_help(resume::HELP))]
     Resume(ResumeArgs),
 
-    /// Complete a callback of a workflow with a result
+    /// Complete a workflow's callback with a result
     #[command(after_help = callback::AFTER_HELP)]
     Complete(CompleteArgs),
 
-    /// End a callback of a workflow with an error
+    /// Fail a workflow's callback with an error
     Fail(FailArgs),
 
-    /// Restart the heartbeat timeout of a callback
+    /// Reset a callback's heartbeat timeout
     Heartbeat(CallbackArgs),
 }
 
 /// Arguments that name one execution.
 #[derive(Debug, Clone, Args)]
 pub struct ExecutionArgs {
-    /// ID of the execution, as `function invoke --async` and `list` print it, or `FUNCTION/NAME` of a workflow
+    /// Execution ID from `invoke --async` or `execution list`, or a workflow's `FUNCTION/NAME`
     #[arg(value_name = "ID")]
     execution: Reference,
 }
@@ -92,19 +92,20 @@ pub struct ExecutionArgs {
 /// Arguments of `hearth execution list`.
 #[derive(Debug, Clone, Args)]
 pub struct ListArgs {
-    /// List only executions of this function
+    /// Filter by function
     #[arg(long, value_name = "ID")]
     function: Option<FunctionId>,
 
-    /// List only executions of this group
+    /// Filter by group
     #[arg(long, value_name = "NAME", value_parser = group)]
     group: Option<String>,
 
-    /// List only executions with this status: accepted, queued, running, waiting, succeeded, failed, cancelled or expired; running includes workflows that are waiting
+    /// Filter by status: accepted, queued, running, waiting, succeeded, failed, cancelled or expired; `running`
+    /// includes waiting workflows
     #[arg(long, value_name = "STATUS", value_parser = status)]
     status: Option<WantedStatus>,
 
-    /// List only executions that were accepted within this time, such as `1h`
+    /// Show executions accepted within this period, such as `1h`
     #[arg(long, value_name = "DURATION", value_parser = options::duration)]
     since: Option<Duration>,
 

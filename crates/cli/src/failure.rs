@@ -8,10 +8,10 @@ use std::process::ExitCode;
 pub const EXIT_CODES: &str = "\
 Exit codes:
   0   Success
-  1   The API refused the request, or the function failed
+  1   The API rejected the request, or the function failed
   64  Invalid usage or input; no request was sent
   69  The API cannot be reached or did not respond
-  77  Not authorised: the token is missing, invalid or has no permission";
+  77  Not authorised: the token is missing, invalid or lacks permission";
 
 /// Why the command exits with a code other than 0.
 #[derive(Debug, Clone)]
@@ -33,7 +33,7 @@ pub(crate) struct Failure {
 pub(crate) enum Exit {
     /// The reader closed our output, which counts as success.
     OutputClosed,
-    /// The API refused the request, or the function failed.
+    /// The API rejected the request, or the function failed.
     Failed,
     /// Invalid usage or input; `EX_USAGE` of sysexits.h.
     Usage,

@@ -24,25 +24,25 @@ pub enum FunctionCommand {
     #[command(visible_alias = "add")]
     Register(Box<register::RegisterArgs>),
 
-    /// List the functions of the space
+    /// List the functions in the space
     List,
 
-    /// Print the record of a function as JSON
+    /// Print a function's configuration as JSON
     Get(FunctionArgs),
 
-    /// Delete a function; its instances stop after their last invocation
+    /// Delete a function; running invocations finish first
     Delete(FunctionArgs),
 
-    /// Hold the events, jobs and workflows of a function; synchronous calls go on
+    /// Pause a function's events, jobs and workflows; synchronous calls still run
     Pause(FunctionArgs),
 
-    /// Run the events, jobs and workflows of a paused function again
+    /// Resume a paused function's events, jobs and workflows
     Resume(FunctionArgs),
 
     /// Invoke a function and print its result
     Invoke(invoke::InvokeArgs),
 
-    /// Print the standard output and standard error of a function
+    /// Show a function's logs (standard output and standard error)
     Logs(logs::LogsArgs),
 
     /// Show the instances of a function, and why they were started, frozen or stopped

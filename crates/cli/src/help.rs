@@ -70,7 +70,7 @@ pub fn markdown_help(command: Command) -> String {
     let mut page = format!("# The command line: `{}`\n", command.get_name());
     page.push_str("\nThis page is generated from the output of `--help`.\n");
     page.push_str(
-        "All commands take the options of the first section, which the others leave out.\n",
+        "The global options are listed once, in the first section. They can also follow a command.\n",
     );
     add(&mut page, &command, "");
     page

@@ -28,13 +28,13 @@ const PIPE_BYTES_MAX: u64 = 32 << 30;
 /// Subcommands of `hearth image`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum ImageCommand {
-    /// Import an archive of images into the cluster
+    /// Import an image archive into the cluster
     Import(ImportArgs),
 
-    /// List the images of the space, and the imported ones that it may use
+    /// List the space's images, and the imported images that it can use
     List(stored::ListArgs),
 
-    /// Delete a name of an image; the image is removed once nothing keeps it
+    /// Untag an image; its data is removed once nothing references it
     Delete(stored::DeleteArgs),
 
     /// Let all spaces use an imported or private image
@@ -50,7 +50,7 @@ pub enum ImageCommand {
 /// Arguments of `hearth image share` and `unshare`.
 #[derive(Debug, Clone, Args)]
 pub struct ShareArgs {
-    /// Image reference, as functions name it
+    /// Image reference, as used in functions
     #[arg(value_name = "IMAGE")]
     image: String,
 }
@@ -58,11 +58,11 @@ pub struct ShareArgs {
 /// Arguments of `hearth image import`.
 #[derive(Debug, Clone, Args)]
 pub struct ImportArgs {
-    /// Archive of `docker save`, `podman save` or `buildah push`, which may be compressed; `-` for standard input
+    /// Archive from `docker save`, `podman save` or `buildah push`, optionally compressed; `-` for standard input
     #[arg(value_name = "FILE")]
     file: PathBuf,
 
-    /// Name for the archive's only image, besides the names in the archive
+    /// Additional name for the image; the archive must contain exactly one
     #[arg(long, value_name = "NAME[:TAG]")]
     name: Option<String>,
 }

@@ -21,8 +21,8 @@ Examples:
   hearth init
   hearth dev
 
-Each Dockerfile in the directory, or directly in one of its subdirectories, becomes a function. One with EXPOSE gets that port
-and a domain below localhost.
+Each Dockerfile in the directory or an immediate subdirectory becomes a function. If it has an EXPOSE instruction, the function \
+uses that port and gets a .localhost domain.
 
 Exit codes:
   0 created, 1 cannot write the file, 64 invalid usage, no Dockerfile, or hearth.toml exists";

@@ -10,7 +10,7 @@ use crate::records::text;
 /// The token that each request needs.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct JwtArgs {
-    /// Require a bearer token of this identity provider, such as `https://id.example.com`
+    /// Require a bearer token from this identity provider, such as `https://id.example.com`
     #[arg(long, value_name = "URL", requires = "jwt_audience")]
     jwt_issuer: Option<String>,
 

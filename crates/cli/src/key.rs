@@ -21,10 +21,10 @@ pub enum KeyCommand {
     /// Create a key and print it; it cannot be shown again
     Create(CreateArgs),
 
-    /// List your keys; with --space, without those that are limited to other spaces
+    /// List your keys; --space hides keys that are limited to other spaces
     List,
 
-    /// Revoke a key, on all nodes immediately
+    /// Revoke a key immediately on all nodes
     Revoke(KeyArgs),
 }
 
@@ -35,12 +35,12 @@ pub struct CreateArgs {
     #[arg(value_name = "NAME")]
     name: String,
 
-    /// Permission of the key; repeatable
+    /// Permission to grant; repeatable
     #[arg(long = "scope", value_name = "SCOPE", required = true,
         value_parser = ["invoke", "emit", "read", "write", "admin"])]
     scopes: Vec<String>,
 
-    /// Space to which the key is limited; repeatable [default: that of --space on the command line, or else all spaces of the user]
+    /// Limit the key to this space; repeatable [default: --space if given, otherwise all of your spaces]
     #[arg(long = "only-space", value_name = "SPACE")]
     spaces: Vec<Space>,
 
@@ -56,7 +56,7 @@ pub struct CreateArgs {
 /// Arguments that name one key.
 #[derive(Debug, Clone, Args)]
 pub struct KeyArgs {
-    /// ID of the key, as `hearth key list` prints it
+    /// ID of the key, as shown by `hearth key list`
     #[arg(value_name = "ID")]
     id: String,
 }

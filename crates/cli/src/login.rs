@@ -19,11 +19,11 @@ mod browser;
 #[derive(Debug, Clone, Args)]
 #[command(mut_arg("password_file", |file| file.requires("email")))]
 pub struct LoginArgs {
-    /// Email address of a user with a password; without it, you sign in through the identity provider in a browser
+    /// Email address for a password login; omit it to use single sign-on in a browser
     #[arg(value_name = "EMAIL")]
     email: Option<String>,
 
-    /// Only print the address of the sign-in, as when the output is no terminal
+    /// Print the sign-in URL without opening a browser; implied if the output is not a terminal
     #[arg(long, conflicts_with = "email")]
     no_browser: bool,
 

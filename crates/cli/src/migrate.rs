@@ -45,11 +45,11 @@ pub struct AwsArgs {
     #[arg(value_name = "FUNCTION")]
     functions: Vec<String>,
 
-    /// Carry out the plan
+    /// Apply the plan
     #[arg(long)]
     apply: bool,
 
-    /// Enable the copies of enabled event source mappings, so that Hearth takes messages from their queues
+    /// Enable the event source mappings that are enabled on AWS, so that Hearth consumes their queues
     #[arg(long)]
     enable_event_sources: bool,
 

@@ -33,7 +33,7 @@ pub struct NewArgs {
     #[arg(long, value_name = "LANGUAGE", value_enum)]
     lang: Language,
 
-    /// Create a workflow with AWS's durable execution SDK; for python and node
+    /// Create a workflow that uses the AWS durable execution SDK (python and node only)
     #[arg(long)]
     workflow: bool,
 

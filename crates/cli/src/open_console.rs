@@ -20,7 +20,7 @@ const OPENER: &str = if cfg!(target_os = "macos") {
 /// Arguments of `hearth console`.
 #[derive(Debug, Clone, Args)]
 pub struct ConsoleArgs {
-    /// Only print the address, as when the output is no terminal
+    /// Print the URL without opening a browser; implied if the output is not a terminal
     #[arg(long)]
     no_browser: bool,
 }

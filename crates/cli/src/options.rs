@@ -38,7 +38,8 @@ pub struct Options {
     #[command(flatten)]
     pub(crate) explicit: ExplicitOptions,
 
-    /// Context of `hearth context add`, with the addresses and the space of a cluster; an empty name selects none [default: the one of `hearth context use`]
+    /// Use the cluster and space saved by `hearth context add`; pass an empty name to use no context [default: set by
+    /// `hearth context use`]
     #[arg(
         long = "context",
         global = true,
@@ -49,7 +50,8 @@ pub struct Options {
     )]
     pub(crate) context_name: Option<String>,
 
-    /// URL of the config API of any node, which manages functions, events and the cluster; without it and a context, that of the node whose settings are in `HEARTH_SETTINGS_FILE` or `/etc/hearth/node.toml` [default: http://127.0.0.1:4001]
+    /// URL of any node's config API, which manages functions, events and the cluster. If neither this nor a context is
+    /// set, it is read from `HEARTH_SETTINGS_FILE` or `/etc/hearth/node.toml` [default: http://127.0.0.1:4001]
     #[arg(
         long = "api",
         global = true,
@@ -61,7 +63,8 @@ pub struct Options {
     )]
     pub(crate) selected_api: Option<Url>,
 
-    /// URL of the functions API of any node, which runs invocations and manages accounts; without it, the node of `--api` is asked for it [default: http://127.0.0.1:3000]
+    /// URL of any node's functions API, which handles invocations and accounts; discovered through `--api` if omitted
+    /// [default: http://127.0.0.1:3000]
     #[arg(
         long = "functions-api",
         global = true,
@@ -73,7 +76,8 @@ pub struct Options {
     )]
     pub(crate) selected_functions_api: Option<Url>,
 
-    /// URL of the events API of any node, which `hearth emit` uses; without it, the node of `--api` is asked for it [default: http://127.0.0.1:4000]
+    /// URL of any node's events API, used by `hearth emit`; discovered through `--api` if omitted [default:
+    /// http://127.0.0.1:4000]
     #[arg(
         long = "events-api",
         global = true,
@@ -96,7 +100,8 @@ pub struct Options {
     )]
     pub token_file: Option<PathBuf>,
 
-    /// File where `hearth login` stores tokens for later commands; `contexts.json` beside it has the contexts [default: hearth/credentials.json in the user's config directory]
+    /// File where `hearth login` stores tokens; contexts are stored next to it in `contexts.json` [default:
+    /// hearth/credentials.json in your config directory]
     #[arg(
         long,
         global = true,
@@ -118,15 +123,16 @@ pub struct Options {
     )]
     pub ca_file: Option<PathBuf>,
 
-    /// Print the API's JSON response to standard output, also for errors; short for `--output json`
+    /// Print the API's JSON response to standard output, including errors; short for `--output json`
     #[arg(long, global = true, help_heading = HEADING)]
     pub json: bool,
 
-    /// Format of the output [default: table]
+    /// Output format [default: table]
     #[arg(long, short, global = true, help_heading = HEADING, value_enum, value_name = "FORMAT")]
     pub(crate) output: Option<OutputFormat>,
 
-    /// Space to use; your own space is `u-ID`, with the ID that `hearth user me` shows [default: default; your own space if you logged in without access to `default`]
+    /// Space to use; your personal space is `u-ID`, with the ID from `hearth user me` [default: `default`, or your
+    /// personal space if your login cannot access `default`]
     #[arg(
         long = "space",
         global = true,
@@ -137,7 +143,7 @@ pub struct Options {
     )]
     pub selected_space: Option<Space>,
 
-    /// Time limit for a response, such as `500ms`, `30s` or `5m` [default: 60s; `invoke`: until the node responds]
+    /// Request timeout, such as `500ms`, `30s` or `5m` [default: 60s; `invoke` waits until the node responds]
     #[arg(long, global = true,
         help_heading = HEADING, value_name = "DURATION", value_parser = duration)]
     pub timeout: Option<Duration>,

@@ -14,7 +14,7 @@ pub(crate) use yaml::YamlWriter;
 /// The format of the output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum OutputFormat {
-    /// Tables and text for people
+    /// Human-readable tables and text
     Table,
     /// The API's JSON response
     Json,

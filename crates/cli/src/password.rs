@@ -10,7 +10,7 @@ use crate::failure::Failure;
 /// The source of a password.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct PasswordArgs {
-    /// File whose first line is the password, `-` for standard input [default: prompt on the terminal]
+    /// Read the password from the first line of a file, or `-` for standard input [default: prompt]
     #[arg(long, value_name = "FILE")]
     password_file: Option<PathBuf>,
 }

@@ -17,7 +17,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Arguments of `hearth ready`.
 #[derive(Debug, Clone, Args)]
 pub struct ReadyArgs {
-    /// Wait until the node is ready, for at most this time, such as `30s`
+    /// Wait up to this long for the node to become ready, such as `30s`
     #[arg(long, value_name = "DURATION", value_parser = options::duration)]
     wait: Option<Duration>,
 }

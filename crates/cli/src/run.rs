@@ -22,15 +22,16 @@ use crate::failure::{Exit, Failure};
 use crate::options::Options;
 
 const EXAMPLES: &str = "\
-The command runs in a new instance of the version in service, on any node, and is never repeated. It gets a terminal if input and
-output are one. It is killed when this program ends, and after 24 hours.
+The command runs in a new instance of the live version, on any node, and is never retried. It gets a terminal if both standard \
+input and output are terminals. It is killed when `hearth run` exits, or after 24 hours.
 
 Examples:
   hearth run web -- python manage.py shell
   hearth run web -- sh -c 'psql \"$DATABASE_URL\"' < query.sql
 
 Exit codes:
-  That of the command. If it did not run to its end: 1 refused or failed, 64 invalid usage, 69 no response, 77 not authorised";
+  The command's own exit code. If it did not finish:
+  1 rejected or failed, 64 invalid usage, 69 no response, 77 not authorised";
 
 /// The node sends a line every 10 s.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
@@ -43,19 +44,19 @@ const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 #[derive(Debug, Clone, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct RunArgs {
-    /// The function
+    /// ID of the function
     #[arg(value_name = "FUNCTION")]
     function: FunctionId,
 
-    /// The program and its arguments; they replace the image's entry point
+    /// Program and arguments to run instead of the image's entry point
     #[arg(value_name = "COMMAND", last = true, required = true)]
     command: Vec<String>,
 
-    /// Mount the function's volumes; its instance is stopped until the command ends
+    /// Mount the function's volumes; this stops its instance until the command exits
     #[arg(long)]
     volumes: bool,
 
-    /// Environment of ./hearth.toml, whose space is used
+    /// Use the space of this environment from ./hearth.toml
     #[arg(long, value_name = "NAME")]
     pub(crate) environment: Option<String>,
 }

@@ -25,13 +25,13 @@ pub enum ScheduleCommand {
     /// Create a schedule, or replace one with `--update`
     Create(Box<CreateArgs>),
 
-    /// List the schedules of the space, with their next and last slots (times to fire)
+    /// List the schedules in the space, with their next and last runs
     List,
 
-    /// Print a schedule, with its next and last slot, as JSON
+    /// Print a schedule as JSON, with its next and last run
     Get(ScheduleArgs),
 
-    /// Enable a schedule; slots that it missed while disabled are skipped
+    /// Enable a schedule; runs missed while it was disabled are skipped
     Enable(ScheduleArgs),
 
     /// Disable a schedule without deleting it

@@ -30,19 +30,19 @@ const SET_TIMEOUT: Duration = Duration::from_secs(900);
 const ENV_FILE_BYTES_MAX: u64 = 1024 * 1024;
 
 const IMPORT_EXAMPLES: &str = "\
-Each line NAME=VALUE sets the secret NAME; empty values are skipped. All are set, or none.
+Each line NAME=VALUE sets the secret NAME; empty values are skipped. The import is atomic.
 
 Examples:
   hearth secret import .env.production
 
 Exit codes:
-  0 success, 1 refused, 64 invalid usage or file, 69 no response, 77 not authorised";
+  0 success, 1 rejected, 64 invalid usage or file, 69 no response, 77 not authorised";
 
 const EXAMPLES: &str = "\
 Examples:
   # Prompt for the value on the terminal, without echo.
   hearth secret set db-password
-  # The value has all bytes of the input, including a final line break.
+  # The input is stored exactly as is, including any trailing newline.
   printf %s \"$PASSWORD\" | hearth secret set db-password --file -
   hearth secret set tls-key --file tls.key
   # Pass both to a function: one as a variable, the other as the file
@@ -51,18 +51,18 @@ Examples:
     --secret db-password=env:DB_PASSWORD --secret tls-key
 
 Exit codes:
-  0 success, 1 refused, 64 invalid usage or value, 69 no response, 77 not authorised";
+  0 success, 1 rejected, 64 invalid usage or value, 69 no response, 77 not authorised";
 
 /// Subcommands of `hearth secret`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum SecretCommand {
-    /// Set a secret; functions that use it get new instances
+    /// Set a secret, and replace the instances that use it
     Set(SetArgs),
 
-    /// Set all secrets of a .env file
+    /// Import secrets from a .env file
     Import(ImportArgs),
 
-    /// List the secrets of the space, without their values
+    /// List the secrets in the space, without their values
     List,
 
     /// Delete a secret, unless a function uses it
@@ -93,7 +93,7 @@ pub struct SetArgs {
 #[derive(Debug, Clone, Args)]
 #[command(after_help = IMPORT_EXAMPLES)]
 pub struct ImportArgs {
-    /// The file, `-` for standard input
+    /// Path to the .env file, or `-` for standard input
     #[arg(value_name = "FILE")]
     file: PathBuf,
 
@@ -103,7 +103,7 @@ pub struct ImportArgs {
 
 #[derive(Debug, Clone, Args)]
 struct CheckArgs {
-    /// Apply at once, without a trial of the functions first
+    /// Apply immediately, without first checking that functions start with the new value
     #[arg(long)]
     force: bool,
 }

@@ -25,7 +25,7 @@ Examples:
 #[derive(Debug, Clone, Args)]
 #[command(after_help = COMPLETIONS_EXAMPLES)]
 pub struct CompletionsArgs {
-    /// Shell that reads the script
+    /// Shell to generate completions for
     #[arg(value_name = "SHELL")]
     shell: Shell,
 }
@@ -33,7 +33,7 @@ pub struct CompletionsArgs {
 /// Arguments of `hearth man`.
 #[derive(Debug, Clone, Args)]
 pub struct ManArgs {
-    /// Directory for the pages, created if missing; `man -l DIR/hearth.1` shows the first one
+    /// Output directory, created if missing; view the main page with `man -l DIR/hearth.1`
     #[arg(value_name = "DIR")]
     dir: PathBuf,
 }

@@ -13,7 +13,7 @@ use crate::options::{self, Options};
 use crate::table::table;
 
 const EXAMPLES: &str = "\
-The file is a table with a line for each call, and the columns `func`, `end_timestamp` and `duration` in seconds.
+The trace has one row per call, with the columns `func`, `end_timestamp` and `duration`. Times are in seconds. \
 The columns `app` and `memory_mb` are optional.
 
 Policies:
@@ -33,15 +33,15 @@ pub struct SimulateArgs {
     #[arg(long, value_name = "FILE")]
     trace: PathBuf,
 
-    /// Time without a call after which an instance stops; repeatable
+    /// Idle timeout for a fixed policy; repeatable
     #[arg(long, value_name = "DURATION", value_parser = options::duration, default_value = "10m")]
     idle: Vec<Duration>,
 
-    /// Memory for the adaptive policy, as a multiple of what instances use that stop after 10 minutes; repeatable
+    /// Memory budget for the adaptive policy, as a multiple of what a fixed 10-minute timeout uses; repeatable
     #[arg(long, value_name = "NUMBER", value_parser = share, default_values = ["0.5", "1", "2"])]
     memory_share: Vec<f64>,
 
-    /// How long the start of an instance takes
+    /// Duration of a cold start
     #[arg(long, value_name = "DURATION", value_parser = options::duration, default_value = "250ms")]
     start_time: Duration,
 }

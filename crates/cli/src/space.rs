@@ -14,13 +14,13 @@ use crate::replaced::Previous;
 /// Subcommands of `hearth space`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum SpaceCommand {
-    /// List the spaces that have records and that you may read
+    /// List the non-empty spaces that you can access
     List,
 
-    /// Print the event access, the limits, the groups and the allowed domains of the space as JSON
+    /// Print the space's event access, limits, groups and allowed domains as JSON
     Get,
 
-    /// Change the event access, the limits, the groups and the allowed domains of the space
+    /// Change the space's event access, limits, groups and allowed domains
     Set(SetArgs),
 }
 
@@ -38,23 +38,25 @@ pub struct SetArgs {
     #[arg(long, value_name = "N")]
     functions: Option<u32>,
 
-    /// Maximum number of queued events and invocations of the space
+    /// Maximum number of queued events and invocations in the space
     #[arg(long, value_name = "N")]
     queued: Option<u32>,
 
-    /// Maximum size of all volumes of the space together, in MiB
+    /// Maximum total size of the space's volumes, in MiB
     #[arg(long, value_name = "N")]
     volumes_mb: Option<u32>,
 
-    /// Host names that members may take as domains, such as `shop.org,*.example.com`; replaces the list, and '' empties it
+    /// Host names that members may use as domains, such as `shop.org,*.example.com`; replaces the list, and '' clears
+    /// it
     #[arg(long, value_name = "HOSTS", value_delimiter = ',')]
     domains: Option<Vec<String>>,
 
-    /// Groups of the identity provider whose people become members at their next sign-in, such as `dev,ops`; repeat the option for LDAP names; replaces the list, and '' empties it
+    /// Identity provider groups whose users become members at their next sign-in, such as `dev,ops`; repeat the option
+    /// for LDAP names. Replaces the list, and '' clears it
     #[arg(long, value_name = "GROUPS")]
     member_groups: Option<Vec<String>>,
 
-    /// Groups whose people become viewers, like --member-groups
+    /// Groups whose users become viewers; same format as --member-groups
     #[arg(long, value_name = "GROUPS")]
     viewer_groups: Option<Vec<String>>,
 }
@@ -62,15 +64,15 @@ pub struct SetArgs {
 /// Limits of a space (invocations) or a user (requests). Together they replace all previous limits.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct LimitArgs {
-    /// Maximum calls per second, on all nodes together
+    /// Maximum calls per second across the cluster
     #[arg(long, value_name = "N")]
     rate: Option<u32>,
 
-    /// Burst size for --rate, which is the number of calls at once after a pause [default: one second's worth]
+    /// Number of calls that --rate allows in a burst [default: one second's worth]
     #[arg(long, value_name = "N", requires = "rate")]
     burst: Option<u32>,
 
-    /// Maximum concurrent calls, on all nodes together
+    /// Maximum concurrent calls across the cluster
     #[arg(long, value_name = "N")]
     concurrent: Option<u32>,
 

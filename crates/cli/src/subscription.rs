@@ -19,10 +19,10 @@ pub enum SubscriptionCommand {
     /// Subscribe a function to an event
     Create(Box<create::CreateArgs>),
 
-    /// List the subscriptions of the space
+    /// List the subscriptions in the space
     List,
 
-    /// Print the record of a subscription as JSON
+    /// Print a subscription as JSON
     Get(SubscriptionArgs),
 
     /// Delete a subscription, but not its function

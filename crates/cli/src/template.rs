@@ -6,13 +6,13 @@ use protocol::FunctionId;
 /// A language with a template.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Language {
-    /// Static program; the image contains nothing else
+    /// Static binary in an otherwise empty image
     Rust,
-    /// HTTP server of the standard library
+    /// HTTP server using the standard library
     Python,
-    /// HTTP server and test runner of Node.js
+    /// HTTP server and tests using only Node.js built-ins
     Node,
-    /// HTTP server of the standard library; the image contains only the program
+    /// HTTP server using the standard library, in an otherwise empty image
     Go,
 }
 

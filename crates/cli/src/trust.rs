@@ -13,13 +13,13 @@ use crate::records::{self, List, confirm, text};
 /// Subcommands of `hearth trust`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum TrustCommand {
-    /// Let the jobs of a repository act as members of the space; for admins
+    /// Let a repository's CI jobs act as members of the space (admins only)
     Add(AddArgs),
 
-    /// List the trust rules of the space
+    /// List the space's trust rules
     List,
 
-    /// Remove a trust rule, and end its tokens; for admins
+    /// Remove a trust rule and revoke its tokens (admins only)
     Remove {
         /// Name of the rule
         #[arg(value_name = "NAME")]
@@ -38,23 +38,23 @@ pub struct AddArgs {
     #[arg(long, value_name = "ISSUER")]
     issuer: String,
 
-    /// Audience of the jobs' tokens [default: the URL of the config API, as this command reaches it]
+    /// Required token audience [default: the config API URL that this command uses]
     #[arg(long, value_name = "AUDIENCE")]
     audience: Option<String>,
 
-    /// Number of the repository or project; needs --branch, --tag or --environment
+    /// Numeric ID of the repository or project; requires --branch, --tag or --environment
     #[arg(long, value_name = "ID", required_unless_present = "subject")]
     repository_id: Option<String>,
 
-    /// Branch of the job
+    /// Allow only jobs on this branch
     #[arg(long, value_name = "NAME", conflicts_with = "tag")]
     branch: Option<String>,
 
-    /// Tag of the job; a final `*` matches any rest
+    /// Allow only jobs on this tag; a trailing `*` matches any suffix
     #[arg(long, value_name = "NAME")]
     tag: Option<String>,
 
-    /// Deployment environment of the job
+    /// Allow only jobs in this deployment environment
     #[arg(long, value_name = "NAME")]
     environment: Option<String>,
 

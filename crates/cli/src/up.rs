@@ -38,21 +38,22 @@ Examples:
   hearth up
   # Without a container engine, on a local node that allows local commands.
   hearth up --process
-  # An application: what a deploy to staging would change, and the deploy.
+  # Preview a deploy to staging, then run it.
   hearth up --environment staging --dry-run
   hearth up --environment staging
   hearth up --payload '{\"name\": \"Ada\"}'
-  # For a remote cluster, which is sent the layers that it lacks.
+  # Deploy to a remote cluster, uploading only the missing layers.
   hearth up --api https://node1.example.com:4001
-  # The nodes pull the image from a registry instead.
+  # Push the image to a registry instead, for the nodes to pull.
   hearth up --push registry.example.com/team/hello \\
     --api https://node1.example.com:4001 --no-invoke
 
-An application switches to a new release after all its new versions have passed their checks. The release goes on if the command is stopped.
+An application switches to a new release after all its new versions have passed their checks. The release continues even if you interrupt the command.
 
-If a single function exists, the new version replaces it after it has answered an invocation. If it fails, the old one stays in service.
+A single function is replaced only after its new version handles a test invocation. If the test fails, the old version keeps serving.
 
-A single durable function is tried until its workflow first waits. That execution goes on if the function is new, and is stopped otherwise. Its image is published as a version, which running executions keep.
+A single durable function is tested until its workflow first waits. The test execution keeps running if the function is new, and is \
+cancelled otherwise. The image is published as a version, so running executions keep their code.
 
 The function's result goes to standard output. Details of the build and the invocation go to standard error.
 
@@ -71,27 +72,27 @@ pub struct UpArgs {
     #[command(flatten)]
     how: ImageOptions,
 
-    /// Run functions as local commands, from `process` in hearth.toml, and not as containers
+    /// Run functions as local processes instead of containers, using `process` in hearth.toml
     #[arg(long, conflicts_with = "push")]
     process: bool,
 
-    /// Payload of the invocation of a single function, any JSON [default: the payload in hearth.toml]
+    /// JSON payload to test a single function with [default: the payload in hearth.toml]
     #[arg(long, value_name = "JSON", allow_hyphen_values = true)]
     payload: Option<String>,
 
-    /// Do not try new versions: existing functions are replaced at once
+    /// Replace existing functions immediately, without testing the new versions
     #[arg(long, conflicts_with = "payload")]
     no_invoke: bool,
 
-    /// Replace functions with these IDs even if `hearth up` did not register them, or not for this application
+    /// Replace functions with the same IDs even if `hearth up` did not create them for this application
     #[arg(long)]
     replace: bool,
 
-    /// Environment of the application, a table below `environments` in hearth.toml
+    /// Deploy this environment from the `environments` table in hearth.toml
     #[arg(long, value_name = "NAME")]
     environment: Option<String>,
 
-    /// Print what a deploy of the application would change and invoke, and change nothing in the cluster
+    /// Show what deploying the application would change and invoke, without changing the cluster
     #[arg(long)]
     dry_run: bool,
 
@@ -99,7 +100,7 @@ pub struct UpArgs {
     #[arg(long)]
     localhost: bool,
 
-    /// Wait up to a minute if another release is under way
+    /// Wait up to a minute if another release is in progress
     #[arg(long)]
     wait: bool,
 }

@@ -22,7 +22,7 @@ pub enum UserCommand {
     /// Print the email address and the ID of the current user
     Me,
 
-    /// Change your password and end all your sessions
+    /// Change your password and revoke all your sessions
     Password(ChangeArgs),
 
     /// Delete your account and all your functions
@@ -46,7 +46,7 @@ pub struct ChangeArgs {
     #[command(flatten)]
     password: PasswordArgs,
 
-    /// File whose first line is the new password [default: prompt on the terminal]
+    /// Read the new password from the first line of a file [default: prompt]
     #[arg(long, value_name = "FILE")]
     new_password_file: Option<PathBuf>,
 }

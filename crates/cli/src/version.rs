@@ -17,12 +17,11 @@ const EXAMPLES: &str = "\
 Examples:
   hearth version publish hello --description 'greets politely'
   hearth function invoke hello:3 --payload '{\"name\": \"Ada\"}'
-  # An alias for the version, which can later select another version or be
-  # rolled back.
+  # Point an alias at the version, so that you can switch or roll back later.
   hearth alias set hello prod --version 3
 
 Exit codes:
-  0 success, 1 refused, 64 invalid usage or value, 69 no response, 77 not authorised";
+  0 success, 1 rejected, 64 invalid usage or value, 69 no response, 77 not authorised";
 
 /// Subcommands of `hearth version`.
 #[derive(Debug, Clone, Subcommand)]
@@ -33,7 +32,7 @@ pub enum VersionCommand {
     /// List the versions of a function
     List(ListArgs),
 
-    /// Delete a version, unless an alias uses it; its instances stop after their last invocation
+    /// Delete a version that no alias uses; running invocations finish first
     Delete(DeleteArgs),
 }
 

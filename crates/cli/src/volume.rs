@@ -24,48 +24,48 @@ pub(crate) use operation::wait_for_backups;
 /// Subcommands of `hearth volume`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum VolumeCommand {
-    /// List the volumes of the space, with their use and the age of their last backups
+    /// List the volumes in the space, with their disk usage and latest backup
     List {
-        /// List those of all spaces, as an admin
+        /// List volumes in all spaces (admins only)
         #[arg(long)]
         all: bool,
     },
-    /// Back up a volume and the others of its function now, to the destination of `hearth cluster backup schedule`
+    /// Back up a volume and its function's other volumes to the destination set by `hearth cluster backup schedule`
     Backup {
         /// Name of the volume
         name: VolumeName,
     },
-    /// List the backups of a volume, also of a deleted one
+    /// List a volume's backups, even if it was deleted
     Backups {
         /// Name of the volume
         name: VolumeName,
     },
-    /// Restore a volume and the others of its function; the replaced data stays under another name
+    /// Restore a volume and its function's other volumes; the replaced data is kept under another name
     Restore(RestoreArgs),
-    /// Move a volume and the others of its function to another node; the function is down during the copy
+    /// Move a volume and its function's other volumes to another node; the function is unavailable during the copy
     Move {
         /// Name of the volume
         name: VolumeName,
-        /// Name of the node
+        /// Name of the destination node
         node: String,
     },
-    /// Delete a volume that no function uses, with its data; its backups stay
+    /// Delete an unused volume and its data; backups are kept
     Delete {
         /// Name of the volume
         name: VolumeName,
-        /// Confirm that the data is deleted
+        /// Confirm that you want to delete the data
         #[arg(long)]
         yes: bool,
-        /// Delete it although its node is away
+        /// Delete the volume even if its node is down
         #[arg(long)]
         force: bool,
     },
-    /// Print the password of the backups of all volumes; keep a copy, since it is in no backup
+    /// Print the password that encrypts volume backups; keep a copy, because backups do not include it
     Password {
-        /// Give the cluster the password in this file instead, as after a recovery; - for standard input
+        /// Set the password from a file, for example after a recovery; `-` for standard input
         #[arg(long, value_name = "FILE")]
         set: Option<PathBuf>,
-        /// Use that password from now on, even if the cluster has another; changes no repository
+        /// Replace the cluster's current password; existing backup repositories are not re-encrypted
         #[arg(long, requires = "set")]
         force: bool,
     },
@@ -77,19 +77,19 @@ pub struct RestoreArgs {
     /// Name of the volume
     #[arg(required_unless_present = "all")]
     name: Option<VolumeName>,
-    /// Restore every volume of the node that is off, in all spaces unless --space names one
+    /// Restore every volume of the node given by --node-is-off, in all spaces unless you pass --space
     #[arg(long, requires = "node_is_off", conflicts_with_all = ["name", "backup", "new_name"])]
     pub(crate) all: bool,
-    /// Number of the backup, as `hearth volume backups` shows it [default: the newest]
+    /// Backup number, as shown by `hearth volume backups` [default: the newest]
     #[arg(long, value_name = "N")]
     backup: Option<u64>,
-    /// Restore into a new volume of this name, and leave the volume itself as it is
+    /// Restore into a new volume with this name, leaving the original unchanged
     #[arg(long = "as", value_name = "NAME", conflicts_with = "node_is_off")]
     pub(crate) new_name: Option<VolumeName>,
-    /// Node that gets the data [default: that of the volume, or else the one with the most room]
+    /// Node to restore to [default: the volume's node, otherwise the one with the most free disk space]
     #[arg(long)]
     node: Option<String>,
-    /// Confirm that the machine of the volume's node is switched off, and remove it from the cluster
+    /// Confirm that the volume's node is powered off, and remove it from the cluster
     #[arg(long, value_name = "NODE")]
     node_is_off: Option<String>,
 }

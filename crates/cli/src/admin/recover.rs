@@ -19,9 +19,10 @@ use crate::options::Options;
 use crate::password::PasswordArgs;
 use crate::user::print_message;
 
-pub(super) const AFTER_HELP: &str = "\
-Run it on the machine of a node while the node runs, as root or as the node's user. It finds the node by its settings file; an address or a \
-context must name that node, not a load balancer. The account is created if it is missing, and becomes an admin without limits. Its sessions end, and the keys of a member are revoked.";
+pub(super) const AFTER_HELP: &str = "Run this command on the machine of a running node, as root or as the node's user. It finds the node through \
+ its settings file. If you pass an address or a context, it must point to that node, not to a load \
+ balancer.\n\nThe account is created if necessary, and becomes an admin without limits. Its sessions are \
+ revoked, as are its API keys if it was a member.";
 
 /// A file that every node has in its data directory.
 const NODE_ID_FILE: &str = "node-id";
@@ -33,7 +34,7 @@ pub struct RecoverArgs {
     #[arg(value_name = "EMAIL")]
     email: String,
 
-    /// Data directory of the node [default: that of the node's settings file, otherwise /var/lib/hearth]
+    /// The node's data directory [default: from the node's settings file, otherwise /var/lib/hearth]
     #[arg(
         long,
         value_name = "DIR",

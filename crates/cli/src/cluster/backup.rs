@@ -28,12 +28,12 @@ pub(super) struct BackupArgs {
 
 #[derive(Debug, Clone, Subcommand)]
 enum BackupCommand {
-    /// Take backups of the store, code, images and volumes regularly; they contain the cluster's keys
+    /// Schedule backups of the store, code, images and volumes; backups contain the cluster's keys
     Schedule {
-        /// Absolute directory on the nodes, or s3://BUCKET/PREFIX
+        /// Absolute path of a directory on the nodes, or s3://BUCKET/PREFIX
         destination: String,
 
-        /// Time between two backups, at least 1m
+        /// Interval between backups, at least 1m
         #[arg(long, value_name = "DURATION", default_value = "6h", value_parser = interval)]
         every: Duration,
 
@@ -41,11 +41,11 @@ enum BackupCommand {
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1000))]
         keep: Option<u32>,
     },
-    /// Stop taking backups, and leave the existing ones
+    /// Stop scheduled backups; existing backups are kept
     Unschedule,
-    /// Take a backup to the scheduled destination, and wait for it
+    /// Back up to the scheduled destination now, and wait for the result
     Now {
-        /// Time limit for the wait; the backup continues after it
+        /// How long to wait; the backup continues after a timeout
         #[arg(long, value_name = "DURATION", default_value = "30m", value_parser = duration)]
         wait: Duration,
     },

@@ -15,20 +15,19 @@ use crate::options::{Options, duration};
 /// How often the command asks whether the node is empty.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-pub(super) const AFTER_HELP: &str = "\
-The node keeps running, and keeps its member of etcd. Other nodes take over its instances, schedules and SQS mappings, and get copies of its \
-code. It reports that it is not ready, and forwards the calls that still arrive. It stays drained, also across restarts, until `hearth \
-cluster undrain`. Functions with a volume on it are down until then.
-
-If the node is not empty within --wait, the command exits with code 1 and the drain goes on.";
+pub(super) const AFTER_HELP: &str = "The node and its etcd member keep running. Other nodes take over its instances, schedules and SQS mappings, \
+ and replicate its code. The node fails its readiness check and forwards any calls that still arrive. It stays \
+ drained, even across restarts, until you run `hearth cluster undrain`. Functions with a volume on the node are \
+ unavailable until then.\n\nIf the drain takes longer than --wait, the command exits with code 1 and the drain \
+ continues.";
 
 /// Arguments of `hearth cluster drain`.
 #[derive(Debug, Clone, Args)]
 pub(super) struct DrainArgs {
-    /// Name of the node, as `hearth cluster` shows it
+    /// Name of the node, as shown by `hearth cluster`
     node: String,
 
-    /// Time limit for the node to become empty
+    /// How long to wait for the drain to finish
     #[arg(long, value_name = "DURATION", default_value = "15m", value_parser = duration)]
     wait: Duration,
 

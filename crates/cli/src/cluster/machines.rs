@@ -27,14 +27,14 @@ const NEW_AUTHORITY: &str = "Join tokens have ended. Give clients the new ca.pem
 /// Arguments of `hearth cluster remove`.
 #[derive(Debug, Clone, Args)]
 pub(super) struct RemoveArgs {
-    /// Name of the node, as `hearth cluster machines` shows it
+    /// Name of the node, as shown by `hearth cluster machines`
     node: String,
 
-    /// Time limit for a running node to become empty
+    /// How long to wait for a running node to drain
     #[arg(long, value_name = "DURATION", default_value = "15m", value_parser = duration)]
     wait: Duration,
 
-    /// Do not drain a running node, and give up code that no other node has
+    /// Skip the drain, and accept losing any code that is stored only on this node
     #[arg(long)]
     force: bool,
 }

@@ -13,7 +13,7 @@ use crate::options::Options;
 /// Arguments of `hearth cluster rotate-keys`.
 #[derive(Debug, Clone, Args)]
 pub(super) struct RotateKeysArgs {
-    /// Replace the keys; without it, the command only lists what that affects
+    /// Rotate the keys; without this flag, only show what would be affected
     #[arg(long)]
     yes: bool,
 }

@@ -29,22 +29,20 @@ const WAIT_DEFAULT: &str = "10s";
 /// A younger secret is replaced only with `--again`: two operators, or a script that runs twice, usually want one change.
 const FRESH: Duration = Duration::from_secs(60 * 60);
 
-pub(super) const AFTER_HELP: &str = "\
-A cluster of `hearth cluster init` needs no option: its nodes replace the secret and the authority together. The rest is for other clusters.
-
-FILE has the secrets of cluster.secret_file, one per line. Nodes encrypt gossip with the first secret and decrypt it with all of them. This \
-command adds a new secret, moves it to the front, and removes the old one. Before each step it waits until all nodes have read FILE.
-
-The command changes FILE only. If the nodes have copies of it, the command stops after --wait and lists the nodes with an old copy. Copy FILE \
-to these nodes and run the same command again, until it reports that the secret was replaced. Until then, FILE.rotating says which secret is \
-new.
-
-A secret that is less than an hour old is replaced only with --again. Without it, the command prints the earliest time and exits with code 1.";
+pub(super) const AFTER_HELP: &str = "For a cluster created by `hearth cluster init`, no options are needed: the nodes rotate both the secret and \
+ the CA. The following applies to manually configured clusters.\n\nFILE contains the secrets from \
+ cluster.secret_file, one per line. Nodes encrypt gossip with the first secret and accept all of them. This \
+ command adds a new secret, moves it to the front, and removes the old one. Before each step, it waits until \
+ all nodes have read FILE.\n\nOnly FILE is modified. If the nodes use copies of it, the command stops after \
+ --wait and lists the nodes that are out of date. Copy FILE to those nodes and rerun the command until it \
+ reports that the secret was replaced. In the meantime, FILE.rotating records which secret is new.\n\nRotating \
+ a secret that is less than an hour old requires --again. Otherwise, the command prints when you can retry and \
+ exits with code 1.";
 
 /// Arguments of `hearth cluster rotate-secret`.
 #[derive(Debug, Clone, Args)]
 pub(super) struct RotateSecretArgs {
-    /// File with the cluster's secrets, with the same content as on the nodes; not for a cluster of `hearth cluster init`
+    /// File with the same cluster secrets as on the nodes; only for manually configured clusters
     #[arg(
         long,
         value_name = "FILE",
@@ -53,7 +51,7 @@ pub(super) struct RotateSecretArgs {
     )]
     secret_file: Option<PathBuf>,
 
-    /// Time limit for all nodes to read the file, in each step
+    /// How long to wait at each step for all nodes to read the file
     #[arg(long, value_name = "DURATION", default_value = WAIT_DEFAULT, value_parser = duration)]
     wait: Duration,
 

@@ -32,40 +32,44 @@ pub struct SetupError {
 /// The subcommands that change this machine.
 #[derive(Debug, Clone, Subcommand)]
 pub enum SetupCommand {
-    /// Make this machine the first of a secure cluster; a single node keeps its data
+    /// Create a secure cluster on this machine; an existing single node keeps its data
     Init {
         #[command(flatten)]
         machine: MachineArgs,
-        /// Client URLs of a shared etcd, separated by commas [default: the cluster runs the installed etcd]
+        /// Comma-separated client URLs of an external etcd [default: run the installed etcd]
         #[arg(long, value_name = "URL", value_delimiter = ',')]
         etcd: Vec<String>,
-        /// Further name in the certificates of all nodes, such as that of a load balancer; repeatable, and a later init adds to them
+        /// Additional host name for all node certificates, such as a load balancer's; repeatable, and running init
+        /// again adds more
         #[arg(long, value_name = "HOST")]
         tls_name: Vec<String>,
     },
     /// Add this machine to a cluster
     Join {
-        /// Token of `hearth cluster init` or `hearth cluster token`, a file that has it, or - for standard input [default: --token-file, or standard input]
+        /// Join token from `hearth cluster init` or `hearth cluster token`, a file that contains it, or - for standard
+        /// input [default: --token-file, or standard input]
         #[arg(value_name = "TOKEN")]
         join_token: Option<String>,
         #[command(flatten)]
         machine: MachineArgs,
     },
-    /// Make a working cluster from this machine after etcd has lost its quorum or the machine its address, or from a backup
+    /// Recover a cluster on this machine from a backup, after etcd loses quorum, or after an address change
     Recover {
-        /// Directory or `s3://BUCKET/PREFIX` of scheduled backups, one backup in it, or a snapshot of etcd [default: this machine's member of etcd]
+        /// Backup destination (a directory or `s3://BUCKET/PREFIX`), a single backup, or an etcd snapshot [default:
+        /// this machine's etcd data]
         #[arg(long, value_name = "LOCATION")]
         from: Option<String>,
-        /// Test a backup beside the running cluster: the copy serves its records, but runs and sends nothing
+        /// Test a backup while the cluster keeps running; the restored copy serves its records, but runs and sends
+        /// nothing
         #[arg(long, requires = "from")]
         drill: bool,
-        /// File with the password of `hearth volume password`, with which a drill reads the last backup of each volume
+        /// File with the password from `hearth volume password`, so that the drill can read each volume's latest backup
         #[arg(long, value_name = "FILE", requires = "drill")]
         volume_password_file: Option<PathBuf>,
-        /// With a new address, recover from this machine although the other voters may still have a quorum
+        /// Recover with a new address even if the other etcd voters may still have a quorum
         #[arg(long, conflicts_with = "from")]
         force: bool,
-        /// Let this machine run again after a recovery on another one has stopped it
+        /// Return this machine to service after it was stopped by a recovery on another machine
         #[arg(long, conflicts_with_all = ["from", "force"])]
         undo: bool,
         #[command(flatten)]
@@ -85,19 +89,21 @@ impl SetupCommand {
 /// The options of all three.
 #[derive(Debug, Clone, Args)]
 pub struct MachineArgs {
-    /// Address or host name at which other machines reach this one
+    /// Address or host name that other machines use to reach this one
     #[arg(long, value_name = "HOST")]
     pub advertise: Option<String>,
     /// Name of the node [default: the host name, with a number if that is taken]
     #[arg(long)]
     pub name: Option<String>,
-    /// Address for all ports [default: all addresses for clients, and that of --advertise for other machines]
+    /// IP address to listen on [default: all addresses for clients, and the --advertise address for peers]
     #[arg(long, value_name = "HOST", value_parser = listen_address)]
     pub listen: Option<IpAddr>,
-    /// Directory for settings and data; needs no root, and starts no service [default: /etc/hearth and /var/lib/hearth]
+    /// Keep settings and data in this directory, without requiring root or starting a service [default: /etc/hearth and
+    /// /var/lib/hearth]
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
-    /// Any setting of the node, such as node.zone=a; repeatable. Machines that join take over those that are not about one machine
+    /// Set a node setting, such as node.zone=a; repeatable. Machines that join inherit all settings that are not
+    /// machine-specific
     #[arg(long, value_name = "KEY=VALUE", value_parser = pair)]
     pub set: Vec<(String, String)>,
 }

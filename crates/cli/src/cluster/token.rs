@@ -29,7 +29,7 @@ pub(super) struct TokenArgs {
 enum TokenCommand {
     /// List the tokens that have not expired
     List,
-    /// Revoke a token; machines that have joined with it stay
+    /// Revoke a token; machines that already joined are not affected
     Revoke {
         /// The token, or its ID
         id: String,

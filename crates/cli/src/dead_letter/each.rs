@@ -18,7 +18,7 @@ A progress bar appears for more than 500 dead letters, if standard error is a te
 flight. The command always prints how many dead letters it has processed.
 
 Exit codes:
-  0 success, 1 refused, 64 invalid usage, 69 no response, 77 not authorised, 130 stopped by Ctrl-C";
+  0 success, 1 rejected, 64 invalid usage, 69 no response, 77 not authorised, 130 stopped by Ctrl-C";
 
 /// The operation on each dead letter.
 #[derive(Debug, Clone, Copy)]

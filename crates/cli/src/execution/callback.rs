@@ -15,21 +15,21 @@ use crate::options::Options;
 
 pub(super) const AFTER_HELP: &str = "\
 Examples:
-  # The callback of an execution that waits for only one.
+  # Complete an execution's only pending callback.
   hearth execution complete 7d6f1c52-3b0e-4a8e-9c41-5f2d8e6a9b13 --result yes
-  # The same for the workflow that was started with `--idempotency-key A-17`.
+  # Do the same for the workflow started with `--idempotency-key A-17`.
   hearth execution complete order/A-17 --result yes
-  # A callback by its ID, which `hearth execution show` prints.
+  # Complete a callback by its ID, from `hearth execution show`.
   hearth execution complete \"$callback\" --result '{\"approved\": true}'
 
 The workflow gets the result as text, unchanged.
 
-In a script, name the callback: only then may the command be repeated, and a key needs no scope but invoke.";
+In scripts, pass the callback ID. The command is then safe to retry, and the API key needs only the invoke scope.";
 
 /// Arguments that name one callback.
 #[derive(Debug, Clone, Args)]
 pub struct CallbackArgs {
-    /// ID of the callback, or the ID or `FUNCTION/NAME` of a workflow that waits for only one
+    /// Callback ID, or the ID or `FUNCTION/NAME` of a workflow with exactly one pending callback
     #[arg(value_name = "ID", value_parser = target)]
     id: Target,
 }
@@ -40,7 +40,7 @@ pub struct CompleteArgs {
     #[command(flatten)]
     callback: CallbackArgs,
 
-    /// Result for the workflow, any text [default: none]
+    /// Text to return to the workflow [default: none]
     #[arg(
         long,
         value_name = "TEXT",
@@ -60,11 +60,11 @@ pub struct FailArgs {
     #[command(flatten)]
     callback: CallbackArgs,
 
-    /// Message of the error that the workflow gets
+    /// Error message to send to the workflow
     #[arg(long, value_name = "TEXT")]
     message: Option<String>,
 
-    /// Type of that error, such as `Rejected`
+    /// Error type, such as `Rejected`
     #[arg(long = "type", value_name = "NAME")]
     kind: Option<String>,
 }

@@ -13,8 +13,7 @@ use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::options::Options;
 
-pub(super) const HELP: &str = "\
-It applies to the statuses accepted, queued, running and waiting. A cancelled execution cannot be retried or resumed.";
+pub(super) const HELP: &str = "You can cancel executions that are accepted, queued, running or waiting. A cancelled execution cannot be retried or resumed.";
 
 const TERMS: Terms = Terms {
     done: "cancelled",
@@ -27,14 +26,14 @@ const UNFINISHED: [Status; 3] = [Status::Accepted, Status::Queued, Status::Runni
 /// Arguments of `hearth execution cancel`.
 #[derive(Debug, Clone, Args)]
 pub struct CancelArgs {
-    /// ID of the execution, as `function invoke --async` and `list` print it, or `FUNCTION/NAME` of a workflow
+    /// Execution ID from `invoke --async` or `execution list`, or a workflow's `FUNCTION/NAME`
     #[arg(value_name = "ID", required_unless_present_any = FilterArgs::IDS)]
     named: Option<Reference>,
 
     #[command(flatten)]
     filter: FilterArgs,
 
-    /// With --all: cancel the executions; without it, the command only counts them
+    /// Confirm --all; without this flag, the matching executions are only counted
     #[arg(long, conflicts_with = "named")]
     yes: bool,
 }

@@ -12,12 +12,12 @@ use crate::failure::{Exit, Failure};
 use crate::options::Options;
 
 const HELP: &str = "\
-With --all, the command selects the executions first, so it takes none twice. It goes on after one that is refused; cancel and \
-resume then exit with 1. Any other error and Ctrl-C stop it after the requests in flight. It always prints how many executions it has changed, and shows \
-a progress bar for more than 500 if standard error is a terminal.
+With --all, executions are selected up front, so none is processed twice. If one is rejected, the command continues; \
+cancel and resume then exit with 1. Any other error, or Ctrl-C, stops it once the requests in flight finish. It always prints how many \
+executions it changed, and shows a progress bar for more than 500 if standard error is a terminal.
 
 Exit codes:
-  0 success, 1 refused, 64 invalid usage, 69 no response, 77 not authorised, 130 stopped by Ctrl-C";
+  0 success, 1 rejected, 64 invalid usage, 69 no response, 77 not authorised, 130 stopped by Ctrl-C";
 
 /// The words of a command's report.
 #[derive(Clone, Copy)]

@@ -18,27 +18,27 @@ pub(super) const FAILED: [Status; 2] = [Status::Failed, Status::Expired];
 /// The alternative to a command's argument `named`.
 #[derive(Debug, Clone, Args)]
 pub(super) struct FilterArgs {
-    /// Select all executions of the space that the command applies to
+    /// Select all eligible executions in the space
     #[arg(long, conflicts_with = "named")]
     all: bool,
 
-    /// With --all: only executions of this function
+    /// Filter by function (requires --all)
     #[arg(long, value_name = "ID", conflicts_with = "named")]
     function: Option<FunctionId>,
 
-    /// With --all: only executions of this group
+    /// Filter by group (requires --all)
     #[arg(long, value_name = "NAME", value_parser = group, conflicts_with = "named")]
     group: Option<String>,
 
-    /// With --all: only executions with this status
+    /// Filter by status (requires --all)
     #[arg(long, value_name = "STATUS", value_parser = status, conflicts_with = "named")]
     status: Option<WantedStatus>,
 
-    /// With --all: only executions that were accepted within this time, such as `1h`
+    /// Select executions accepted within this period, such as `1h` (requires --all)
     #[arg(long, value_name = "DURATION", value_parser = options::duration, conflicts_with = "named")]
     since: Option<Duration>,
 
-    /// With --all: list the selected executions, and change nothing
+    /// List the matching executions without changing them (requires --all)
     #[arg(long, conflicts_with = "named")]
     pub(super) dry_run: bool,
 }

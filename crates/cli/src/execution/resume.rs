@@ -15,9 +15,9 @@ use crate::failure::Failure;
 use crate::function::invoke::space_option;
 use crate::options::Options;
 
-pub(super) const HELP: &str = "\
-It applies to workflows that failed or timed out, and with --latest also to `--status waiting`. Stored steps do not run again. The \
-command does not wait for the end of a workflow. For other executions, use `hearth execution retry`.";
+pub(super) const HELP: &str = "You can resume workflows that failed or timed out. With --latest, you can also select `--status waiting`. \
+ Completed steps do not run again. The command returns without waiting for the workflow to finish. For jobs, \
+ use `hearth execution retry`.";
 
 const TERMS: Terms = Terms {
     done: "resumed",
@@ -27,11 +27,11 @@ const TERMS: Terms = Terms {
 /// Arguments of `hearth execution resume`.
 #[derive(Debug, Clone, Args)]
 pub struct ResumeArgs {
-    /// ID of the workflow, as `function invoke --async` and `list` print it, or its `FUNCTION/NAME`
+    /// Workflow ID from `invoke --async` or `execution list`, or its `FUNCTION/NAME`
     #[arg(value_name = "ID", required_unless_present_any = FilterArgs::IDS)]
     named: Option<Reference>,
 
-    /// Move the workflow to the live code, if its history fits that code
+    /// Switch the workflow to the currently deployed code, if its history is compatible
     #[arg(long)]
     latest: bool,
 

@@ -10,9 +10,9 @@ use crate::console::Console;
 use crate::failure::Failure;
 use crate::options::Options;
 
-pub(super) const HELP: &str = "\
-It applies to the statuses failed and expired, while the payload is kept. An execution is retried only once, so it is safe to repeat \
-the command. One that cannot be retried is a failure only if its ID was given. For workflows, use `hearth execution resume`.";
+pub(super) const HELP: &str = "You can retry failed and expired executions as long as their payload is stored. Each execution is retried \
+ only once, so the command is safe to rerun. An execution that cannot be retried fails the command only if you \
+ passed its ID. For workflows, use `hearth execution resume`.";
 
 const TERMS: Terms = Terms {
     done: "retried",
@@ -22,7 +22,7 @@ const TERMS: Terms = Terms {
 /// Arguments of `hearth execution retry`.
 #[derive(Debug, Clone, Args)]
 pub struct RetryArgs {
-    /// IDs of the executions, as `list` prints them
+    /// IDs of the executions, as shown by `list`
     #[arg(value_name = "ID", required_unless_present_any = FilterArgs::IDS)]
     named: Vec<ExecutionId>,
 

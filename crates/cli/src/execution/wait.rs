@@ -25,11 +25,11 @@ const OUTAGE_MAX: Duration = Duration::from_secs(60);
 /// Arguments of `hearth execution wait`.
 #[derive(Debug, Clone, Args)]
 pub struct WaitArgs {
-    /// ID of the execution, as `function invoke --async` and `list` print it, or `FUNCTION/NAME` of a workflow
+    /// Execution ID from `invoke --async` or `execution list`, or a workflow's `FUNCTION/NAME`
     #[arg(value_name = "ID")]
     execution: Reference,
 
-    /// Time limit for the wait, such as `30s` [default: no limit]
+    /// How long to wait, such as `30s` [default: no limit]
     #[arg(long, value_name = "DURATION", value_parser = options::duration)]
     within: Option<Duration>,
 }

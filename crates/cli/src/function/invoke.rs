@@ -55,7 +55,7 @@ Examples:
 
 A string result is printed without quotes, any other result as JSON.
 
-Without --async, the command waits for a workflow for at most 15 minutes. The workflow goes on when the command ends.
+Without --async, the command waits for a workflow for at most 15 minutes. The workflow keeps running if the command exits.
 
 Exit codes:
   0 success, 1 function not found or failed, 64 payload is not JSON,
@@ -69,7 +69,7 @@ pub struct InvokeArgs {
     #[arg(value_name = "ID", value_parser = named)]
     function: Named,
 
-    /// Payload, any JSON
+    /// Payload, as JSON
     #[arg(
         long,
         visible_alias = "data",
@@ -79,7 +79,7 @@ pub struct InvokeArgs {
     )]
     payload: Option<String>,
 
-    /// File with the payload, any JSON; `-` for standard input
+    /// Read the JSON payload from a file, or `-` for standard input
     #[arg(long, visible_alias = "data-file", value_name = "FILE")]
     payload_file: Option<PathBuf>,
 
@@ -91,7 +91,7 @@ pub struct InvokeArgs {
     #[arg(long = "async")]
     is_async: bool,
 
-    /// Queue only one invocation, even if the command is repeated with the same key
+    /// Deduplicate by this key, so that rerunning the command queues only one invocation
     #[arg(long, value_name = "KEY", requires = "is_async", value_parser = key)]
     idempotency_key: Option<HeaderValue>,
 
@@ -99,11 +99,11 @@ pub struct InvokeArgs {
     #[arg(long, value_name = "DURATION", requires = "is_async", value_parser = options::duration)]
     delay: Option<Duration>,
 
-    /// URL to which the outcome of the execution is posted, whether it succeeds or fails
+    /// POST the outcome to this URL when the execution succeeds or fails
     #[arg(long, value_name = "URL", requires = "is_async")]
     callback: Option<String>,
 
-    /// Group of the invocation, such as a customer, for functions with `delivery.concurrentPerGroup`
+    /// Group key, such as a customer ID, for functions with `delivery.concurrentPerGroup`
     #[arg(long, value_name = "NAME", requires = "is_async")]
     group: Option<String>,
 

@@ -28,15 +28,15 @@ const DATE_MS_MAX: u64 = 253_402_300_799_999;
 /// Arguments of `hearth function logs`.
 #[derive(Debug, Clone, Default, Args)]
 pub struct LogsArgs {
-    /// ID of the function; without it, all functions of the space are searched or followed
+    /// ID of the function [default: all functions in the space]
     #[arg(value_name = "ID", value_parser = super::function_id)]
     id: Option<FunctionId>,
 
-    /// Print the output of all functions of this application
+    /// Show logs from all functions in this application
     #[arg(long, value_name = "APP", conflicts_with = "id")]
     app: Option<ApplicationName>,
 
-    /// Continue to print new lines, until interrupted; functions that are created later are not included
+    /// Stream new lines until interrupted; functions created later are not included
     #[arg(long, short)]
     follow: bool,
 
@@ -44,23 +44,23 @@ pub struct LogsArgs {
     #[arg(long, value_name = "N")]
     tail: Option<usize>,
 
-    /// Print only lines with this text, whatever its case
+    /// Show only lines that contain this text (case-insensitive)
     #[arg(long, value_name = "TEXT")]
     search: Option<String>,
 
-    /// Print only lines from this time on: an age such as `30s` or `2h`, or a time in UTC such as `2027-01-31T03:00:00Z`
+    /// Show lines since this time: an age such as `30s` or `2h`, or a UTC timestamp such as `2027-01-31T03:00:00Z`
     #[arg(long, value_name = "TIME", value_parser = time_ms)]
     since: Option<u64>,
 
-    /// Print only lines up to this time, given like `--since`
+    /// Show lines until this time, in the same format as `--since`
     #[arg(long, value_name = "TIME", value_parser = time_ms, conflicts_with = "follow")]
     until: Option<u64>,
 
-    /// Print only output from the time of this invocation; for a workflow, use `hearth execution logs`; for another execution, its ID
+    /// Show only lines written during this invocation or job; for a workflow, use `hearth execution logs`
     #[arg(long, value_name = "ID")]
     invocation: Option<InvocationId>,
 
-    /// Environment of ./hearth.toml, whose space is read
+    /// Use the space of this environment from ./hearth.toml
     #[arg(long, value_name = "NAME")]
     pub(crate) environment: Option<String>,
 }

@@ -18,7 +18,7 @@ use crate::replaced::Previous;
 
 const EXAMPLES: &str = "\
 Examples:
-  # A container that listens on $PORT and answers POST /.
+  # A container that listens on $PORT and handles POST /.
   hearth function register hello --image hello:latest
   # A container that runs once per invocation: payload on stdin, result on
   # stdout.
@@ -37,7 +37,7 @@ Examples:
   hearth function register --file hello.json --update
 
 Exit codes:
-  0 registered, 1 refused, 64 invalid usage or value, 69 no response, 77 not authorised";
+  0 registered, 1 rejected, 64 invalid usage or value, 69 no response, 77 not authorised";
 
 const USAGE: &str = "\
 hearth function register <ID> --image <IMAGE> [OPTIONS] [-- <COMMAND>...]
@@ -57,7 +57,7 @@ pub struct RegisterArgs {
     #[arg(value_name = "ID", required_unless_present = "file", value_parser = super::function_id)]
     pub(super) id: Option<FunctionId>,
 
-    /// Run containers of this image; its tag is resolved once, at registration
+    /// Container image to run; its tag is resolved once, at registration
     #[arg(long, value_name = "IMAGE")]
     pub(super) image: Option<String>,
 
@@ -65,11 +65,12 @@ pub struct RegisterArgs {
     #[arg(long, value_name = "URL", conflicts_with_all = ["contract", "port", "env", "secret", "command", "arguments", "durable"])]
     pub(super) url: Option<String>,
 
-    /// Header of each call of the webhook; repeatable
+    /// Add a header to webhook requests; repeatable
     #[arg(long, value_name = "NAME=VALUE", value_parser = pair, conflicts_with_all = ["image", "process", "file"])]
     pub(super) header: Vec<(String, String)>,
 
-    /// Header of each call of the webhook whose value is a secret of the space, such as `X-Key=key` or `Authorization=Bearer key`; repeatable
+    /// Add a header to webhook requests with its value from a secret, such as `X-Key=key` or `Authorization=Bearer
+    /// key`; repeatable
     #[arg(long, value_name = "NAME=SECRET", value_parser = secret_header, conflicts_with_all = ["image", "process", "file"])]
     pub(super) secret_header: Vec<(String, SecretHeader)>,
 
@@ -84,15 +85,15 @@ pub struct RegisterArgs {
     ])]
     pub(super) file: Option<PathBuf>,
 
-    /// Replace the whole record of an existing function; settings that are not given again are removed
+    /// Replace an existing function; settings that you omit are removed
     #[arg(long)]
     pub(crate) update: bool,
 
-    /// Interface between the node and the code [default: http]
+    /// How the node invokes your code [default: http]
     #[arg(long, value_enum, help_heading = CODE)]
     pub(super) contract: Option<Contract>,
 
-    /// Format of the events that the function gets [default: cloudevents-binary; webhooks: envelope]
+    /// Event format that the function receives [default: cloudevents-binary; webhooks: envelope]
     #[arg(long, value_enum, value_name = "FORMAT", help_heading = CODE)]
     pub(super) event_format: Option<EventFormat>,
 
@@ -104,11 +105,11 @@ pub struct RegisterArgs {
     #[arg(long, value_name = "KEY=VALUE", value_parser = pair, help_heading = CODE)]
     pub(super) env: Vec<(String, String)>,
 
-    /// Secret of the space that instances get, as the file `$HEARTH_SECRETS/NAME` or as the given file or variable; repeatable
+    /// Expose a secret as the file `$HEARTH_SECRETS/NAME`, or as the given file or environment variable; repeatable
     #[arg(long, value_name = "NAME[=file:FILE|env:VARIABLE]", value_parser = secret, help_heading = CODE)]
     pub(super) secret: Vec<SecretUse>,
 
-    /// Program and arguments, like those after `--`, if none begins with a hyphen
+    /// Program and arguments; pass them after `--` instead if any starts with a hyphen
     #[arg(long, value_name = "ARG", num_args = 1.., conflicts_with = "arguments", help_heading = CODE)]
     pub(super) command: Vec<String>,
 
@@ -128,7 +129,7 @@ pub struct RegisterArgs {
     #[arg(long, value_name = "N", help_heading = LIMITS)]
     pub(super) disk_mb: Option<u32>,
 
-    /// Time limit of an invocation, in milliseconds [default: 30000; awslambda: 900000; other remote types: 5000]
+    /// Invocation timeout, in milliseconds [default: 30000; awslambda: 900000; other remote types: 5000]
     #[arg(long, value_name = "N", help_heading = LIMITS)]
     pub(super) timeout_ms: Option<u32>,
 
@@ -140,15 +141,15 @@ pub struct RegisterArgs {
     #[arg(long, value_name = "N", help_heading = LIMITS)]
     pub(super) body_bytes: Option<u32>,
 
-    /// Invocations per second, on all nodes together [default: no limit]
+    /// Maximum invocations per second across the cluster [default: no limit]
     #[arg(long, value_name = "N", help_heading = LIMITS)]
     pub(super) rate: Option<u32>,
 
-    /// Burst size for --rate, which is the number of invocations at once after a pause [default: one second's worth]
+    /// Number of invocations that --rate allows in a burst [default: one second's worth]
     #[arg(long, value_name = "N", requires = "rate", help_heading = LIMITS)]
     pub(super) burst: Option<u32>,
 
-    /// Concurrent invocations, on all nodes together [default: no limit]
+    /// Maximum concurrent invocations across the cluster [default: no limit]
     #[arg(long, value_name = "N", help_heading = LIMITS)]
     pub(super) concurrent: Option<u32>,
 
@@ -160,7 +161,7 @@ pub struct RegisterArgs {
     #[arg(long, value_name = "N", help_heading = SCALING)]
     pub(super) max: Option<u32>,
 
-    /// Seconds after which an idle instance is stopped [default: while no other invocation is likely]
+    /// Stop an instance after this many idle seconds [default: when another invocation is unlikely]
     #[arg(long, value_name = "N", help_heading = SCALING)]
     pub(super) idle_seconds: Option<u32>,
 
@@ -184,31 +185,32 @@ pub struct RegisterArgs {
     #[arg(long, value_name = "N", help_heading = SCALING)]
     pub(super) max_age_seconds: Option<u32>,
 
-    /// Further statuses for which a queued event or invocation is retried, such as 404,409
+    /// Additional HTTP statuses that cause a queued event or invocation to be retried, such as 404,409
     #[arg(long, value_name = "STATUS", value_delimiter = ',', help_heading = SCALING)]
     pub(super) retry_on: Vec<u16>,
 
-    /// Destination for reports of successful queued events and invocations: `function:ID`, `function:ID:ALIAS`, `event:TYPE`, a URL, or the ARN of an SQS queue or SNS topic
+    /// Where to report successful queued events and invocations: `function:ID`, `function:ID:ALIAS`, `event:TYPE`, a
+    /// URL, or the ARN of an SQS queue or SNS topic
     #[arg(long, value_name = "DESTINATION", value_parser = destination, help_heading = SCALING)]
     pub(super) on_success: Option<Destination>,
 
-    /// Destination for reports of queued events and invocations that failed and are not retried: `function:ID`, `function:ID:ALIAS`, `event:TYPE`, a URL, or the ARN of an SQS queue or SNS topic
+    /// Where to report queued events and invocations that fail permanently; same format as --on-success
     #[arg(long, value_name = "DESTINATION", value_parser = destination, help_heading = SCALING)]
     pub(super) on_failure: Option<Destination>,
 
-    /// Stop a loop of events after this many hops; 0 allows loops [default: 1000; with --update: unchanged]
+    /// Stop an event loop after this many hops; 0 disables the limit [default: 1000; with --update: unchanged]
     #[arg(long, value_name = "N", help_heading = SCALING)]
     pub(super) hops_max: Option<u32>,
 
-    /// Start a workflow for each call; the contract is then lambda
+    /// Run each call as a workflow; implies `--contract lambda`
     #[arg(long, help_heading = WORKFLOWS)]
     pub(super) durable: bool,
 
-    /// Time limit of a workflow with all its waits, in seconds [default: 366 days]
+    /// Workflow timeout in seconds, including time spent waiting [default: 366 days]
     #[arg(long, value_name = "N", requires = "durable", help_heading = WORKFLOWS)]
     pub(super) execution_timeout_seconds: Option<u32>,
 
-    /// Days for which an ended workflow is kept [default: 14]
+    /// Days to keep a finished workflow [default: 14]
     #[arg(long, value_name = "N", requires = "durable", help_heading = WORKFLOWS)]
     pub(super) retention_days: Option<u32>,
 
@@ -238,14 +240,14 @@ pub(super) enum Contract {
     Http,
     /// Program that runs once per invocation: payload on stdin, result on stdout, exit code 0 for success
     Stdio,
-    /// Client of AWS Lambda's Runtime API, as in images for Lambda; instances are reused
+    /// AWS Lambda Runtime API client, as in Lambda images; instances are reused
     Lambda,
 }
 
 /// The format of the events that a function gets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(super) enum EventFormat {
-    /// JSON object of the Event Gateway; the function returns the Event Gateway's response object
+    /// Event Gateway event and response objects
     Envelope,
     /// CloudEvents 1.0 in binary mode: attributes as headers, data as body
     CloudeventsBinary,
@@ -261,11 +263,11 @@ pub(super) enum EventFormat {
     Alb,
     /// Event and response of AWS Application Load Balancers with multi-value headers
     AlbMultiValue,
-    /// Event of Amazon EventBridge, with the data as its detail
+    /// Amazon EventBridge event, with the data as its detail
     Eventbridge,
-    /// Notification of Amazon S3 about the object that the data names
+    /// Amazon S3 notification for the object specified in the data
     S3,
-    /// Notification of Amazon SNS, with the data as its message
+    /// Amazon SNS notification, with the data as its message
     Sns,
 }
 

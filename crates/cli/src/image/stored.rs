@@ -19,7 +19,7 @@ const USERS_SHOWN_MAX: usize = 3;
 /// Arguments of `hearth image list`.
 #[derive(Debug, Clone, Args)]
 pub struct ListArgs {
-    /// List only the imported images, with their functions in all spaces
+    /// List only imported images, with the functions that use them in any space
     #[arg(long)]
     pub(crate) imported: bool,
 }
@@ -27,11 +27,11 @@ pub struct ListArgs {
 /// Arguments of `hearth image delete`.
 #[derive(Debug, Clone, Args)]
 pub struct DeleteArgs {
-    /// Name of the image, or its digest for all its names
+    /// Image name, or a digest to delete all of the image's names
     #[arg(value_name = "IMAGE")]
     image: String,
 
-    /// Delete an imported image, and not one of the space
+    /// Delete an imported image instead of one in the space
     #[arg(long)]
     pub(crate) imported: bool,
 }

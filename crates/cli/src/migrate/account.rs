@@ -7,15 +7,15 @@ use futures_util::future::BoxFuture;
 /// Selects an account and a region.
 #[derive(Debug, Clone, Args)]
 pub struct AccountArgs {
-    /// Profile in AWS's configuration files [default: the usual chain of credentials]
+    /// AWS profile to use [default: the standard AWS credential chain]
     #[arg(long, value_name = "NAME")]
     pub profile: Option<String>,
 
-    /// Region to copy from [default: AWS_REGION, or that of the profile]
+    /// Region to copy from [default: AWS_REGION, or the profile's region]
     #[arg(long, value_name = "REGION")]
     pub region: Option<String>,
 
-    /// Endpoint of the Lambda API to copy from [default: AWS_ENDPOINT_URL, or that of AWS]
+    /// Lambda API endpoint to copy from [default: AWS_ENDPOINT_URL, or the standard AWS endpoint]
     #[arg(long, value_name = "URL")]
     pub endpoint_url: Option<String>,
 }

@@ -22,7 +22,7 @@ Examples:
     --data '{\"queue\":\"orders\"}'
 
 Exit codes:
-  0 created, 1 refused, 64 invalid usage or value, 69 no response, 77 not authorised";
+  0 created, 1 rejected, 64 invalid usage or value, 69 no response, 77 not authorised";
 
 /// Arguments of `hearth schedule create`.
 #[derive(Debug, Clone, Args)]
@@ -32,7 +32,7 @@ pub struct CreateArgs {
     #[arg(value_name = "ID")]
     id: ScheduleId,
 
-    /// Cron expression: minute, hour, day of month, month, day of week; with six fields, the first is the second
+    /// Cron expression: minute, hour, day of month, month and day of week, optionally preceded by seconds
     #[arg(
         long,
         value_name = "EXPRESSION",
@@ -45,27 +45,27 @@ pub struct CreateArgs {
     #[arg(long, value_name = "ZONE", requires = "cron")]
     time_zone: Option<String>,
 
-    /// Interval between slots, such as `30s` or `1h 30m`, counted from 1970-01-01 00:00 UTC
+    /// Interval between runs, such as `30s` or `1h 30m`, counted from 1970-01-01 00:00 UTC
     #[arg(long, value_name = "DURATION")]
     every: Option<String>,
 
-    /// Type of the event, which goes to all its subscribers, or only to `--function` [default: hearth.schedule.fired]
+    /// Event type to send to all subscribers, or only to `--function` [default: hearth.schedule.fired]
     #[arg(long, value_name = "TYPE", required_unless_present = "function")]
     event: Option<String>,
 
-    /// Function that gets the event, in place of the subscribers, or `FUNCTION:ALIAS` for the version that the alias selects
+    /// Send the event to this function or `FUNCTION:ALIAS` instead of to subscribers
     #[arg(long, value_name = "FUNCTION", value_parser = function_and_alias)]
     function: Option<(FunctionId, Option<AliasName>)>,
 
-    /// Data of the event, any JSON [default: the schedule's ID and the time of the slot]
+    /// Event data, as JSON [default: the schedule's ID and the scheduled time]
     #[arg(long, visible_alias = "payload", value_name = "JSON")]
     data: Option<String>,
 
-    /// What to do with slots that no node could fire in time: skip them (`skip`), or fire only the last one, late (`once`) [default: skip]
+    /// How to handle missed runs: `skip` them, or catch up `once` with the most recent [default: skip]
     #[arg(long, value_name = "WHAT", value_parser = ["skip", "once"])]
     missed: Option<String>,
 
-    /// What to do with a slot while the last run of `--function` has not ended: fire it (`allow`), or skip it (`skip`) [default: allow]
+    /// Whether to `allow` or `skip` a run while the previous run of `--function` is unfinished [default: allow]
     #[arg(long, value_name = "WHAT", value_parser = ["allow", "skip"])]
     overlap: Option<String>,
 
@@ -73,11 +73,11 @@ pub struct CreateArgs {
     #[arg(long)]
     disabled: bool,
 
-    /// Metadata of the record; repeatable
+    /// Add a metadata entry; repeatable
     #[arg(long, value_name = "KEY=VALUE", value_parser = pair)]
     metadata: Vec<(String, String)>,
 
-    /// Replace the record of an existing schedule
+    /// Replace an existing schedule
     #[arg(long)]
     pub(crate) update: bool,
 }

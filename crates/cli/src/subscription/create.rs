@@ -41,7 +41,7 @@ Examples:
   hearth subscription create order.placed hello --type sync --path /orders
 
 Exit codes:
-  0 created, 1 refused, 64 invalid usage or value, 69 no response, 77 not authorised";
+  0 created, 1 rejected, 64 invalid usage or value, 69 no response, 77 not authorised";
 
 /// Arguments of `hearth subscription create`.
 #[derive(Debug, Clone, Default, Args)]
@@ -51,7 +51,7 @@ pub struct CreateArgs {
     #[arg(value_name = "EVENT", required_unless_present = "file")]
     event: Option<String>,
 
-    /// Function that gets the event, or `FUNCTION:ALIAS` for the version that the alias selects
+    /// Function that receives the event, optionally as `FUNCTION:ALIAS`
     #[arg(value_name = "FUNCTION", required_unless_present = "file", value_parser = function_and_alias)]
     function: Option<(FunctionId, Option<AliasName>)>,
 
@@ -74,11 +74,11 @@ pub struct CreateArgs {
     #[arg(long, value_name = "PATH")]
     path: Option<String>,
 
-    /// Allow web pages of any origin, with the usual methods and headers
+    /// Allow any origin, with the default methods and headers
     #[arg(long, help_heading = CORS, conflicts_with = "mode")]
     cors: bool,
 
-    /// Allow web pages of this origin; repeatable
+    /// Allow this origin; repeatable
     #[arg(long, value_name = "ORIGIN", help_heading = CORS, conflicts_with = "mode")]
     cors_origin: Vec<String>,
 
@@ -90,22 +90,22 @@ pub struct CreateArgs {
     #[arg(long, value_name = "NAME", help_heading = CORS, conflicts_with = "mode")]
     cors_header: Vec<String>,
 
-    /// Allow web pages to send credentials
+    /// Allow requests with credentials
     #[arg(long, help_heading = CORS, conflicts_with = "mode")]
     cors_credentials: bool,
 
-    /// Function of the space that authorises each request before FUNCTION is invoked; for `http`, and for `http.request` with `--type sync`
+    /// Function that authorises each request first; applies to `http`, and to `http.request` with `--type sync`
     #[arg(long, value_name = "FUNCTION")]
     authorizer: Option<FunctionId>,
 
     #[command(flatten)]
     jwt: JwtArgs,
 
-    /// Metadata of the record; repeatable
+    /// Add a metadata entry; repeatable
     #[arg(long, value_name = "KEY=VALUE", value_parser = pair)]
     metadata: Vec<(String, String)>,
 
-    /// Required value of an event attribute; repeatable, and several values for one attribute are alternatives
+    /// Deliver only events with this attribute value; repeat an attribute to match any of several values
     #[arg(long, value_name = "ATTRIBUTE=VALUE", value_parser = pair)]
     filter: Vec<(String, String)>,
 
@@ -117,11 +117,13 @@ pub struct CreateArgs {
     #[arg(long, value_name = "N", help_heading = DELIVERY)]
     max_age_seconds: Option<u32>,
 
-    /// Further statuses for which a queued event is retried, such as 404,409 [default: the function's --retry-on]
+    /// Additional HTTP statuses that cause a queued event to be retried, such as 404,409 [default: the function's
+    /// --retry-on]
     #[arg(long, value_name = "STATUS", value_delimiter = ',', help_heading = DELIVERY)]
     retry_on: Vec<u16>,
 
-    /// What to do with an event while the function fails and its share of the queue is full: refuse it for all subscribers (`refuse`), or make this delivery a dead letter (`deadLetter`) [default: deadLetter]
+    /// What to do when the function is failing and its share of the queue is full: reject the event for all subscribers
+    /// (`refuse`), or dead-letter this delivery (`deadLetter`) [default: deadLetter]
     #[arg(long, value_name = "WHAT", value_parser = ["refuse", "deadLetter"], help_heading = DELIVERY)]
     when_full: Option<String>,
 }

@@ -14,7 +14,7 @@ pub mod event_gateway;
 /// Hearth is a self-hosted platform for functions, web apps and background jobs.
 #[derive(Debug, Parser)]
 #[command(verbatim_doc_comment)]
-// `r#defer` is the method of `clap::Command`. Without `r#`, the macro takes it for an attribute of its own.
+// `r#defer` calls `clap::Command::defer`. Without `r#`, the derive macro treats it as its own attribute.
 #[command(name = "hearth", version, after_help = cli::EXIT_CODES, r#defer = cli::customize_help)]
 pub struct Arguments {
     #[command(flatten)]
@@ -119,7 +119,6 @@ fn parse_label(text: &str) -> Result<(String, String), String> {
     pair(text).map_err(|_| "expected NAME=VALUE, such as disk=ssd".to_owned())
 }
 
-/// Arguments of `hearth dev`.
 #[derive(Debug, Clone, Args)]
 pub struct DevArguments {
     /// Number of nodes. With etcd on PATH, each is a separate process that you can kill; send SIGUSR1 to `hearth dev` to restart it
@@ -129,7 +128,7 @@ pub struct DevArguments {
     /// change
     #[arg(long)]
     pub no_watch: bool,
-    /// The space to which the function is deployed: that of the global option
+    /// The space to deploy to, copied from the global `--space`
     #[arg(skip)]
     pub space: Option<protocol::Space>,
     #[command(flatten)]
@@ -137,7 +136,7 @@ pub struct DevArguments {
 }
 
 impl NodeArguments {
-    /// The given flags, by the key of their setting.
+    /// Returns the flags that were passed, keyed by setting.
     ///
     /// # Errors
     /// When a label has two values.

@@ -21,7 +21,6 @@ mod recover;
 /// Users per request.
 const PAGE_LEN: usize = 1000;
 
-/// Subcommands of `hearth admin`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum AdminCommand {
     /// Create the first admin, with the one-time token from a node's log
@@ -56,7 +55,6 @@ pub enum AdminCommand {
     Leave(UserArgs),
 }
 
-/// Arguments of `hearth admin init`.
 #[derive(Debug, Clone, Args)]
 pub struct InitArgs {
     /// Email address of the admin
@@ -71,7 +69,6 @@ pub struct InitArgs {
     password: PasswordArgs,
 }
 
-/// Arguments of `hearth admin create-user`.
 #[derive(Debug, Clone, Args)]
 pub struct CreateArgs {
     /// Email address of the user
@@ -86,7 +83,6 @@ pub struct CreateArgs {
     password: PasswordArgs,
 }
 
-/// Arguments of `hearth admin set-role`.
 #[derive(Debug, Clone, Args)]
 pub struct RoleArgs {
     /// Email address or ID of the user
@@ -98,7 +94,6 @@ pub struct RoleArgs {
     role: String,
 }
 
-/// Arguments of `hearth admin set-password`.
 #[derive(Debug, Clone, Args)]
 pub struct SetPasswordArgs {
     /// Email address or ID of the user
@@ -109,7 +104,6 @@ pub struct SetPasswordArgs {
     password: PasswordArgs,
 }
 
-/// Arguments of `hearth admin set-limits`.
 #[derive(Debug, Clone, Args)]
 pub struct SetLimitsArgs {
     /// Email address or ID of the user
@@ -120,7 +114,6 @@ pub struct SetLimitsArgs {
     limits: LimitArgs,
 }
 
-/// Arguments of `hearth admin join`.
 #[derive(Debug, Clone, Args)]
 pub struct JoinArgs {
     /// Email address or ID of the user
@@ -140,10 +133,6 @@ pub struct UserArgs {
     user: String,
 }
 
-/// Runs one of the subcommands.
-///
-/// # Errors
-/// The subcommand's.
 pub(crate) async fn run(
     options: &Options,
     command: &AdminCommand,
@@ -268,7 +257,7 @@ async fn create(
     confirm(options, &answer, &format!("created {id}"), console)
 }
 
-/// The ID of the user that an argument names by email address or by ID.
+/// Resolves an email address or ID to a user ID.
 async fn user_id(options: &Options, user: &str) -> Result<String, Failure> {
     if !user.contains('@') {
         return Ok(user.to_owned());
@@ -283,7 +272,7 @@ async fn user_id(options: &Options, user: &str) -> Result<String, Failure> {
     let message = match ids.as_slice() {
         [id] => return Ok(id.clone()),
         [] => format!("no user has the email address {user}"),
-        // The email of an account of an identity provider is not unique.
+        // Accounts from an identity provider can share an email address.
         _ => format!("several users have the email address {user}, expected one of their IDs"),
     };
     Err(Failure::new(Exit::Failed, message).hint("`hearth admin users` lists the users"))
@@ -339,7 +328,7 @@ async fn list(options: &Options, console: &mut Console<'_>) -> Result<(), Failur
     Ok(console.text(&table(heading, rows))?)
 }
 
-/// The names in a list of spaces of a user.
+/// Returns the space names in one of a user's list fields.
 fn spaces_of(user: &Value, field: &str) -> Vec<String> {
     let spaces = user[field].as_array().into_iter().flatten();
     spaces.map(text).collect()

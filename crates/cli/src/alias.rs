@@ -36,7 +36,6 @@ Examples:
 Exit codes:
   0 success, 1 rejected, 64 invalid usage or value, 69 no response, 77 not authorised";
 
-/// Subcommands of `hearth alias`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum AliasCommand {
     /// Create an alias, or change where it routes invocations
@@ -52,7 +51,6 @@ pub enum AliasCommand {
     Delete(AliasArgs),
 }
 
-/// Arguments of `hearth alias set`.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct SetArgs {
@@ -76,7 +74,6 @@ pub struct SetArgs {
     description: Option<String>,
 }
 
-/// Arguments of `hearth alias list`.
 #[derive(Debug, Clone, Args)]
 pub struct ListArgs {
     /// ID of the function
@@ -133,10 +130,6 @@ fn canary(text: &str) -> Result<Canary, String> {
     })
 }
 
-/// Runs one of the subcommands.
-///
-/// # Errors
-/// The subcommand's.
 pub(crate) async fn run(
     options: &Options,
     command: &AliasCommand,

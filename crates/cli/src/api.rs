@@ -1,4 +1,7 @@
-//! The HTTP client of both APIs. One timeout covers a request and its whole response.
+//! The HTTP client for a node's config, functions and events APIs.
+//!
+//! Commands pick a path from [`paths`], turn it into a [`Call`], and send it with [`Api`]. One timeout covers a request
+//! and its whole response.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,11 +43,11 @@ pub(crate) use failover::{Nodes, may_replace};
 
 /// An address that accepts no connection within this time is down or wrong.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The same if there is another node to try. It allows for one lost packet.
+/// The connect timeout when there is another node to try. Long enough to survive one lost packet.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The slowest request is a registration, where the node resolves an image for at most 10 s.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
-/// The largest response that is read, because it is held in memory: a quarter of the largest payload that a record can allow.
+/// Responses are buffered in memory, so they are capped at a quarter of the largest configurable payload.
 const ANSWER_BYTES_MAX: usize = 256 * 1024 * 1024;
 
 /// The header in which a node warns about a request that it accepted.
@@ -59,14 +62,14 @@ const PROXY_HINT: &str = "check the proxy in HTTPS_PROXY, HTTP_PROXY or ALL_PROX
 #[derive(Debug)]
 pub(crate) struct Api {
     http: reqwest::Client,
-    /// The address that the user named.
+    /// The address that the user configured, before any failover.
     named: Url,
     nodes: Nodes,
     endpoint: Endpoint,
     has_token: bool,
-    /// Replaces the token of the stored login in each request.
+    /// Supplies a fresh login token for each request.
     session: Option<Arc<Session>>,
-    /// The job that gets a token for each request, with the options for that exchange.
+    /// The CI job that supplies tokens, and the options for its token exchange.
     ci_job: Option<(Arc<CiJob>, Box<Options>)>,
     timeout: Option<Duration>,
     warnings: Warnings,
@@ -98,7 +101,7 @@ impl Endpoint {
         }
     }
 
-    /// The hint for an address that is not this API's.
+    /// The hint shown when an address points to something other than this API.
     fn address_hint(self) -> String {
         let name = self.name();
         let option = self.option();
@@ -108,7 +111,7 @@ impl Endpoint {
 
     /// The hint for a connection that could not be set up.
     fn connect_hint(self, base: &Url, cause: &str) -> String {
-        // A server that presents a certificate may be a proxy at the scheme's port.
+        // A server that presents a certificate may be a proxy on the scheme's default port.
         if base.port().is_none() && !cause.contains("certificate") {
             let port = base.port_or_known_default().unwrap_or_default();
             let name = self.name();
@@ -136,7 +139,7 @@ impl Endpoint {
 }
 
 impl Api {
-    /// A client for the config API of the options.
+    /// Creates a client for the config API.
     ///
     /// # Errors
     /// When the options name another cluster, or the token file or the certificates cannot be used.
@@ -145,7 +148,7 @@ impl Api {
         Self::new(options, Endpoint::Config, &options.api)
     }
 
-    /// A client for the functions API of the options.
+    /// Creates a client for the functions API.
     ///
     /// # Errors
     /// Like [`Api::config`].
@@ -154,7 +157,7 @@ impl Api {
         Self::new(options, Endpoint::Functions, &options.functions_api)
     }
 
-    /// A client for the events API of the options.
+    /// Creates a client for the events API.
     ///
     /// # Errors
     /// Like [`Api::config`].
@@ -163,7 +166,7 @@ impl Api {
         Self::new(options, Endpoint::Events, &options.events_api)
     }
 
-    /// A client for the functions API of the stored login, wherever the command's own requests go.
+    /// Creates a client for the functions API that issued the stored login, even if the command targets another one.
     ///
     /// # Errors
     /// Like [`Api::config`].
@@ -210,7 +213,7 @@ impl Api {
         let http = http_client::build(&UrlSource::Operator, |builder| {
             let builder = match (&authorities, &options.trust) {
                 (Some(authorities), _) => authorities.trust(builder),
-                // Otherwise reqwest takes the time to load the system's roots for `http` too.
+                // Otherwise reqwest spends time loading the system's root certificates even for plain HTTP.
                 _ if bases.iter().all(|base| base.scheme() == "http") => builder.tls_certs_only([]),
                 (None, Trust::System) => builder,
                 (None, Trust::Authority(authority)) => authority.trust(builder),
@@ -295,7 +298,7 @@ impl Api {
         }
     }
 
-    /// Sends a request and returns the response before its body is read, which may take any time.
+    /// Sends a request and returns a streaming response. The timeout does not cover the body.
     ///
     /// # Errors
     /// When no response begins in time, or its status is not 2xx.
@@ -321,7 +324,7 @@ impl Api {
         self.timeout.unwrap_or(ANSWER_TIMEOUT)
     }
 
-    /// Reads the next part of a response of [`Api::open`]; `None` at its end.
+    /// Reads the next chunk of a response from [`Api::open`]. Returns `None` at the end of the body.
     ///
     /// # Errors
     /// When the connection breaks, or no data arrives within `limit`.
@@ -336,7 +339,7 @@ impl Api {
         }
     }
 
-    /// The failure of a connection that broke during a response.
+    /// Builds the error for a connection that broke mid-response.
     fn lost(&self, base: &Url, error: &reqwest::Error) -> Failure {
         let name = self.endpoint.name();
         let base = with_proxy(base);
@@ -349,7 +352,7 @@ impl Api {
         )
     }
 
-    /// The failure of an API that did not respond in time.
+    /// Builds the error for an API that did not respond in time.
     pub(crate) fn no_answer(&self) -> Failure {
         let name = self.endpoint.name();
         let base = with_proxy(&self.base());
@@ -428,7 +431,7 @@ impl Api {
     }
 }
 
-/// A URL for a message, with the proxy if there is one: the fault may be the proxy's.
+/// Formats a URL for an error message. Mentions the proxy, if any, because it may be the cause.
 fn with_proxy(url: &Url) -> String {
     match proxy_for(url) {
         Some(proxy) => format!("{url} through the proxy {proxy}"),
@@ -446,7 +449,7 @@ pub(crate) fn is_loopback(url: &Url) -> bool {
     }
 }
 
-/// Whether both URLs have the same host, with `localhost` for 127.0.0.1.
+/// Whether both URLs have the same host, treating `localhost` and 127.0.0.1 as equal.
 pub(crate) fn is_same_host(left: &Url, right: &Url) -> bool {
     let is_local = |url: &Url| matches!(url.host_str(), Some("localhost" | "127.0.0.1"));
     left.host() == right.host() || (is_local(left) && is_local(right))

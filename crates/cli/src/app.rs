@@ -31,7 +31,6 @@ Examples:
 Exit codes:
   0 success, 1 rejected or failed, 64 invalid usage or hearth.toml, 69 no response, 77 not authorised";
 
-/// Subcommands of `hearth app`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum AppCommand {
     /// List the applications of the space
@@ -41,7 +40,6 @@ pub enum AppCommand {
     Delete(DeleteArgs),
 }
 
-/// Arguments of `hearth app delete`.
 #[derive(Debug, Clone, Args)]
 pub struct DeleteArgs {
     /// Name of the application
@@ -49,7 +47,6 @@ pub struct DeleteArgs {
     app: ApplicationName,
 }
 
-/// Arguments of `hearth releases`.
 #[derive(Debug, Clone, Args)]
 pub struct ReleasesArgs {
     /// Name of the application [default: from ./hearth.toml]
@@ -65,7 +62,6 @@ pub struct ReleasesArgs {
     environment: Option<String>,
 }
 
-/// Arguments of `hearth rollback`.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = ROLLBACK_EXAMPLES)]
 pub struct RollbackArgs {
@@ -113,7 +109,7 @@ impl RollbackArgs {
         self.alias.is_none().then_some(name.as_str())
     }
 
-    /// The application that the command line names.
+    /// Returns the application given on the command line, if any.
     fn application(&self) -> Result<Option<ApplicationName>, Failure> {
         let Some(name) = self.function.as_ref().map(FunctionId::as_str) else {
             return Ok(self.app.clone());
@@ -132,9 +128,6 @@ impl RollbackArgs {
 }
 
 /// Runs one of the subcommands.
-///
-/// # Errors
-/// When the API refuses the request, or does not respond.
 pub(crate) async fn run(
     options: &Options,
     command: &AppCommand,
@@ -144,7 +137,7 @@ pub(crate) async fn run(
     let space = &options.space;
     if let AppCommand::Delete(DeleteArgs { app }) = command {
         let path = paths::application(space, app);
-        // A node of an earlier version lists none.
+        // Older nodes cannot list volumes.
         let volumes = volumes_of(&api, space, app).await.unwrap_or_default();
         let answer = api.call(path.delete()).await?.accept();
         answer.map_err(|failure| name_space(space, failure))?;
@@ -247,7 +240,7 @@ pub(crate) async fn roll_back(
     release::finish(&options, &name, plan, args.dry_run, console).await
 }
 
-/// The options with the space of an environment of `./hearth.toml`, if one is named.
+/// Switches the options to the space of an environment in `./hearth.toml`, if one is given.
 ///
 /// # Errors
 /// When the file cannot be read, or lacks the environment.
@@ -266,7 +259,7 @@ pub(crate) fn select_environment(
     }
 }
 
-/// The named application, or else that of the current directory, and the options with its space.
+/// Returns the given application, or else the one in the current directory, and the options for its space.
 fn select(
     options: &Options,
     app: Option<&ApplicationName>,
@@ -279,7 +272,8 @@ fn select(
     select_from_manifest(options, Path::new("."), environment, console)
 }
 
-/// The application of a directory, and the options with its space. Prints warnings about the space before the command acts on it.
+/// Reads the application in `dir` and selects its space. Prints any warnings about the space before the command acts on
+/// it.
 fn select_from_manifest(
     options: &Options,
     dir: &Path,

@@ -15,7 +15,6 @@ use crate::table::table;
 /// Entries per request.
 const PAGE_LEN: usize = 1000;
 
-/// Arguments of `hearth audit`.
 #[derive(Debug, Clone, Args)]
 pub struct AuditArgs {
     /// Include changes to all spaces, to users and to the cluster (admins only)
@@ -36,9 +35,6 @@ pub struct AuditArgs {
 }
 
 /// Prints the audit log.
-///
-/// # Errors
-/// When the node refuses, or does not answer.
 pub(crate) async fn run(
     options: &Options,
     args: &AuditArgs,

@@ -15,7 +15,6 @@ mod code;
 
 use code::{Code, Sent};
 
-/// Arguments of `hearth export`.
 #[derive(Debug, Clone, Args)]
 pub struct ExportArgs {
     /// Write to a new file that only you can read, and save zip archives and stored images in the directory FILE.code
@@ -24,12 +23,11 @@ pub struct ExportArgs {
     out: Option<PathBuf>,
 
     /// Output format; note that `-o` is short for `--out` in this command [default: table]
-    // It replaces the option of all commands, whose short form clap would otherwise add a second time. `Options` reads the value.
+    // Overrides the global `--output`, whose `-o` would clash with `--out`. `Options` still reads the value.
     #[arg(id = "output", long = "output", value_enum, value_name = "FORMAT")]
     _output: Option<OutputFormat>,
 }
 
-/// Arguments of `hearth import`.
 #[derive(Debug, Clone, Args)]
 pub struct ImportArgs {
     /// File created by `hearth export`, or `-` for standard input
@@ -40,7 +38,7 @@ pub struct ImportArgs {
 /// Writes the configuration to a file or to standard output.
 ///
 /// # Errors
-/// When the node refuses the request, the file cannot be written, or code that is in use is unavailable.
+/// When the node rejects the request, the file cannot be written, or code that is in use is unavailable.
 pub(crate) async fn export(
     options: &Options,
     args: &ExportArgs,
@@ -92,7 +90,7 @@ pub(crate) async fn export(
 /// Imports a configuration into a cluster that has none.
 ///
 /// # Errors
-/// When the file cannot be read, or the node refuses it.
+/// When the file cannot be read, or the node rejects it.
 pub(crate) async fn import(
     options: &Options,
     args: &ImportArgs,

@@ -34,7 +34,6 @@ Exit codes:
 /// The image of each function.
 pub(crate) type Images = BTreeMap<FunctionId, String>;
 
-/// Arguments of `hearth build`.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct BuildArgs {
@@ -116,7 +115,7 @@ pub(crate) async fn run(
 /// Builds the image, pushes it if requested, and returns the name that nodes use for it.
 ///
 /// # Errors
-/// When there is no engine, the build fails, or the registry refuses the image.
+/// When there is no engine, the build fails, or the registry rejects the image.
 pub(crate) async fn image(
     manifest: &Manifest,
     source: &Source,
@@ -130,7 +129,8 @@ pub(crate) async fn image(
     Ok(names_for_nodes(&built, how)[manifest.id()].clone())
 }
 
-/// Builds the images of the functions for a platform, or for the engine's own. A shared image has the name of its first function.
+/// Builds images for `platform`, or for the engine's default. A shared image is named after the first function that
+/// uses it.
 ///
 /// # Errors
 /// When there is no engine, or a build fails.
@@ -170,7 +170,7 @@ pub(crate) async fn images(
     Ok(built)
 }
 
-/// Warns of each `VOLUME` that has no volume. It follows all builds, whose output would bury it.
+/// Warns about each `VOLUME` without a matching volume. Runs after all builds, so that their output does not bury it.
 async fn warn_of_volumes(
     engine: &Engine,
     functions: &[Manifest],
@@ -192,7 +192,7 @@ async fn warn_of_volumes(
 /// Pushes each image once, if `--push` is given.
 ///
 /// # Errors
-/// When there is no engine, or the registry refuses an image.
+/// When there is no engine, or the registry rejects an image.
 pub(crate) async fn push(
     built: &Images,
     source: &Source,
@@ -233,7 +233,7 @@ fn hint_at_emulation(failure: Failure, platform: Option<&str>) -> Failure {
     }
 }
 
-/// The name of an image in the repository of `--push`.
+/// Returns an image's name in the `--push` repository.
 fn pushed_name(target: &str, image: &str) -> String {
     let tag = image.rsplit_once(':').map_or("latest", |(_, tag)| tag);
     format!("{target}:{tag}")

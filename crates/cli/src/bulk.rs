@@ -1,4 +1,4 @@
-//! Sends a request for each of many IDs, several at once. It stops when all are done, one fails, or the user presses Ctrl-C.
+//! Sends one request per ID with bounded concurrency, stopping at the first failure or Ctrl-C.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -11,20 +11,20 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::failure::Failure;
 
-/// Requests in flight. Each waits for the node's disk, etcd or NATS, which handle several requests together.
+/// Maximum requests in flight. Each one waits for the node's disk, etcd or NATS, which batch concurrent requests.
 const AT_ONCE: usize = 8;
 
 /// How long to wait for the requests in flight after Ctrl-C or a failure.
 const STOP_TIME: Duration = Duration::from_secs(5);
 
-/// Up to this many requests end too soon for a progress bar.
+/// Batches up to this size finish too quickly to need a progress bar.
 const QUIET_COUNT_MAX: usize = 500;
 
-/// What became of the requests.
+/// The outcome of a batch of requests.
 pub(crate) struct Tally<T> {
     /// The results of the requests that did not fail, in the order of the IDs.
     pub(crate) outcomes: Vec<T>,
-    /// Requests without a response at the end.
+    /// Number of requests that never received a response.
     pub(crate) open: usize,
     /// The first failure, after which no request is sent.
     pub(crate) failure: Option<Failure>,
@@ -83,7 +83,7 @@ where
     }
 }
 
-/// Resolves at Ctrl-C. This call installs the handler: an earlier Ctrl-C ends the process without a message.
+/// Resolves on Ctrl-C. The handler is installed by this call; before it, Ctrl-C silently kills the process.
 pub(crate) fn ctrl_c() -> impl Future<Output = ()> {
     let interrupts = signal(SignalKind::interrupt());
     async move {

@@ -15,7 +15,6 @@ use crate::options::Options;
 use crate::records::fetch_or_print;
 use crate::table::table;
 
-/// Arguments of `hearth calls`.
 #[derive(Debug, Clone, Args)]
 pub struct CallsArgs {
     /// ID of the function [default: all functions in the space]
@@ -48,9 +47,6 @@ pub struct CallsArgs {
 }
 
 /// Prints the calls, newest first.
-///
-/// # Errors
-/// When the request fails, or the output cannot be printed.
 pub(crate) async fn run(
     options: &Options,
     args: &CallsArgs,

@@ -1,4 +1,4 @@
-//! Asks a cluster what it can run.
+//! Queries which features and platform a cluster supports.
 
 use protocol::api::Capabilities;
 use reqwest::StatusCode;
@@ -7,10 +7,10 @@ use crate::api::{Api, paths};
 use crate::failure::Failure;
 use crate::options::Options;
 
-/// Reads the capabilities. A node of an earlier version has none; it answers a member with 403.
+/// Fetches the capabilities. Older nodes respond with 404, or 403 for members, which counts as no capabilities.
 ///
 /// # Errors
-/// When the node does not respond, or refuses the credential.
+/// When the node does not respond, or rejects the credential.
 pub(crate) async fn read(options: &Options) -> Result<Capabilities, Failure> {
     let answer = Api::config(options)?
         .call(paths::capabilities().get())

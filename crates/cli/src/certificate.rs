@@ -14,7 +14,6 @@ use crate::options::Options;
 use crate::records::{self, List, fetch_or_print, text};
 use crate::replaced::Previous;
 
-/// Subcommands of `hearth certificate`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum CertificateCommand {
     /// List the certificates for the space's domains
@@ -30,7 +29,6 @@ pub enum CertificateCommand {
     Acme(AcmeCommand),
 }
 
-/// Subcommands of `hearth certificate acme`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum AcmeCommand {
     /// Order and renew certificates for all domains; this accepts the CA's terms of service
@@ -49,7 +47,6 @@ pub struct HostArgs {
     host: String,
 }
 
-/// Arguments of `hearth certificate upload`.
 #[derive(Debug, Clone, Args)]
 pub struct UploadArgs {
     /// Host of a domain, such as shop.example.com
@@ -65,7 +62,6 @@ pub struct UploadArgs {
     key: PathBuf,
 }
 
-/// Arguments of `hearth certificate acme enable`.
 #[derive(Debug, Clone, Args)]
 pub struct EnableArgs {
     /// Contact email address for the ACME account
@@ -84,7 +80,7 @@ pub struct EnableArgs {
 /// Runs one of the subcommands.
 ///
 /// # Errors
-/// When a file cannot be read, the request fails, or the node refuses it.
+/// When a file cannot be read, the request fails, or the node rejects it.
 pub(crate) async fn run(
     options: &Options,
     command: &CertificateCommand,

@@ -25,10 +25,9 @@ use rotate_secret::RotateSecretArgs;
 use setup::SetupCommand;
 use token::TokenArgs;
 
-/// A longer silence of the config store is reported. A shorter one is normal between two requests.
+/// Report the config store as stale only beyond this age. Shorter gaps are normal between requests.
 const STALENESS_SHOWN_SECONDS: f64 = 5.0;
 
-/// Arguments of `hearth cluster`.
 #[derive(Debug, Clone, Args)]
 #[command(args_conflicts_with_subcommands = true)]
 pub struct ClusterArgs {
@@ -40,7 +39,6 @@ pub struct ClusterArgs {
     command: Option<ClusterCommand>,
 }
 
-/// Subcommands of `hearth cluster`.
 #[derive(Debug, Clone, Subcommand)]
 enum ClusterCommand {
     #[command(flatten)]

@@ -123,7 +123,7 @@ pub enum Command {
     /// Manage function versions, or print Hearth's version; a function version is an immutable snapshot
     #[command(after_help = EXIT_CODES)]
     Version {
-        /// Without one, the version of this program is printed.
+        /// Without a subcommand, prints Hearth's own version.
         #[command(subcommand)]
         command: Option<VersionCommand>,
     },
@@ -250,7 +250,7 @@ pub async fn run(mut options: Options, command: Command) -> ExitCode {
 
 /// Runs a subcommand in the selected output format, prints its failure, and returns the exit code.
 pub(crate) async fn execute(options: &Options, command: &Command, console: &mut Console<'_>) -> u8 {
-    // Results in a pipe or a file are data, and stay unchanged.
+    // Piped or redirected results are data, so they are not escaped.
     let mut escaped = Escaped(&mut *console.out);
     let console = &mut Console {
         out: if console.is_terminal {
@@ -316,9 +316,9 @@ async fn perform_in_cluster(
     outcome.map_err(|failure| context::name_source(&options, options.local.explain(failure)))
 }
 
-/// Adds the addresses of the APIs to the options, and the context or the local node that they are from.
+/// Resolves the API addresses, and records the context or local node that supplied them.
 async fn select_cluster(options: &Options, command: &Command) -> Result<Options, Failure> {
-    // These commands use no cluster, and must work with any contexts.
+    // These commands do not contact a cluster, and must work even if the contexts are broken.
     if matches!(
         command,
         Command::New(_)
@@ -347,7 +347,7 @@ async fn select_cluster(options: &Options, command: &Command) -> Result<Options,
     Ok(options)
 }
 
-/// Whether no other node can answer in place of the named one: each has its own readiness and data directory.
+/// Whether failover must be disabled, because readiness and the data directory are specific to one node.
 fn is_about_one_node(command: &Command) -> bool {
     matches!(
         command,
@@ -355,7 +355,7 @@ fn is_about_one_node(command: &Command) -> bool {
     )
 }
 
-/// Finds the address of the functions API or the events API, if the command needs one that is only assumed.
+/// Discovers the functions or events API, if the command needs it and its address is only a guess.
 async fn locate_api(options: &mut Options, command: &Command) {
     let mut is_login_in_doubt = false;
     if options.assumed.contains(&Endpoint::Functions)

@@ -1,10 +1,10 @@
-//! The help of the program itself: its commands, grouped by task. clap has only one heading for subcommands.
+//! Groups the commands in the top-level help by task, because clap supports only one heading for subcommands.
 
 use std::fmt::Write;
 
 use clap::Command;
 
-/// The headings and their commands, in the order of the help. A test in `node` fails for a command without a group.
+/// The headings and their commands, in display order. A test in `node` checks that every command has a group.
 const GROUPS: [(&str, &[&str]); 7] = [
     ("Get started", &["dev", "new", "init", "up", "console"]),
     (
@@ -59,7 +59,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
     ),
 ];
 
-/// The commands that `hearth` alone lists.
+/// The commands listed when `hearth` runs without arguments.
 const EVERYDAY: [&str; 21] = [
     "dev",
     "new",
@@ -84,9 +84,7 @@ const EVERYDAY: [&str; 21] = [
     "cluster",
 ];
 
-/// Groups the commands in the help of the program. The help of its subcommands stays as it is.
-///
-/// It reads names and descriptions from the command itself, so use it with `Command::defer`, when all subcommands are there.
+/// Groups the commands in the top-level help. Call this only after all subcommands have been added.
 pub(crate) fn group_commands(command: Command) -> Command {
     let header = command.get_styles().get_header();
     let name = command.get_name();
@@ -115,7 +113,8 @@ pub fn missing_command(command: &Command) -> clap::Error {
          `{name} help` lists all commands and options.\n\
          `{name} COMMAND --help` describes a command with its options and subcommands."
     );
-    // This command has no options, since clap counts a variable such as `HEARTH_API` as an argument, and then shows no help.
+    // Use a command without options: clap treats a variable such as `HEARTH_API` as an argument, and would skip the
+    // help.
     Command::default()
         .override_help(help)
         .arg_required_else_help(true)
@@ -150,7 +149,7 @@ fn list(command: &Command, is_listed: fn(&str) -> bool) -> String {
         }
         writeln!(list, "{header}{heading}:{header:#}").expect("writing to a String cannot fail");
         for (name, about) in commands {
-            // The details are in the help of the command. Here, a line has to fit in a terminal.
+            // Keep only the first clause, so that the line fits a terminal. The command's own help has the rest.
             let summary = about.split([':', ';']).next().unwrap_or_default();
             writeln!(list, "  {literal}{name:width$}{literal:#}  {summary}")
                 .expect("writing to a String cannot fail");

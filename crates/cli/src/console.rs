@@ -15,7 +15,7 @@ pub(crate) use stream::{Escaped, Stream};
 /// The largest payload that a record can allow (`limits.bodyBytes`). A larger file must be a mistake.
 const PAYLOAD_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 
-/// The streams of one run of the command.
+/// A command's standard streams.
 pub(crate) struct Console<'a> {
     /// Results.
     pub(crate) out: &'a mut dyn Stream,
@@ -25,15 +25,12 @@ pub(crate) struct Console<'a> {
     pub(crate) input: &'a mut (dyn Read + Send),
     /// Whether `out` is a terminal, where JSON is printed with indentation.
     pub(crate) is_terminal: bool,
-    /// Whether `err` is a terminal, and so the standard error of the process.
+    /// Whether `err` is a terminal. If so, it is the process's real stderr.
     pub(crate) is_watched: bool,
 }
 
 impl Console<'_> {
     /// Prints JSON text: with indentation on a terminal, otherwise unchanged.
-    ///
-    /// # Errors
-    /// When the write fails.
     pub(crate) fn json(&mut self, text: &str) -> io::Result<()> {
         if self.is_terminal {
             self.text(&crate::json::pretty(text))
@@ -43,9 +40,6 @@ impl Console<'_> {
     }
 
     /// Prints text, and a line break if the text does not end with one. Empty text prints nothing.
-    ///
-    /// # Errors
-    /// When the write fails.
     pub(crate) fn text(&mut self, text: &str) -> io::Result<()> {
         self.out.write_all(text.as_bytes())?;
         if !text.is_empty() && !text.ends_with('\n') {

@@ -1,4 +1,4 @@
-//! `hearth context …`: the clusters that commands can use, by name.
+//! `hearth context …`: manages named cluster connections.
 
 use std::path::{Path, PathBuf};
 
@@ -36,7 +36,6 @@ Examples:
   # Another context for one command.
   hearth --context production list";
 
-/// Subcommands of `hearth context`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum ContextCommand {
     /// Save the values of --api, --functions-api, --events-api, --ca-file and --space as a context
@@ -56,7 +55,6 @@ pub enum ContextCommand {
     Delete(DeleteArgs),
 }
 
-/// Arguments of `hearth context add`.
 #[derive(Debug, Clone, Args)]
 pub struct AddArgs {
     /// Name of the context: letters, digits, `.`, `-` and `_`
@@ -72,7 +70,6 @@ pub struct AddArgs {
     ca_hash: Option<String>,
 }
 
-/// Arguments of `hearth context use`.
 #[derive(Debug, Clone, Args)]
 pub struct UseArgs {
     /// Name of the context
@@ -84,7 +81,6 @@ pub struct UseArgs {
     none: bool,
 }
 
-/// Arguments of `hearth context show`.
 #[derive(Debug, Clone, Args)]
 pub struct ShowArgs {
     /// Name of the context [default: the current one]
@@ -92,7 +88,6 @@ pub struct ShowArgs {
     name: Option<String>,
 }
 
-/// Arguments of `hearth context delete`.
 #[derive(Debug, Clone, Args)]
 pub struct DeleteArgs {
     /// Name of the context
@@ -313,7 +308,7 @@ fn current<'a>(options: &'a Options, contexts: &'a Contexts) -> Option<&'a str> 
     name.filter(|name| !name.is_empty())
 }
 
-/// A context with what is known about it. The caller has checked that it exists.
+/// Builds the view of a context. The caller must check that the context exists.
 fn shown<'a>(
     options: &'a Options,
     contexts: &'a Contexts,
@@ -333,7 +328,7 @@ fn print_json(value: &impl Serialize, console: &mut Console<'_>) -> Result<(), F
     Ok(console.json(&text)?)
 }
 
-/// The file in any working directory.
+/// Makes the path absolute, so that the context works from any directory.
 fn absolute(path: &Path) -> Result<PathBuf, Failure> {
     std::path::absolute(path).map_err(|error| {
         let path = path.display();

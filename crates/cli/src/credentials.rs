@@ -22,7 +22,7 @@ pub(crate) use session::Session;
 
 /// A token that expires within this time is refreshed before it is used.
 const MARGIN: Duration = Duration::from_secs(30);
-/// The most logins that the hints of a failure name.
+/// Maximum number of logins mentioned in an error's hints.
 const LOGINS_SHOWN_MAX: usize = 3;
 
 /// A login: its token, and the two APIs that the token was issued for.
@@ -156,7 +156,7 @@ pub(crate) async fn find(options: &Options) -> Result<Option<Login>, Failure> {
     Ok(Some(login))
 }
 
-/// Makes the next command refresh the token that this one has used, since the cluster may have replaced the key that signed it.
+/// Forces the next command to refresh the current token, because the cluster may have rotated its signing key.
 pub(crate) async fn expire(options: &Options) {
     let Some((session, file)) = options.session.as_ref().zip(file(options)) else {
         return;
@@ -176,7 +176,7 @@ pub(crate) async fn expire(options: &Options) {
     }
 }
 
-/// The functions API of the latest login at the config API of the options, if both are on one host.
+/// Returns the functions API of the latest login to the selected config API, if both are on the same host.
 pub(crate) fn functions_api_of_login(options: &Options) -> Option<Url> {
     let stored: Logins = file(options)?.read().ok()?;
     let named = &options.api;
@@ -191,9 +191,6 @@ pub(crate) fn functions_api_of_login(options: &Options) -> Option<Url> {
 }
 
 /// Stores a login, in place of the previous one.
-///
-/// # Errors
-/// When the file cannot be written.
 pub(crate) fn store(options: &Options, login: Login) -> Result<(), Failure> {
     let Some(file) = file(options) else {
         let message = "no directory for credentials: neither XDG_CONFIG_HOME nor HOME is set";
@@ -203,9 +200,6 @@ pub(crate) fn store(options: &Options, login: Login) -> Result<(), Failure> {
 }
 
 /// Removes the login.
-///
-/// # Errors
-/// When the file cannot be written.
 pub(crate) fn forget(options: &Options) -> Result<(), Failure> {
     match file(options) {
         Some(file) => LockedFile::open(file)?.put(options, None),
@@ -214,9 +208,6 @@ pub(crate) fn forget(options: &Options) -> Result<(), Failure> {
 }
 
 /// The email address of the login for this functions API.
-///
-/// # Errors
-/// When the file cannot be used.
 pub(crate) fn user_at(options: &Options, functions_api: &Url) -> Result<Option<String>, Failure> {
     let Some(file) = file(options) else {
         return Ok(None);
@@ -225,7 +216,7 @@ pub(crate) fn user_at(options: &Options, functions_api: &Url) -> Result<Option<S
     Ok(logins.at(functions_api).map(|login| login.email.clone()))
 }
 
-/// If a request failed for lack of a token although logins are stored, adds hints with the addresses that they are for.
+/// If a request was sent without a token although logins are stored, lists the addresses that they are valid for.
 pub(crate) fn name_unused_logins(options: &Options, mut failure: Failure) -> Failure {
     let Some(at) = failure.hints.iter().position(|hint| hint == LOG_IN_HINT) else {
         return failure;

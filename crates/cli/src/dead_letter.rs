@@ -16,7 +16,6 @@ mod member;
 /// Dead letters per request.
 const PAGE_LEN: usize = 500;
 
-/// Subcommands of `hearth dead-letter`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum DeadLetterCommand {
     /// List dead letters, oldest first; admins see the node's, and members see the space's
@@ -42,7 +41,6 @@ pub struct SpacesArgs {
     pub(crate) all_spaces: bool,
 }
 
-/// Arguments of `hearth dead-letter show`.
 #[derive(Debug, Clone, Args)]
 pub struct DeadLetterArgs {
     /// ID of the dead letter, as shown by `list`
@@ -69,7 +67,7 @@ pub struct ChosenArgs {
 }
 
 impl SpacesArgs {
-    /// The only space whose dead letters the command may touch.
+    /// Returns the space that the command is restricted to, if any.
     fn only<'a>(&self, options: &'a Options) -> Result<Option<&'a Space>, Failure> {
         if self.all_spaces && options.explicit_space().is_some() {
             return Err(Failure::usage("--all-spaces cannot be used with --space"));
@@ -78,10 +76,6 @@ impl SpacesArgs {
     }
 }
 
-/// Runs one of the subcommands.
-///
-/// # Errors
-/// The subcommand's.
 pub(crate) async fn run(
     options: &Options,
     command: &DeadLetterCommand,

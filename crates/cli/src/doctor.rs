@@ -1,4 +1,4 @@
-//! `hearth doctor`: prints what the checks of all nodes found.
+//! `hearth doctor`: prints the findings of every node's checks.
 
 use std::time::Duration;
 
@@ -18,13 +18,13 @@ Exit codes:
   64  Invalid usage or input; no request was sent
   77  Not authorised: the command needs an admin's token";
 
-/// A node answers within 6 s, even if its peers and etcd do not.
+/// A node responds within 6 s, even if its peers and etcd do not.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Prints the findings.
 ///
 /// # Errors
-/// When one of them is an error, or the node refuses the request.
+/// When one of them is an error, or the node rejects the request.
 pub(crate) async fn run(options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {
     match request(options).await {
         Ok(answer) => print(
@@ -37,7 +37,7 @@ pub(crate) async fn run(options: &Options, console: &mut Console<'_>) -> Result<
     }
 }
 
-/// Prints a node that does not respond as a finding.
+/// Reports an unreachable node as a finding.
 ///
 /// # Errors
 /// Always: that finding is an error, and any other failure is returned as it is.

@@ -13,7 +13,6 @@ use crate::jwt::{self, JwtArgs};
 use crate::options::{Options, function_and_alias};
 use crate::records::{self, List, text};
 
-/// Subcommands of `hearth domain`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum DomainCommand {
     /// Route a host name, or a path prefix on it, to a function; this makes the function public
@@ -26,7 +25,6 @@ pub enum DomainCommand {
     Remove(DomainArgs),
 }
 
-/// Arguments of `hearth domain add`.
 #[derive(Debug, Clone, Args)]
 pub struct AddArgs {
     #[command(flatten)]
@@ -56,10 +54,6 @@ pub struct DomainArgs {
     name: DomainName,
 }
 
-/// Runs one of the subcommands.
-///
-/// # Errors
-/// The subcommand's.
 pub(crate) async fn run(
     options: &Options,
     command: &DomainCommand,
@@ -98,7 +92,8 @@ async fn add(options: &Options, args: &AddArgs, console: &mut Console<'_>) -> Re
     Ok(console.text(&format!("added {name} to space {space}: {urls}"))?)
 }
 
-/// A manifest with `domains` sets the function's event format, but this command changes no function.
+/// Warns if the function probably needs an event format. Unlike a manifest with `domains`, this command does not set
+/// one.
 async fn warn_of_default_format(options: &Options, id: &FunctionId) {
     let path = paths::function(&options.space, id);
     let read = async {

@@ -24,7 +24,6 @@ The command prints the event's ID. Events are accepted even if they have no subs
 Exit codes:
   0 accepted, 1 rejected, 64 data is not JSON, 69 no response, 77 not authorised";
 
-/// Arguments of `hearth emit`.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct EmitArgs {
@@ -54,7 +53,7 @@ pub struct EmitArgs {
 /// Emits the event and prints its ID.
 ///
 /// # Errors
-/// When the data is not JSON, the request fails, or the node refuses the event.
+/// When the data is not JSON, the request fails, or the node rejects the event.
 pub(crate) async fn run(
     options: &Options,
     args: &EmitArgs,

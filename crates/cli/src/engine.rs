@@ -1,7 +1,7 @@
-//! Builds, tags and pushes images with the container engine's own program, `docker` or `podman`.
+//! Builds, tags and pushes images by running `docker` or `podman`.
 //!
-//! The program finds the engine by its contexts and variables, and can log in to registries. A client of the engine's API would have to
-//! repeat all of that.
+//! These programs already handle engine contexts, environment variables and registry logins, which an API client would
+//! have to reimplement.
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
@@ -22,7 +22,7 @@ const PROGRAMS: [&str; 2] = ["docker", "podman"];
 /// Time limit for `version`. An engine that takes longer does not work.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A program with a working engine.
+/// A container CLI whose engine is reachable.
 #[derive(Debug)]
 pub(crate) struct Engine {
     program: OsString,
@@ -31,7 +31,7 @@ pub(crate) struct Engine {
 /// What an image is made from.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Origin {
-    /// An image of a registry or of the engine.
+    /// A prebuilt image, in a registry or the local engine.
     Ready(String),
     /// A Dockerfile.
     Built(Build),
@@ -40,11 +40,11 @@ pub(crate) enum Origin {
 /// The inputs of a build.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Build {
-    /// The context.
+    /// The build context.
     pub(crate) dir: PathBuf,
     /// The path of the Dockerfile, relative to `dir`.
     pub(crate) dockerfile: String,
-    /// The values of its `ARG`s.
+    /// Values for the Dockerfile's `ARG`s.
     pub(crate) args: BTreeMap<String, String>,
     /// The stage to build.
     pub(crate) target: Option<String>,
@@ -103,7 +103,7 @@ impl Engine {
         )))
     }
 
-    /// Whether it builds for a platform such as `linux/amd64` without being told to.
+    /// Whether `platform`, such as `linux/amd64`, is the engine's default build platform.
     pub(crate) async fn defaults_to(&self, platform: &str) -> bool {
         if std::env::var_os("DOCKER_DEFAULT_PLATFORM").is_some() {
             return false;
@@ -168,7 +168,7 @@ impl Engine {
             .arg("--iidfile")
             .arg(id_file.path())
             .arg(".")
-            // With the containerd image store, the ID would cover an attestation that is new at each build.
+            // With the containerd image store, the ID would include an attestation that changes on every build.
             .env("BUILDX_NO_DEFAULT_ATTESTATIONS", "1")
             .current_dir(&build.dir);
         program::run(command, limit).await?;
@@ -179,10 +179,10 @@ impl Engine {
         Ok(image)
     }
 
-    /// The ID of the image that was just built.
+    /// Returns the ID of the image that was just built.
     ///
-    /// With the containerd image store, buildx may write the digest of the configuration, by which the engine finds no image.
-    /// The tag is only the second choice, because another build may have moved it.
+    /// With the containerd image store, buildx may report the config digest, which the engine cannot look up. The tag
+    /// is only a fallback, because another build may have moved it.
     async fn find_id(&self, written: &str, tag: &str) -> String {
         for image in [written, tag] {
             let inspect = ["image", "inspect", "--format", "{{.Id}}", image];
@@ -193,7 +193,7 @@ impl Engine {
         written.to_owned()
     }
 
-    /// The paths of an image's `VOLUME`s, also of those of its base image.
+    /// Returns an image's `VOLUME` paths, including inherited ones.
     pub(crate) async fn volumes(&self, image: &str) -> Vec<String> {
         let inspect = [
             "image",
@@ -202,13 +202,13 @@ impl Engine {
             "{{json .Config.Volumes}}",
             image,
         ];
-        // Without any, one engine prints `null`, and another fails.
+        // For an image without volumes, one engine prints `null` and another fails.
         let printed = self.query(&inspect).await.unwrap_or_default();
         let volumes: BTreeMap<String, Value> = serde_json::from_str(&printed).unwrap_or_default();
         volumes.into_keys().collect()
     }
 
-    /// What the program prints; `None` if it fails or prints nothing.
+    /// Runs the program and returns its stdout, or `None` if it fails or prints nothing.
     async fn query(&self, arguments: &[&str]) -> Option<String> {
         let mut command = Command::new(&self.program);
         command
@@ -221,10 +221,7 @@ impl Engine {
         (!text.is_empty()).then_some(text)
     }
 
-    /// Adds a name to an image.
-    ///
-    /// # Errors
-    /// When the engine refuses the name.
+    /// Tags an image.
     pub(crate) async fn tag(&self, image: &str, name: &str) -> Result<(), Failure> {
         let mut tag = Command::new(&self.program);
         tag.args(["tag", image, name]);
@@ -249,7 +246,7 @@ impl Engine {
     /// Pushes an image to the registry in its name.
     ///
     /// # Errors
-    /// When the registry refuses the image, or the push does not finish within `limit`.
+    /// When the registry rejects the image, or the push does not finish within `limit`.
     pub(crate) async fn push(&self, image: &str, limit: Duration) -> Result<(), Failure> {
         let mut push = Command::new(&self.program);
         push.args(["push", image]);
@@ -258,7 +255,7 @@ impl Engine {
 }
 
 impl Build {
-    /// The options of `build` that not every build has.
+    /// Returns the optional arguments for `build`.
     fn options(&self, platform: Option<&str>) -> Vec<String> {
         let mut options = Vec::new();
         let mut add = |name: &str, value: String| options.extend([name.to_owned(), value]);

@@ -10,7 +10,6 @@ use crate::failure::Failure;
 use crate::options::{Options, pair};
 use crate::records::{self, List, confirm, text};
 
-/// Subcommands of `hearth event-type`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum EventTypeCommand {
     /// Register an event type
@@ -26,7 +25,6 @@ pub enum EventTypeCommand {
     Delete(EventTypeArgs),
 }
 
-/// Arguments of `hearth event-type create`.
 #[derive(Debug, Clone, Args)]
 pub struct CreateArgs {
     /// Name of the event type, such as `user.created`; `http.request` stands for plain HTTP requests
@@ -50,10 +48,6 @@ pub struct EventTypeArgs {
     name: String,
 }
 
-/// Runs one of the subcommands.
-///
-/// # Errors
-/// The subcommand's.
 pub(crate) async fn run(
     options: &Options,
     command: &EventTypeCommand,

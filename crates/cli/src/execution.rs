@@ -37,10 +37,9 @@ use wait::WaitArgs;
 /// Executions per request.
 const PAGE_LEN: usize = 500;
 
-/// The status that is shown for a workflow that holds no instance.
+/// The status shown for a suspended workflow, which occupies no instance.
 const WAITING: &str = "waiting";
 
-/// Subcommands of `hearth execution`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum ExecutionCommand {
     /// List executions, newest first
@@ -89,7 +88,6 @@ pub struct ExecutionArgs {
     execution: Reference,
 }
 
-/// Arguments of `hearth execution list`.
 #[derive(Debug, Clone, Args)]
 pub struct ListArgs {
     /// Filter by function
@@ -118,7 +116,7 @@ pub struct ListArgs {
 #[derive(Debug, Clone, Copy)]
 struct WantedStatus {
     status: Status,
-    /// Only workflows that hold no instance. The API counts them as running.
+    /// Select only suspended workflows, which the API reports as running.
     is_waiting: bool,
 }
 
@@ -143,10 +141,6 @@ struct Payload {
     value: Box<RawValue>,
 }
 
-/// Runs one of the subcommands.
-///
-/// # Errors
-/// The subcommand's.
 pub(crate) async fn run(
     options: &Options,
     command: &ExecutionCommand,
@@ -178,10 +172,7 @@ pub(crate) async fn run(
     }
 }
 
-/// Stops an execution, unless it has ended.
-///
-/// # Errors
-/// When the API refuses the request, or does not respond.
+/// Cancels an execution unless it has already finished.
 pub(crate) async fn stop(api: &Api, options: &Options, id: ExecutionId) -> Result<(), Failure> {
     let path = paths::execution(&options.space, id);
     let answer = api.call(path.delete()).await?;
@@ -191,7 +182,7 @@ pub(crate) async fn stop(api: &Api, options: &Options, id: ExecutionId) -> Resul
     answer.accept().map(drop)
 }
 
-/// The running executions of a function, at most a page of them.
+/// Lists up to one page of a function's running executions.
 ///
 /// # Errors
 /// Like [`stop`].
@@ -225,7 +216,7 @@ pub(crate) async fn stop_running(
     Ok(())
 }
 
-/// Prints the result in the response for one execution, if it has one.
+/// Prints the result from an execution response, if there is one.
 ///
 /// # Errors
 /// When the response has another format, or the write fails.
@@ -244,7 +235,7 @@ pub(crate) fn print_result(answer: &Answer, console: &mut Console<'_>) -> Result
     Ok(())
 }
 
-/// The status for people: a workflow that holds no instance is `waiting`.
+/// Returns the status to display, which is `waiting` for a suspended workflow.
 pub(crate) fn shown_status(execution: &Execution) -> &'static str {
     let is_waiting = execution.workflow.as_ref().is_some_and(|it| it.is_waiting);
     if is_waiting {
@@ -255,9 +246,6 @@ pub(crate) fn shown_status(execution: &Execution) -> &'static str {
 }
 
 /// Sends a request for one execution.
-///
-/// # Errors
-/// When the API refuses it, or does not respond.
 pub(crate) async fn one(
     api: &Api,
     options: &Options,
@@ -324,7 +312,7 @@ fn print_list(
         let status = shown_status(&execution);
         let id = execution.id.to_string();
         let workflow = execution.workflow;
-        // A workflow is invoked again after each wait, which is no further attempt.
+        // A workflow is invoked again after each wait, and those invocations are not retries.
         let attempts = workflow.is_none().then_some(execution.attempts_made);
         let kind = workflow.map(|it| {
             if it.name == id {
@@ -377,7 +365,7 @@ async fn all(api: &Api, options: &Options, args: &ListArgs) -> Result<Vec<Execut
         let query = format!("limit={limit}{wanted}{from}");
         let page = api.fetch(path.get().query(&query)).await?;
         let only_waiting = args.status.is_some_and(|it| it.is_waiting);
-        // A node of an earlier version ignores the parameter `group`.
+        // Older nodes ignore the `group` parameter.
         let is_in_group = |it: &Execution| args.group.is_none() || args.group == it.group;
         let listed = page.executions.into_iter().filter(is_in_group);
         found.extend(listed.filter(|it| !only_waiting || shown_status(it) == WAITING));

@@ -18,13 +18,13 @@ Exit codes:
 pub(crate) struct Failure {
     /// The kind of failure, which gives the exit code.
     pub(crate) exit: Exit,
-    /// What went wrong; empty if nobody can read it.
+    /// The error message. If it is empty, nothing is printed.
     pub(crate) message: String,
     /// What the user can try.
     pub(crate) hints: Vec<String>,
     /// The API's error body, if it is JSON.
     pub(crate) body: Option<String>,
-    /// Whether the node did not accept the credential, as opposed to what was asked with it.
+    /// Whether the credential itself was rejected (401), rather than lacking a permission.
     pub(crate) is_unauthenticated: bool,
 }
 
@@ -98,7 +98,7 @@ impl fmt::Display for Failure {
 }
 
 impl From<io::Error> for Failure {
-    /// For failed writes of our own output. Input and network errors are converted where they happen.
+    /// Converts errors from writing our own output. Input and network errors are converted where they occur.
     fn from(error: io::Error) -> Self {
         match error.kind() {
             io::ErrorKind::BrokenPipe => Self::new(Exit::OutputClosed, ""),

@@ -17,7 +17,6 @@ mod record;
 mod register;
 mod scaling;
 
-/// Subcommands of `hearth function`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum FunctionCommand {
     /// Register a function, or update one with `--update`
@@ -57,10 +56,6 @@ pub struct FunctionArgs {
     id: FunctionId,
 }
 
-/// Runs one of the subcommands.
-///
-/// # Errors
-/// The subcommand's.
 pub(crate) async fn run(
     options: &Options,
     command: &FunctionCommand,
@@ -83,9 +78,6 @@ pub(crate) async fn run(
 }
 
 /// Deletes a function and prints a confirmation.
-///
-/// # Errors
-/// When the request fails, or the node refuses it.
 pub(crate) async fn delete(
     options: &Options,
     args: &FunctionArgs,
@@ -95,7 +87,7 @@ pub(crate) async fn delete(
     records::delete(options, path.delete(), args.id.as_str(), console).await
 }
 
-/// Parses the ID of a function. `.` and `..` are refused, because URLs resolve them to another path, even when escaped.
+/// Parses the ID of a function. `.` and `..` are rejected, because URLs resolve them to another path, even when escaped.
 pub(crate) fn function_id(text: &str) -> Result<FunctionId, String> {
     match text {
         "." | ".." => Err("a URL cannot contain this ID".to_owned()),
@@ -105,7 +97,7 @@ pub(crate) fn function_id(text: &str) -> Result<FunctionId, String> {
     }
 }
 
-/// Whether a record of the API names volumes.
+/// Whether a function record declares volumes.
 pub(crate) fn has_volumes(record: &serde_json::Value) -> bool {
     record["volumes"]
         .as_object()

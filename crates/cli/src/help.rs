@@ -1,4 +1,4 @@
-//! The help of all commands as one Markdown page. A test compares the page with the output of `--help`.
+//! Customizes `--help`, and renders it as the Markdown reference page.
 
 use std::fmt::Write;
 

@@ -20,12 +20,11 @@ use crate::failure::Failure;
 use crate::options::Options;
 use crate::records::fetch_or_print;
 
-/// Longer than the node's own limit, `docker.pull_timeout`, usually is.
+/// Longer than the node's usual `docker.pull_timeout`.
 const IMPORT_TIMEOUT: Duration = Duration::from_secs(3600);
-/// The largest archive that is taken from a pipe, if the disk has room for it.
+/// The largest archive accepted from a pipe, given enough disk space.
 const PIPE_BYTES_MAX: u64 = 32 << 30;
 
-/// Subcommands of `hearth image`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum ImageCommand {
     /// Import an image archive into the cluster
@@ -55,7 +54,6 @@ pub struct ShareArgs {
     image: String,
 }
 
-/// Arguments of `hearth image import`.
 #[derive(Debug, Clone, Args)]
 pub struct ImportArgs {
     /// Archive from `docker save`, `podman save` or `buildah push`, optionally compressed; `-` for standard input
@@ -70,7 +68,7 @@ pub struct ImportArgs {
 /// Runs one of the subcommands.
 ///
 /// # Errors
-/// When a file cannot be read, or the node refuses the request.
+/// When a file cannot be read, or the node rejects the request.
 pub(crate) async fn run(
     options: &Options,
     command: &ImageCommand,

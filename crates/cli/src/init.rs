@@ -13,7 +13,7 @@ use crate::failure::{Exit, Failure};
 use crate::manifest::{FILE, image_part};
 use crate::options::Options;
 
-/// A name is also a label of a host name.
+/// Names are also used as DNS labels.
 const NAME_LEN_MAX: usize = 63;
 
 const EXAMPLES: &str = "\
@@ -27,7 +27,6 @@ uses that port and gets a .localhost domain.
 Exit codes:
   0 created, 1 cannot write the file, 64 invalid usage, no Dockerfile, or hearth.toml exists";
 
-/// Arguments of `hearth init`.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct InitArgs {
@@ -87,7 +86,7 @@ pub(crate) fn run(
     let path = args.dir.join(FILE);
     create(&path, &text)?;
     if dir.join("Dockerfile").is_file() {
-        // Also for a `docker build` that Hearth does not start.
+        // This also protects a `docker build` that the user runs directly.
         context::exclude(&dir, "Dockerfile", &[".hearth".into()], console)?;
     }
     let ids: Vec<_> = functions.keys().map(String::as_str).collect();
@@ -105,7 +104,7 @@ pub(crate) fn run(
     ))?)
 }
 
-/// The names of the subdirectories that are not hidden, after the empty name of the directory itself.
+/// Returns an empty name for `dir` itself, followed by its non-hidden subdirectories.
 fn subdirectories(dir: &Path) -> io::Result<Vec<String>> {
     let mut names = vec![String::new()];
     for entry in fs::read_dir(dir)? {
@@ -128,7 +127,7 @@ fn function_table(id: &str, dir: &str, host: &str, dockerfile: &str) -> String {
         lines.push(format!("dir = {}", toml::Value::String(dir.to_owned())));
     }
     if let Some(exposed) = exposed(dockerfile) {
-        // Otherwise it is a variable, and the program gets the default port in $PORT.
+        // A non-numeric port is a variable. The program then receives the default port in `$PORT`.
         if let Ok(port @ 1..) = exposed.parse::<u16>() {
             lines.push(format!("port = {port}"));
         }

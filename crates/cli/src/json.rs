@@ -1,11 +1,11 @@
-//! Formats JSON for people, without a change to any number, key order or string.
+//! Pretty-prints JSON while preserving numbers, strings and key order exactly.
 
 use std::fmt::Write;
 
 /// Indents JSON text by two spaces per level.
 ///
-/// It works on the text, not on parsed values, so numbers that are too long for 64 bits and repeated keys stay as the function wrote
-/// them. Text that is not JSON only gets odd spaces.
+/// Works on the text rather than parsed values, to preserve duplicate keys and numbers beyond 64 bits. Invalid JSON
+/// only ends up with odd spacing.
 pub(crate) fn pretty(text: &str) -> String {
     let mut out = String::with_capacity(text.len() * 2);
     let mut depth = 0_usize;

@@ -1,4 +1,4 @@
-//! The options and the field of the manifest by which a route or a domain requires a token.
+//! The flags and the manifest field that make a route or domain require a JWT.
 
 use clap::Args;
 use protocol::JwtRequirement;
@@ -40,7 +40,7 @@ impl JwtArgs {
     }
 }
 
-/// Reads `jwt` of a manifest. With `false`, an environment does without it.
+/// Deserializes a manifest's `jwt` field. An environment can set it to `false` to drop the requirement.
 pub(crate) fn table_or_false<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Option<JwtRequirement>, D::Error> {
@@ -55,7 +55,7 @@ pub(crate) fn table_or_false<'de, D: Deserializer<'de>>(
     }
 }
 
-/// The column `AUTHORIZER` of a route or a domain.
+/// Formats the `AUTHORIZER` column for a route or domain.
 pub(crate) fn guards(record: &Value) -> String {
     let authorizer = &record["authorizerId"];
     match (record["jwt"]["issuer"].as_str(), authorizer.as_str()) {

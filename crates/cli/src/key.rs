@@ -15,7 +15,6 @@ use crate::records::text;
 use crate::table::table;
 use crate::user::print_message;
 
-/// Subcommands of `hearth key`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum KeyCommand {
     /// Create a key and print it; it cannot be shown again
@@ -28,7 +27,6 @@ pub enum KeyCommand {
     Revoke(KeyArgs),
 }
 
-/// Arguments of `hearth key create`.
 #[derive(Debug, Clone, Args)]
 pub struct CreateArgs {
     /// Name of the key
@@ -61,10 +59,6 @@ pub struct KeyArgs {
     id: String,
 }
 
-/// Runs one of the subcommands.
-///
-/// # Errors
-/// The subcommand's.
 pub(crate) async fn run(
     options: &Options,
     command: &KeyCommand,

@@ -1,7 +1,18 @@
-//! The commands for operators. They manage functions and the cluster, over the HTTP APIs only.
+//! The client commands of the `hearth` binary, with one module per command.
 //!
-//! This crate does not depend on the store, the gossip or a container engine, so any HTTP client can do the same. The engine's own program
-//! builds images. All output goes through a `console::Console`, and every command exits with one of the codes of `EXIT_CODES`.
+//! `command` dispatches them, `api` is the HTTP client, and `manifest` reads `hearth.toml`.
+//!
+//! # Invariants
+//!
+//! - Commands use only the public HTTP APIs, so curl can do whatever they do. The exceptions set up the local machine
+//!   through a callback from `node`. This crate links no store, gossip or container engine.
+//! - API paths appear only in `api::paths`, so that a route and its response type change in one place.
+//! - No command silently ignores `--space`, because it could then affect more than the user intended. `scope` has an
+//!   entry for each command, and `project_space` stops destructive commands if `./hearth.toml` selects another space.
+//! - All output goes through `Console`. `command::execute` escapes messages, and results on a terminal, because they
+//!   can contain text from untrusted functions. Only `hearth run` writes raw bytes.
+//! - Scripts depend on `--json` output and on [`EXIT_CODES`], so both are stable. Other output may change.
+//! - An error about `hearth.toml` starts with the field's path, because `manifest::document` uses it to find the line.
 
 mod admin;
 mod alias;

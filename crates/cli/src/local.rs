@@ -1,4 +1,4 @@
-//! The node on this machine, which commands use if they were given neither an address nor a context.
+//! Finds the local node, which commands use when they have neither an address nor a context.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -15,44 +15,37 @@ pub const SERVICE_DATA_DIR: &str = "/var/lib/hearth";
 
 /// A node on loopback responds within this time.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-/// What a node responds to plain HTTP at a port with TLS.
+/// Part of a node's response to plain HTTP on a TLS port.
 const WANTS_TLS: &str = "this listener speaks HTTPS";
 
 /// The outcome of reading the settings of the node on this machine.
 #[derive(Debug, Clone, Default)]
 pub enum LocalSettings {
-    /// There are none that can be used.
+    /// No usable settings were found.
     #[default]
     Missing,
     /// The user may not read this file.
     Unreadable(PathBuf),
     /// `HEARTH_SETTINGS_FILE` names a file that is missing, unreadable or invalid.
-    Unusable {
-        /// The file.
-        file: PathBuf,
-        /// What is wrong with it.
-        cause: String,
-    },
-    /// They describe this node.
+    Unusable { file: PathBuf, cause: String },
+    /// The settings were read successfully.
     Found(Box<LocalNode>),
 }
 
-/// What commands need of the settings of the node on this machine.
+/// The parts of the local node's settings that commands need.
 #[derive(Debug, Clone)]
 pub struct LocalNode {
-    /// The addresses of its APIs.
     pub addresses: NodeAddresses,
-    /// The certificate of the cluster's authority.
+    /// The cluster's CA certificate.
     pub ca_file: Option<PathBuf>,
-    /// The certificates of its listeners, which are trusted if there is no authority.
+    /// The listeners' certificates, which are pinned if there is no CA.
     pub cert_files: Vec<PathBuf>,
     /// The token for commands that have no other credential.
     pub token_file: Option<PathBuf>,
-    /// Its data directory.
     pub data_dir: PathBuf,
-    /// Whether commands use it although another node, such as that of `hearth dev`, responds at the default address.
+    /// Whether to prefer this node over one that responds at the default address, such as `hearth dev`.
     pub overrides_default: bool,
-    /// Whether commands use it although `hearth context use` has selected a context.
+    /// Whether to prefer this node over the context selected by `hearth context use`.
     pub overrides_context: bool,
 }
 
@@ -70,7 +63,7 @@ impl LocalSettings {
         file.filter(|file| is_readable(file))
     }
 
-    /// Says why a command did not know that the node wants TLS.
+    /// Adds a hint if the command used plain HTTP only because it could not read the node's settings.
     pub(crate) fn explain(&self, failure: Failure) -> Failure {
         match self {
             Self::Unreadable(file) if failure.message.contains(WANTS_TLS) => failure.hint(format!(
@@ -103,7 +96,7 @@ pub(crate) fn read(options: &Options) -> Result<LocalSettings, Failure> {
     }
 }
 
-/// Points the options at the node of the settings, if they have one.
+/// Points the options at the local node, if the settings describe one.
 pub(crate) async fn select(options: &mut Options, settings: LocalSettings) {
     if let Some(node) = settings.node() {
         let addresses = &node.addresses;

@@ -15,7 +15,6 @@ use crate::user::Me;
 
 mod browser;
 
-/// Arguments of `hearth login`.
 #[derive(Debug, Clone, Args)]
 #[command(mut_arg("password_file", |file| file.requires("email")))]
 pub struct LoginArgs {
@@ -74,7 +73,8 @@ async fn with_password(options: &Options, email: &str, password: &str) -> Result
     Ok(Login::new(options, email, answer.json()?))
 }
 
-/// The user's own space, if the user has no access to the space `default`. If the API does not say so, the login still succeeds.
+/// Returns the user's personal space if they cannot access `default`. Errors yield `None`, so that the login still
+/// succeeds.
 async fn own_space_without_default(options: &Options, login: &Login) -> Option<Space> {
     let options = Options {
         token_file: None,

@@ -32,7 +32,6 @@ mod volumes;
 
 pub(crate) use self::application::Application;
 
-/// The file's name.
 pub(crate) const FILE: &str = "hearth.toml";
 
 /// The fields that only the functions of an application have.
@@ -51,7 +50,7 @@ const APPLICATION_FIELDS: [&str; 12] = [
     "needs",
 ];
 
-/// Calls that an instance with a domain takes at once, unless the file says otherwise. An open WebSocket is one.
+/// Default concurrency per instance for a function with a domain. Each open WebSocket counts as one call.
 const DOMAIN_CONCURRENCY: u32 = 1000;
 
 /// The metadata by which `hearth up` recognises the functions that it registered.
@@ -75,11 +74,11 @@ pub(crate) struct Manifest {
     /// The directory, absolute.
     pub(crate) dir: PathBuf,
     id: FunctionId,
-    /// The application that it is a part of.
+    /// The application that contains this function, if any.
     application: Option<ApplicationName>,
     file: File,
     locator: Locator,
-    /// Whether the nodes check `health` all the life of an instance. Those of earlier versions refuse the field.
+    /// Whether the nodes support continuous health checks. Older nodes reject the `health` field.
     pub(crate) has_health_field: bool,
 }
 
@@ -150,12 +149,13 @@ pub(crate) struct Process {
 pub(crate) enum Runs<'a> {
     /// Containers of this image.
     Image(&'a str),
-    /// The command in its directory, with a name of this build.
+    /// A local command, with an identifier for this build.
     Process(&'a str),
 }
 
 impl Project {
-    /// Reads the file of a directory and checks it completely, so that no build runs for a record that the API would refuse.
+    /// Reads and fully validates a directory's manifest, so that nothing is built for a record that the API would
+    /// reject.
     ///
     /// # Errors
     /// When the file cannot be read, has an invalid value, or lacks the environment.
@@ -188,7 +188,6 @@ impl Project {
         Self::parse(&dir, shown, &text, environment)
     }
 
-    /// Its functions.
     pub(crate) fn functions_mut(&mut self) -> &mut [Manifest] {
         match self {
             Self::Function(manifest) => std::slice::from_mut(manifest),
@@ -196,7 +195,7 @@ impl Project {
         }
     }
 
-    /// Like [`Project::read`], with the text of the file and its name in messages.
+    /// Like [`Project::read`], but parses `text`. `shown` is the file name to use in errors.
     pub(crate) fn parse(
         dir: &Path,
         shown: String,
@@ -254,20 +253,21 @@ impl File {
             && self.events.is_empty()
     }
 
-    /// Whether the program gets a health check as a plain `GET`, and not as an event.
+    /// Whether health checks reach the program as a plain `GET` rather than as an event.
     fn takes_requests(&self) -> bool {
         let format = self.event_format.as_deref().unwrap_or_default();
         self.is_http() && !format.starts_with("apigateway") && !format.starts_with("alb")
     }
 
-    /// A durable function can have only one contract, so the file need not name it.
+    /// Defaults the contract to `lambda` for durable functions, which support no other.
     fn fill_contract(&mut self) {
         if self.is_durable() {
             self.contract.get_or_insert_with(|| "lambda".to_owned());
         }
     }
 
-    /// A function with a domain is a web application. Instances of the other contracts run one call at a time.
+    /// Applies web application defaults to a function with a domain. Only the `http` contract supports concurrent
+    /// calls.
     fn fill_domain_defaults(&mut self) {
         if self.domains.is_empty() {
             return;
@@ -329,7 +329,7 @@ impl Manifest {
         Ok(())
     }
 
-    /// The record's own check names the bound of `scaling.min`, but not where it comes from.
+    /// Reports `min > max` explicitly. The record's own validation states the bound without mentioning `scaling.max`.
     fn check_scaling(&self) -> Result<(), Failure> {
         let bound = |name: &str| self.file.scaling.as_ref()?.get(name)?.as_u64();
         match (bound("min"), bound("max")) {
@@ -340,7 +340,6 @@ impl Manifest {
         }
     }
 
-    /// The ID of the function.
     pub(crate) fn id(&self) -> &FunctionId {
         &self.id
     }
@@ -350,7 +349,7 @@ impl Manifest {
         self.file.is_durable()
     }
 
-    /// Whether a trial would run the function's handler, although the file does not ask for that.
+    /// Whether the deploy check would run the function's handler without the manifest asking for it.
     pub(crate) fn has_default_trial(&self) -> bool {
         let file = &self.file;
         let has_health_endpoint = file.health.is_some() && file.takes_requests();
@@ -373,7 +372,7 @@ impl Manifest {
         Some(self.wrong(&message).message)
     }
 
-    /// How a new version is tried, unless the file switches that off.
+    /// Returns how to check a new version, or `None` if it is not checked.
     pub(crate) fn version_check(&self) -> Option<VersionCheck> {
         let file = &self.file;
         let is_raw = file.event_format.as_deref() == Some("raw") && file.is_http();
@@ -382,7 +381,8 @@ impl Manifest {
         } else if let Some(path) = &file.health {
             Some(VersionCheck::Health(path.clone()))
         } else if file.is_durable() && self.application.is_some() {
-            // A release waits for the end of the execution. Only the author knows a payload with which it does not wait for days.
+            // A release waits for the execution to finish, and only the author knows a payload that will not wait for
+            // days.
             file.payload.clone().map(VersionCheck::Invoke)
         } else if !file.domains.is_empty() || (is_raw && file.payload.is_none()) {
             Some(VersionCheck::Responds("/".to_owned()))
@@ -412,7 +412,7 @@ impl Manifest {
     /// The record to register.
     ///
     /// # Errors
-    /// When the API would refuse a value, which the message names.
+    /// When the API would reject a value, which the message names.
     pub(crate) fn record(&self, space: &Space, runs: Runs<'_>) -> Result<Vec<u8>, Failure> {
         let record = self.record_fields(space, runs)?;
         Ok(Value::Object(record).to_string().into_bytes())
@@ -455,7 +455,7 @@ impl Manifest {
             provider.insert("secrets".to_owned(), secrets.clone());
         }
         let mut metadata = file.metadata.clone();
-        // The file of a single function must not replace a function of an application.
+        // Leave application functions unmarked, so that a single-function manifest cannot replace them.
         if self.application.is_none() {
             metadata.insert(MADE_BY.0.to_owned(), MADE_BY.1.to_owned());
         }
@@ -511,7 +511,7 @@ impl Manifest {
         Ok(words.chain(command.iter().cloned()).collect())
     }
 
-    /// The failure for a message about the function, which usually begins with one of its fields.
+    /// Builds an error about this function with its file and line. The message should start with a field name.
     fn wrong(&self, what: &str) -> Failure {
         if self.application.is_none() {
             return self.locator.wrong(what);
@@ -524,14 +524,14 @@ impl Manifest {
     }
 }
 
-/// The nearest file of an application in the parents of a directory.
+/// Finds the nearest application manifest above `dir`.
 fn application_above(dir: &Path) -> Option<PathBuf> {
     let dir = dir.canonicalize().ok()?;
     let mut files = dir.ancestors().skip(1).map(|parent| parent.join(FILE));
     files.find(|file| read_values(file).is_some_and(|values| values.contains_key("app")))
 }
 
-/// The directories of an application's functions that are not below that of its manifest. Empty if the file cannot be read.
+/// Returns the function directories that lie outside the manifest's directory. Empty if the manifest cannot be read.
 pub fn outside_function_dirs(dir: &Path) -> Vec<PathBuf> {
     let (Some(values), Ok(dir)) = (read_values(&dir.join(FILE)), dir.canonicalize()) else {
         return Vec::new();
@@ -574,7 +574,7 @@ pub(crate) fn is_ours(function: &Value) -> bool {
     function["metadata"][MADE_BY.0] == MADE_BY.1
 }
 
-/// Changes the field names in a message of the API to those of the file, which has the provider's fields at the top level.
+/// Translates field names in an API error to the manifest's, where provider fields are at the top level.
 fn own_names(message: &str) -> String {
     let message = message.trim_start_matches("unable to load function provider config: ");
     let message = message.replace("provider.", "");

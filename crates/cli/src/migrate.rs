@@ -31,14 +31,12 @@ use crate::failure::Failure;
 use crate::options::Options;
 use crate::warnings::Warnings;
 
-/// The subcommands of `hearth migrate`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum MigrateCommand {
     /// Copy Lambda functions, layers, aliases and event sources from an AWS account; without --apply, only show the plan
     Aws(AwsArgs),
 }
 
-/// Arguments of `hearth migrate aws`.
 #[derive(Debug, Clone, Args)]
 pub struct AwsArgs {
     /// Names of the functions to copy [default: all functions and layers]
@@ -64,7 +62,7 @@ struct Migration<'a> {
     target: Target,
     plan: Plan,
     warnings: &'a Warnings,
-    /// The ARNs of layer versions here, by their ARNs in the account.
+    /// Maps layer version ARNs on AWS to their ARNs in Hearth.
     layers: BTreeMap<String, String>,
     /// The account's event source mappings.
     mappings: Vec<Value>,
@@ -125,12 +123,12 @@ pub(crate) async fn run(
         let copied = Box::pin(migration.copy_function(name)).await;
         migration.plan.check(&format!("function {name}"), copied);
     }
-    // After all functions, since one may be the destination of another.
+    // Copy destinations after all functions, because one function may be another's destination.
     for name in &names {
         let copied = Box::pin(migration.copy_event_invoke_configs(name)).await;
         migration.plan.check(&format!("retries {name}"), copied);
     }
-    // After the older versions that functions use, so that they get the higher numbers.
+    // Copy the newest layers last, so that they get higher numbers than the older versions that functions use.
     if args.functions.is_empty() {
         let copied = migration.copy_newest_layers().await;
         migration.plan.check("layers", copied);
@@ -138,7 +136,7 @@ pub(crate) async fn run(
     migration.plan.print(args.apply, options, console)
 }
 
-/// AWS's API has no parameter for a space, so functions must not end up in another one than the selected.
+/// Checks that the selected space is the credential's, because the Lambda API has no space parameter.
 fn check_space(options: &Options) -> Result<(), Failure> {
     let own = options.login.as_ref().and_then(|login| login.space.clone());
     if options.space == own.unwrap_or_else(Space::default_space) {
@@ -163,7 +161,7 @@ fn items(value: &Value) -> &[Value] {
     value.as_array().map_or(&[], Vec::as_slice)
 }
 
-/// An object with those of the members that have content.
+/// Returns an object with only the listed fields, omitting empty ones.
 fn pick(object: &Value, members: &[&str]) -> Value {
     let present = members.iter().filter(|member| !is_empty(&object[**member]));
     present
@@ -181,7 +179,7 @@ fn is_empty(value: &Value) -> bool {
     }
 }
 
-/// The members of `wanted` that `present` lacks, or has with another value.
+/// Returns the fields of `wanted` that are missing or different in `present`.
 fn differences<'a>(wanted: &'a Value, present: &Value) -> Vec<&'a str> {
     let is_same = |one: &Value, other: &Value| one == other || is_empty(one) && is_empty(other);
     let members = wanted.as_object().into_iter().flatten();

@@ -25,7 +25,6 @@ Examples:
 Exit codes:
   0 created, 1 cannot write the files, 64 invalid usage, or the directory exists";
 
-/// Arguments of `hearth new`.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct NewArgs {

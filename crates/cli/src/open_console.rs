@@ -17,7 +17,6 @@ const OPENER: &str = if cfg!(target_os = "macos") {
     "xdg-open"
 };
 
-/// Arguments of `hearth console`.
 #[derive(Debug, Clone, Args)]
 pub struct ConsoleArgs {
     /// Print the URL without opening a browser; implied if the output is not a terminal
@@ -25,7 +24,7 @@ pub struct ConsoleArgs {
     no_browser: bool,
 }
 
-/// Prints the address of the console, and opens it. The address has no credential, since browsers keep their history.
+/// Prints and opens the console URL. The URL contains no credentials, because it ends up in the browser history.
 ///
 /// # Errors
 /// When the node cannot be reached.
@@ -52,7 +51,7 @@ pub(crate) async fn run(
 
 /// Opens a URL in the user's browser, or warns that it cannot.
 pub(crate) fn open_browser(url: &str, console: &mut Console<'_>) -> Result<(), Failure> {
-    // Not waited for: it may run as long as the browser does.
+    // Do not wait for the opener, which may run as long as the browser does.
     let opened = Command::new(OPENER)
         .arg(url)
         .stdin(Stdio::null())

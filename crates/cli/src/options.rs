@@ -1,7 +1,8 @@
-//! Options of every subcommand: the context, the addresses of the APIs, the credentials, and the output format.
+//! Global options: the context, API addresses, credentials and output format.
 //!
-//! A value comes from the command line, from an environment variable, from the context, from the settings of the node on this machine,
-//! or from the defaults, in this order. A managed node in `HEARTH_SETTINGS_FILE` goes before a context that is only the current one.
+//! In order of precedence, values come from the command line, environment variables, the context, the local node's
+//! settings, and the defaults. A managed node in `HEARTH_SETTINGS_FILE` overrides the context set by `hearth context
+//! use`.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -34,7 +35,7 @@ pub(crate) const EVENTS_PORT: u16 = 4000;
 /// Options of every subcommand that sends API requests.
 #[derive(Debug, Clone, Args)]
 pub struct Options {
-    // First, since clap removes the values of the other fields as it reads them.
+    // Must come first, because clap removes the other fields' values as it reads them.
     #[command(flatten)]
     pub(crate) explicit: ExplicitOptions,
 
@@ -148,27 +149,27 @@ pub struct Options {
         help_heading = HEADING, value_name = "DURATION", value_parser = duration)]
     pub timeout: Option<Duration>,
 
-    /// The config API of the requests
+    /// The effective config API address
     #[arg(skip = local(CONFIG_PORT))]
     pub(crate) api: Url,
 
-    /// The functions API of the requests
+    /// The effective functions API address
     #[arg(skip = local(FUNCTIONS_PORT))]
     pub(crate) functions_api: Url,
 
-    /// The events API of the requests
+    /// The effective events API address
     #[arg(skip = local(EVENTS_PORT))]
     pub(crate) events_api: Url,
 
-    /// The APIs whose address only has the default port or is that of the context, until the node has been asked
+    /// The APIs whose addresses are guessed, from default ports or the context, until discovery succeeds
     #[arg(skip)]
     pub(crate) assumed: Vec<Endpoint>,
 
-    /// Why the node could not be asked. The first use of such an API reports it, so that errors in the input come first
+    /// Why discovery failed. Reported on first use of a guessed API, so that input errors are shown first
     #[arg(skip)]
     pub(crate) discovery_failure: Option<Box<Failure>>,
 
-    /// The nodes of the context, which serve requests for its addresses
+    /// The context's nodes, for failover
     #[arg(skip)]
     pub(crate) nodes: Nodes,
 
@@ -176,19 +177,19 @@ pub struct Options {
     #[arg(skip)]
     pub(crate) trust: Trust,
 
-    /// Reads the settings of the node on this machine, if the program can
+    /// Reads the local node's settings, if the binary supports it
     #[arg(skip)]
     pub(crate) read_local_settings: Option<fn() -> LocalSettings>,
 
-    /// These settings, if the command uses them
+    /// The local node's settings, if the command uses them
     #[arg(skip)]
     pub(crate) local: LocalSettings,
 
-    /// Sets up this machine, if the program can
+    /// Sets up this machine, if the binary supports it
     #[arg(skip)]
     pub(crate) set_up_machine: Option<crate::SetUpMachine>,
 
-    /// Opens an AWS account, if the program can
+    /// Connects to an AWS account, if the binary supports it
     #[arg(skip)]
     pub(crate) connect_account: Option<crate::ConnectAccount>,
 
@@ -196,7 +197,7 @@ pub struct Options {
     #[arg(skip)]
     pub(crate) context: Option<SelectedContext>,
 
-    /// The space of the requests: the selected one, or the default of the current login
+    /// The effective space: the selected one, or the login's default
     #[arg(skip = Space::default_space())]
     pub(crate) space: Space,
 
@@ -204,7 +205,7 @@ pub struct Options {
     #[arg(skip)]
     pub(crate) login: Option<Login>,
 
-    /// Refreshes the token of that login
+    /// Refreshes the login's token
     #[arg(skip)]
     pub(crate) session: Option<Arc<Session>>,
 
@@ -244,7 +245,7 @@ impl Options {
         }
     }
 
-    /// Lets commands that name neither an address nor a context use the node on this machine. Only they call `read`.
+    /// Lets commands fall back to the local node. `read` is called only if no address or context is specified.
     #[must_use]
     pub fn with_local_settings(self, read: fn() -> LocalSettings) -> Self {
         Self {
@@ -253,21 +254,22 @@ impl Options {
         }
     }
 
-    /// The space of `--space`. That of `HEARTH_SPACE` or of a context is only a default for commands that need a space.
+    /// Returns the value of `--space`. `HEARTH_SPACE` and contexts only provide a default for commands that need a
+    /// space.
     pub(crate) fn explicit_space(&self) -> Option<&Space> {
         self.selected_space
             .as_ref()
             .filter(|_| self.explicit.has(scope::SPACE))
     }
 
-    /// The space of `--space` or `HEARTH_SPACE`.
+    /// Returns the space set by `--space` or `HEARTH_SPACE`.
     pub(crate) fn chosen_space(&self) -> Option<&Space> {
         self.selected_space
             .as_ref()
             .filter(|_| !self.is_space_from_context)
     }
 
-    /// The options for API requests on the command line, except `--space`. Commands that send no requests ignore them.
+    /// Returns the global flags on the command line, except `--space`, so that offline commands can warn about them.
     pub fn request_flags(&self) -> Vec<String> {
         let all = Self::augment_args(clap::Command::default());
         all.get_arguments()
@@ -285,8 +287,8 @@ impl Options {
         }
     }
 
-    /// Returns the options with the addresses of the requests: the selected ones, those of the context, or the defaults. The context also
-    /// gives the space and the CA certificates, unless they are selected.
+    /// Resolves the API addresses from flags, the context or the defaults. The context also supplies the space and CA
+    /// certificates, unless they are overridden.
     pub(crate) fn with_context(&self, context: Option<SelectedContext>) -> Self {
         let mut options = self.clone();
         let record = context.as_ref().map(|context| &context.record);
@@ -323,7 +325,7 @@ impl Options {
         }
     }
 
-    /// The options for requests without a credential, to the current node only.
+    /// Returns options for unauthenticated requests to the current node, without failover.
     pub(crate) fn anonymous(&self) -> Self {
         Self {
             token_file: None,
@@ -358,7 +360,7 @@ impl Options {
         if self.selected_functions_api.is_none()
             && let Some(node) = known.into_iter().find(|node| node.api == *api)
         {
-            // The addresses stay those of the context, for which its login is stored.
+            // Keep the context's addresses, because its login is keyed by them.
             self.nodes = Nodes::new(vec![node]);
             return;
         }
@@ -369,7 +371,8 @@ impl Options {
             Some(context) if context.own.api == *api => {}
             Some(_) if is_overruled => self.assumed.clear(),
             Some(context) if is_same_host(&context.own.api, api) => {
-                // Another port may be another cluster. The context's addresses stay if its node reports none.
+                // A different port may be a different cluster. Keep the context's addresses only if discovery returns
+                // none.
                 self.assumed =
                     if context.own.api.port_or_known_default() == api.port_or_known_default() {
                         Vec::new()

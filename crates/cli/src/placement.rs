@@ -18,7 +18,7 @@ struct Record {
     placement: BTreeMap<String, String>,
 }
 
-/// Adds a warning if no live node has the labels of a record's placement. Only admins may list the nodes, so others get none.
+/// Warns if no live node matches a record's placement. Only admins can list nodes, so other users get no warning.
 pub(crate) async fn warn_if_unsatisfied(options: &Options, record: &[u8]) {
     let Record { placement } = serde_json::from_slice(record).unwrap_or_default();
     if placement.is_empty() {

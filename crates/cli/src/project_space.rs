@@ -1,7 +1,7 @@
-//! What the `space` of `./hearth.toml` means for a command that has neither `--space` nor `HEARTH_SPACE`.
+//! Applies the `space` in `./hearth.toml` to commands that have neither `--space` nor `HEARTH_SPACE`.
 //!
-//! Some commands default to that space. The others keep their own default, so they could hit a record of the same name that belongs
-//! to another application. They print a warning or, if they remove or replace something, fail. A manifest in a parent directory
+//! Some commands default to that space. The others keep their own default, so they could affect another application's
+//! record of the same name. They print a warning, or fail if they are destructive. A manifest in a parent directory
 //! only causes a warning.
 
 use std::path::Path;

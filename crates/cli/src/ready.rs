@@ -14,7 +14,6 @@ use crate::options::{self, Options};
 /// The pause between two requests of `--wait`: short enough for scripts, and long enough to cost almost nothing.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Arguments of `hearth ready`.
 #[derive(Debug, Clone, Args)]
 pub struct ReadyArgs {
     /// Wait up to this long for the node to become ready, such as `30s`
@@ -39,7 +38,7 @@ pub(crate) async fn run(
             None => check(&api).await,
             Some(moment) => match tokio::time::timeout_at(moment, check(&api)).await {
                 Ok(outcome) => outcome,
-                // An attempt that the end of the wait cuts short says less than the one before.
+                // The previous error is more informative than an attempt cut short by the deadline.
                 Err(_) => Err(last_failure.take().unwrap_or_else(|| api.no_answer())),
             },
         };

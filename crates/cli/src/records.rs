@@ -1,4 +1,4 @@
-//! Lists, prints and deletes the records of a space, for all kinds of records.
+//! Shared helpers that list, print and delete records.
 
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -11,23 +11,18 @@ use crate::table::table;
 
 /// How to list records of one kind.
 pub(crate) struct List<const N: usize> {
-    /// The path of the list.
     pub(crate) path: ApiPath,
-    /// The member of the response that has the records.
+    /// The response field that contains the records.
     pub(crate) member: &'static str,
     /// The message when there are no records.
     pub(crate) none: String,
-    /// The names of the columns.
     pub(crate) heading: [&'static str; N],
-    /// Returns the cells of a record, also for a type that this version does not know.
+    /// Formats a record's cells. Must tolerate record types that this version does not know.
     pub(crate) row: fn(&Value) -> [String; N],
 }
 
 impl<const N: usize> List<N> {
     /// Prints a sorted table with one line per record.
-    ///
-    /// # Errors
-    /// When the request fails, or the response cannot be printed.
     pub(crate) async fn print(
         self,
         options: &Options,
@@ -42,9 +37,6 @@ impl<const N: usize> List<N> {
     }
 
     /// Prints the table for records that were read.
-    ///
-    /// # Errors
-    /// When it cannot be printed.
     pub(crate) fn print_records(
         &self,
         records: &[Value],
@@ -89,9 +81,6 @@ pub(crate) fn confirm(
 }
 
 /// Sends a request and prints the response as JSON.
-///
-/// # Errors
-/// When the request fails, or the node refuses it.
 pub(crate) async fn get<T>(
     options: &Options,
     call: Call<T>,
@@ -102,9 +91,6 @@ pub(crate) async fn get<T>(
 }
 
 /// Deletes the record with this ID, and prints a confirmation.
-///
-/// # Errors
-/// When the request fails, or the node refuses it.
 pub(crate) async fn delete(
     options: &Options,
     call: Call,

@@ -15,7 +15,7 @@ const DERIVED: [&str; 5] = ["next", "last", "previous", "revision", "updatedAtMs
 /// A record before its update; `null` if it does not exist, or the caller may not read it.
 pub(crate) struct Previous(pub(crate) Value);
 
-/// The paths of the fields that have lost their values, such as `provider.env.MODE`.
+/// The paths of changed and removed fields, such as `provider.env.MODE`.
 #[derive(Default)]
 pub(crate) struct FieldChanges {
     changed: Vec<String>,
@@ -33,10 +33,7 @@ impl Previous {
         Ok(Self(record.unwrap_or_default()))
     }
 
-    /// Compares it with the response to the update, which also has the fields that the node has kept or filled in.
-    ///
-    /// # Errors
-    /// When the write fails.
+    /// Reports differences from the update's response, which includes fields that the node kept or defaulted.
     pub(crate) fn report(
         &self,
         options: &Options,

@@ -35,12 +35,11 @@ Exit codes:
 
 /// The node sends a line every 10 s.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
-/// How often the terminal is measured.
+/// How often to poll the terminal size.
 const RESIZE_INTERVAL: Duration = Duration::from_millis(200);
 /// After this much silence an empty line keeps proxies from closing the connection.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Arguments of `hearth run`.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct RunArgs {
@@ -95,7 +94,7 @@ pub(crate) async fn run(
     Err(Failure::new(exit, reason.unwrap_or_default()))
 }
 
-/// Adds a hint if a node does not know the route, or takes no commands from its peers.
+/// Adds a hint if any node is too old to run one-off commands.
 async fn name_earlier_version(options: &Options, failure: Failure) -> Failure {
     let wanted = Feature::OneOffInstances.name();
     if failure.exit == Exit::Failed
@@ -139,12 +138,12 @@ async fn print_output(
     }
 }
 
-/// The lines for standard input, and for changes of the terminal's size.
+/// Streams stdin and terminal resize events as JSON lines.
 fn input_lines(
     size: Option<TerminalSize>,
 ) -> io::Result<impl Stream<Item = Bytes> + Send + 'static> {
     let (sender, receiver) = mpsc::channel(4);
-    // The runtime would wait for a blocking task of its own, and so for a key, before the program could end.
+    // Use a plain thread: the runtime would wait for a blocking task, and so for a key press, before exiting.
     std::thread::Builder::new().spawn(move || {
         let mut buffer = [0; 16 * 1024];
         while let Ok(length @ 1..) = io::stdin().read(&mut buffer) {

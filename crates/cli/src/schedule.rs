@@ -19,7 +19,6 @@ mod tests;
 
 use create::CreateArgs;
 
-/// Subcommands of `hearth schedule`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum ScheduleCommand {
     /// Create a schedule, or replace one with `--update`
@@ -49,10 +48,6 @@ pub struct ScheduleArgs {
     id: String,
 }
 
-/// Runs one of the subcommands.
-///
-/// # Errors
-/// The subcommand's.
 pub(crate) async fn run(
     options: &Options,
     command: &ScheduleCommand,

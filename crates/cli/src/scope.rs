@@ -1,4 +1,4 @@
-//! What `--space` means for each command, so that none acts beyond the space that its command line names.
+//! Defines what `--space` means for each command, so that no command acts outside the requested space.
 
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
@@ -13,17 +13,16 @@ pub(crate) const SPACE: &str = "selected_space";
 /// What a command does with `--space`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum SpaceUse {
-    /// It acts on that space only.
+    /// The command acts only on that space.
     Selects,
-    /// It leaves out what does not concern that space.
+    /// The command filters its results by that space.
     Narrows,
-    /// It concerns all spaces, so it refuses the option. `HEARTH_SPACE` and contexts only give a default, which it does not need.
+    /// The command affects all spaces, so it rejects the flag. It ignores defaults from `HEARTH_SPACE` and contexts.
     Refused,
-    /// It reads and changes nothing that a space has.
+    /// The command does not read or change anything in a space.
     Unrelated,
 }
 
-/// The decision for each command.
 #[rustfmt::skip]
 const COMMANDS: [(SpaceUse, &[&str]); 4] = [
     (SpaceUse::Selects, &[
@@ -64,11 +63,11 @@ const COMMANDS: [(SpaceUse, &[&str]); 4] = [
     ]),
 ];
 
-/// The ids of the global options that stand on the command line, as opposed to those from variables.
+/// The IDs of the global options that came from the command line rather than from environment variables.
 #[derive(Debug, Clone)]
 pub(crate) struct ExplicitOptions {
     ids: Vec<String>,
-    /// Whether `--space` is among them, although the command has no use for it.
+    /// Whether `--space` was passed to a command that does not use it.
     pub(crate) is_space_ignored: bool,
 }
 
@@ -79,7 +78,7 @@ impl ExplicitOptions {
 }
 
 impl FromArgMatches for ExplicitOptions {
-    /// Refuses `--space` for a command that would ignore it.
+    /// Rejects `--space` for a command that would ignore it.
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
         let ids = matches.ids().map(clap::Id::as_str);
         let ids = ids.filter(|id| matches.value_source(id) == Some(ValueSource::CommandLine));
@@ -104,7 +103,7 @@ impl FromArgMatches for ExplicitOptions {
     }
 }
 
-/// It adds no option.
+/// Adds no arguments: this type only inspects the matches.
 impl Args for ExplicitOptions {
     fn augment_args(command: Command) -> Command {
         command
@@ -115,7 +114,7 @@ impl Args for ExplicitOptions {
     }
 }
 
-/// The commands of a program for which nobody has decided what `--space` means.
+/// Returns the commands that do not define what `--space` means for them.
 pub fn commands_without_scope(program: &Command) -> Vec<String> {
     let mut commands = runnable(program);
     commands.retain(|command| space_use(command).is_none());

@@ -23,7 +23,7 @@ mod env_file;
 #[cfg(test)]
 mod tests;
 
-/// The node starts an instance of each function with `health` or a domain before it answers.
+/// Before responding, the node starts a test instance of each function with `health` or a domain.
 const SET_TIMEOUT: Duration = Duration::from_secs(900);
 
 /// A `.env` file must fit into one request.
@@ -53,7 +53,6 @@ Examples:
 Exit codes:
   0 success, 1 rejected, 64 invalid usage or value, 69 no response, 77 not authorised";
 
-/// Subcommands of `hearth secret`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum SecretCommand {
     /// Set a secret, and replace the instances that use it
@@ -69,7 +68,6 @@ pub enum SecretCommand {
     Delete(DeleteArgs),
 }
 
-/// Arguments of `hearth secret set`.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct SetArgs {
@@ -77,7 +75,7 @@ pub struct SetArgs {
     #[arg(value_name = "NAME")]
     name: String,
 
-    /// Values given by mistake, which the parser's own error would show
+    /// Catches values passed by mistake, which clap would echo in its own error
     #[arg(value_name = "VALUE", hide = true)]
     values: Vec<String>,
 
@@ -89,7 +87,6 @@ pub struct SetArgs {
     check: CheckArgs,
 }
 
-/// Arguments of `hearth secret import`.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = IMPORT_EXAMPLES)]
 pub struct ImportArgs {
@@ -126,7 +123,7 @@ impl CheckArgs {
     }
 }
 
-/// Names the workers of the answer, which is one secret or a list of them.
+/// Warns about each worker in the response, which is either one secret or a list.
 fn warn_of_untried_workers(options: &Options, answer: &Answer) {
     let said: Value = serde_json::from_str(&answer.text()).unwrap_or_default();
     let listed = said["secrets"].as_array().into_iter().flatten();
@@ -144,7 +141,6 @@ fn warn_of_untried_workers(options: &Options, answer: &Answer) {
     }
 }
 
-/// Arguments of `hearth secret delete`.
 #[derive(Debug, Clone, Args)]
 pub struct DeleteArgs {
     /// Name of the secret
@@ -156,10 +152,6 @@ pub(crate) fn name(text: &str) -> Result<SecretName, InvalidId> {
     text.parse()
 }
 
-/// Runs one of the subcommands.
-///
-/// # Errors
-/// The subcommand's.
 pub(crate) async fn run(
     options: &Options,
     command: &SecretCommand,
@@ -229,7 +221,7 @@ async fn set(options: &Options, args: &SetArgs, console: &mut Console<'_>) -> Re
     Ok(console.text(&told)?)
 }
 
-/// Says if a value looks like text as Windows saves it. It is not converted, since a binary key may begin with the same bytes.
+/// Detects Windows text encodings. The value is not converted, because a binary key may start with the same bytes.
 fn describe_encoding(value: &[u8]) -> Option<&'static str> {
     match value {
         [0xEF, 0xBB, 0xBF, ..] => Some("begins with a byte order mark"),

@@ -1,4 +1,4 @@
-//! `hearth completions` and `hearth man`: what a shell and `man` need to know of the command line. Packages install both.
+//! `hearth completions` and `hearth man`: generates the shell completions and man pages that the packages install.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -21,7 +21,6 @@ Examples:
   hearth completions zsh > ~/.zfunc/_hearth
   hearth completions fish > ~/.config/fish/completions/hearth.fish";
 
-/// Arguments of `hearth completions`.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = COMPLETIONS_EXAMPLES)]
 pub struct CompletionsArgs {
@@ -30,7 +29,6 @@ pub struct CompletionsArgs {
     shell: Shell,
 }
 
-/// Arguments of `hearth man`.
 #[derive(Debug, Clone, Args)]
 pub struct ManArgs {
     /// Output directory, created if missing; view the main page with `man -l DIR/hearth.1`
@@ -63,7 +61,7 @@ impl ManArgs {
     }
 }
 
-/// Writes the page of the program itself, with a section for each group of commands. `clap_mangen` has one section for all.
+/// Writes `hearth.1` with one section per command group, instead of `clap_mangen`'s single section.
 fn write_main_page(command: &Command, dir: &Path) -> io::Result<()> {
     let man = Man::new(command.clone());
     let mut page = Vec::new();

@@ -25,7 +25,6 @@ Examples:
   hearth simulate --trace calls.csv
   hearth simulate --trace calls.csv --idle 5m --idle 1h --memory-share 1 -o json";
 
-/// Arguments of `hearth simulate`.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct SimulateArgs {

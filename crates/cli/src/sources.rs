@@ -1,4 +1,5 @@
-//! The source files of a directory: those that `hearth dev` watches, and whose change makes a new version of a local command.
+//! Finds a project's source files. `hearth dev` watches them, and changing one creates a new version of a process
+//! function.
 
 use std::ffi::OsStr;
 use std::fs::{File, Metadata};
@@ -8,16 +9,16 @@ use std::path::{Path, PathBuf};
 use ignore::{DirEntry, WalkBuilder};
 use sha2::{Digest, Sha256};
 
-/// Directories of dependencies and results of builds. Hidden ones, such as `.git` and `.hearth`, are ignored as well.
+/// Dependency and build output directories. Hidden ones, such as `.git` and `.hearth`, are also ignored.
 const IGNORED_DIRS: [&str; 4] = ["hearth-data", "target", "node_modules", "__pycache__"];
-/// Endings of files that programs write while they run.
+/// Extensions of files that programs write at runtime.
 const IGNORED_ENDINGS: &str = "log tmp pyc pid db sqlite sqlite3";
 
 /// The files of a directory, without those that are hidden, ignored by `.gitignore`, or written by builds and programs.
 pub fn source_files(dir: &Path) -> Vec<(PathBuf, Metadata)> {
     let walk = WalkBuilder::new(dir)
         .require_git(false)
-        // Those above may ignore the whole project.
+        // Ignore files in parent directories could exclude the whole project.
         .parents(false)
         .filter_entry(|entry| entry.depth() == 0 || !is_ignored(entry))
         .build();
@@ -30,14 +31,15 @@ pub fn source_files(dir: &Path) -> Vec<(PathBuf, Metadata)> {
     files.collect()
 }
 
-/// Whether a file has one of these endings, which spaces separate. What follows a hyphen does not count, as in SQLite's `data.db-wal`.
+/// Whether a file has one of these space-separated extensions. Ignores a hyphenated suffix, as in SQLite's
+/// `data.db-wal`.
 pub fn has_ending(path: &Path, endings: &str) -> bool {
     let ending = path.extension().and_then(OsStr::to_str);
     let ending = ending.and_then(|ending| ending.split('-').next());
     endings.split(' ').any(|known| Some(known) == ending)
 }
 
-/// A hash of the names and contents of the source files, but not of `except`.
+/// Hashes the names and contents of all source files other than `except`.
 ///
 /// # Errors
 /// When a file cannot be read; the message names it.

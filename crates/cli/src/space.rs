@@ -11,7 +11,6 @@ use crate::options::Options;
 use crate::records;
 use crate::replaced::Previous;
 
-/// Subcommands of `hearth space`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum SpaceCommand {
     /// List the non-empty spaces that you can access
@@ -24,7 +23,6 @@ pub enum SpaceCommand {
     Set(SetArgs),
 }
 
-/// Arguments of `hearth space set`.
 #[derive(Debug, Clone, Args)]
 pub struct SetArgs {
     /// Who may emit events to the space: anyone (`open`) or only its members (`authenticated`)
@@ -82,7 +80,7 @@ pub(crate) struct LimitArgs {
 }
 
 impl LimitArgs {
-    /// The member `limits` of the request, including the limits in `more`; `None` when no limit changes.
+    /// Builds the request's `limits` field, including `more`. Returns `None` if no limit changes.
     pub(crate) fn change(&self, more: &[(&str, Option<u32>)]) -> Option<Value> {
         let mut limits = Map::new();
         if let Some(per_second) = self.rate {
@@ -98,10 +96,6 @@ impl LimitArgs {
     }
 }
 
-/// Runs one of the subcommands.
-///
-/// # Errors
-/// The subcommand's.
 pub(crate) async fn run(
     options: &Options,
     command: &SpaceCommand,
@@ -191,7 +185,6 @@ async fn set(options: &Options, args: &SetArgs, console: &mut Console<'_>) -> Re
     ))?)
 }
 
-/// Limits as text.
 pub(crate) fn shown(limits: &Value) -> String {
     match limits.as_object() {
         Some(_) => limits.to_string(),

@@ -13,7 +13,6 @@ use crate::records::{self, List, text};
 
 mod create;
 
-/// Subcommands of `hearth subscription`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum SubscriptionCommand {
     /// Subscribe a function to an event
@@ -37,10 +36,6 @@ pub struct SubscriptionArgs {
     id: String,
 }
 
-/// Runs one of the subcommands.
-///
-/// # Errors
-/// The subcommand's.
 pub(crate) async fn run(
     options: &Options,
     command: &SubscriptionCommand,
@@ -109,7 +104,7 @@ fn row(record: &Value) -> [String; 6] {
     ]
 }
 
-/// Parses an ID. It goes into the URL without escaping, so characters that are not valid there are refused.
+/// Parses an ID. It goes into the URL without escaping, so characters that are not valid there are rejected.
 fn subscription_id(text: &str) -> Result<String, String> {
     // The ID of a typed subscription has no comma, and differs from its key.
     let is_ours = text.contains(',') || SubscriptionId::from_url(text).key() != text;

@@ -1,4 +1,4 @@
-//! The files that `hearth new` creates, by language. The program contains them; their sources are in `crates/cli/templates`.
+//! The project templates for `hearth new`, embedded from `crates/cli/templates`.
 
 use clap::ValueEnum;
 use protocol::FunctionId;
@@ -33,7 +33,8 @@ macro_rules! files {
     };
 }
 
-// Files that tools would pick up in this repository have another name here. The Rust server is the one of the examples.
+// Files that tools would pick up in this repository are stored under other names. The Rust server comes from
+// `examples/`.
 const RUST: &[File] = files!("rust":
     "hearth.toml" from "hearth.toml",
     "src/main.rs" from "src/main.rs",
@@ -103,7 +104,7 @@ const NODE_WORKFLOW: &[File] = files!("node-workflow":
 );
 
 impl Language {
-    /// The files of the template of a workflow, if the language has one. The second is for the user's code.
+    /// Returns the workflow template, if the language has one. Its second file holds the user's code.
     pub(crate) fn workflow_files(self) -> Option<&'static [File]> {
         match self {
             Self::Python => Some(PYTHON_WORKFLOW),
@@ -112,7 +113,6 @@ impl Language {
         }
     }
 
-    /// The files of the template.
     pub(crate) fn files(self) -> &'static [File] {
         match self {
             Self::Rust => RUST,

@@ -71,7 +71,7 @@ pub(crate) fn run_line(line: &str, input: &str, is_terminal: bool) -> Outcome {
     run_adjusted(line, input, is_terminal, |_| {})
 }
 
-/// Runs a command line after a change of its options.
+/// Runs a command line after adjusting its parsed options.
 pub(crate) fn run_adjusted(
     line: &str,
     input: &str,
@@ -186,7 +186,7 @@ impl Server {
         self.requests.lock().clone()
     }
 
-    /// The last request, after any that only read.
+    /// Returns the last request, and asserts that all earlier ones were `GET`s.
     pub(crate) fn last_request(&self) -> Request {
         let mut requests = self.requests();
         let last = requests.pop().expect("a request");

@@ -1,4 +1,4 @@
-//! `hearth trust …`: manages the rules by which CI jobs get a token of a space.
+//! `hearth trust …`: manages the rules that let CI jobs obtain tokens for a space.
 
 use clap::{Args, Subcommand};
 use protocol::TrustRule;
@@ -10,7 +10,6 @@ use crate::failure::Failure;
 use crate::options::Options;
 use crate::records::{self, List, confirm, text};
 
-/// Subcommands of `hearth trust`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum TrustCommand {
     /// Let a repository's CI jobs act as members of the space (admins only)
@@ -27,7 +26,6 @@ pub enum TrustCommand {
     },
 }
 
-/// Arguments of `hearth trust add`.
 #[derive(Debug, Clone, Args)]
 pub struct AddArgs {
     /// Name of the rule
@@ -63,10 +61,6 @@ pub struct AddArgs {
     subject: Option<String>,
 }
 
-/// Runs one of the subcommands.
-///
-/// # Errors
-/// The subcommand's.
 pub(crate) async fn run(
     options: &Options,
     command: &TrustCommand,

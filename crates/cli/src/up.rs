@@ -1,5 +1,5 @@
-//! `hearth up`: deploys an application, or builds a single function, registers it and invokes it.
-//! A function in service is replaced after the new version has answered.
+//! `hearth up`: deploys an application, or builds, registers and invokes a single function. A live function is replaced
+//! only after the new version responds successfully.
 
 use std::time::{Duration, SystemTime};
 
@@ -62,7 +62,6 @@ Exit codes:
   69 no container engine or no response from the node, 77 not authorised,
   130 stopped by Ctrl-C, the old version stays in service";
 
-/// Arguments of `hearth up`.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct UpArgs {
@@ -143,7 +142,7 @@ pub(crate) async fn run(
         None if args.no_invoke => None,
         None => manifest.version_check().map(Trial::from),
     };
-    // If the node does not respond or refuses access, the command should fail before the build.
+    // If the node does not respond or denies access, the command should fail before the build.
     let before = existing(options, &manifest, args.replace).await?;
     if args.payload.is_none() && trial.is_some() {
         if let Some(warning) = manifest.ignored_check_field() {
@@ -189,7 +188,7 @@ pub(crate) async fn run(
         let record = manifest.record(&options.space, Runs::Image(&image))?;
         (record, args.how.push.is_none().then_some(image))
     };
-    // A node of this machine usually has the image in its engine, but loopback may also be a tunnel to a cluster.
+    // A local node usually shares our engine and already has the image, but a loopback address could also be a tunnel.
     if let Some(image) = unsent.take_if(|_| !is_loopback(&options.api)) {
         send_image(options, args, &image, console).await?;
     }
@@ -233,7 +232,7 @@ async fn is_scheduled_job(options: &Options, id: &FunctionId) -> Result<bool, Fa
         && !has(paths::domains(space), "domains").await?)
 }
 
-/// A function that is built.
+/// A built function that is ready to register.
 #[derive(Clone, Copy)]
 struct Deployment<'a> {
     manifest: &'a Manifest,
@@ -243,7 +242,7 @@ struct Deployment<'a> {
     is_process: bool,
 }
 
-/// Sends an image to the space. Returns false if the cluster is of a version that takes none.
+/// Uploads an image to the space. Returns false if the cluster is too old to store images.
 async fn send_image(
     options: &Options,
     args: &UpArgs,
@@ -310,18 +309,18 @@ async fn deploy(
     invocation.print(options, console)
 }
 
-/// The record that is in service.
+/// The currently deployed record.
 struct Existing {
     revision: HeaderValue,
     record: Value,
 }
 
 impl Existing {
-    /// Whether the record to register is the same one, so that its instances stay.
+    /// Whether the new record is equivalent, in which case the instances keep running.
     fn is_same(&self, space: &Space, record: &[u8]) -> bool {
         let mut existing = self.record.clone();
         if let Some(provider) = existing["provider"].as_object_mut() {
-            // The node adds it.
+            // The node adds the digest at registration.
             provider.remove("digest");
         }
         let parse = |record: &[u8]| Function::parse(space.as_str(), None, record).ok();
@@ -372,7 +371,7 @@ async fn existing(
     }))
 }
 
-/// The revision of a record. Nodes always send it. Without one, any revision matches.
+/// Returns a record's `ETag`. Nodes always send one; the fallback matches any revision.
 fn revision(headers: &HeaderMap) -> HeaderValue {
     let any = || HeaderValue::from_static("*");
     headers.get(ETAG).cloned().unwrap_or_else(any)
@@ -434,7 +433,7 @@ async fn register(
     })
 }
 
-/// If the API misses a secret, adds the command that sets it.
+/// If the API reports a missing secret, suggests the command that sets it.
 fn hint_at_secret(options: &Options, failure: Failure) -> Failure {
     let missing = failure
         .message

@@ -13,7 +13,6 @@ use crate::failure::Failure;
 use crate::options::Options;
 use crate::password::{PasswordArgs, read_new_password};
 
-/// Subcommands of `hearth user`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum UserCommand {
     /// Create an account
@@ -29,7 +28,6 @@ pub enum UserCommand {
     Delete,
 }
 
-/// Arguments of `hearth user sign-up`.
 #[derive(Debug, Clone, Args)]
 pub struct SignUpArgs {
     /// Email address of the new account
@@ -40,7 +38,6 @@ pub struct SignUpArgs {
     password: PasswordArgs,
 }
 
-/// Arguments of `hearth user password`.
 #[derive(Debug, Clone, Args)]
 pub struct ChangeArgs {
     #[command(flatten)]
@@ -51,10 +48,6 @@ pub struct ChangeArgs {
     new_password_file: Option<PathBuf>,
 }
 
-/// Runs one of the subcommands.
-///
-/// # Errors
-/// The subcommand's.
 pub(crate) async fn run(
     options: &Options,
     command: &UserCommand,

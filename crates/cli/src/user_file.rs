@@ -1,4 +1,4 @@
-//! A JSON file of the command line in the user's config directory: only its owner can read it, and one command at a time changes it.
+//! JSON files in the user's config directory, readable only by their owner and locked during updates.
 
 use std::fs::{self, File};
 use std::io;
@@ -9,11 +9,10 @@ use serde::de::DeserializeOwned;
 
 use crate::failure::Failure;
 
-/// One of the files.
 #[derive(Debug, Clone)]
 pub(crate) struct UserFile {
     path: PathBuf,
-    /// Its name in messages, such as `credentials file`.
+    /// How errors refer to the file, such as `credentials file`.
     name: &'static str,
     /// What to do when the file is not valid.
     repair: &'static str,
@@ -31,7 +30,6 @@ impl UserFile {
         Self { path, name, repair }
     }
 
-    /// The path.
     pub(crate) fn path(&self) -> &Path {
         &self.path
     }
@@ -69,9 +67,6 @@ impl UserFile {
     }
 
     /// Replaces the content of the file.
-    ///
-    /// # Errors
-    /// When the file cannot be written.
     pub(crate) fn write(&self, value: &impl Serialize) -> Result<(), Failure> {
         let text = serde_json::to_vec_pretty(value).map_err(io::Error::other);
         let written = text.and_then(|text| support::files::replace(&self.path, text));

@@ -23,7 +23,6 @@ Examples:
 Exit codes:
   0 success, 1 rejected, 64 invalid usage or value, 69 no response, 77 not authorised";
 
-/// Subcommands of `hearth version`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum VersionCommand {
     /// Publish the current state of a function as a new version, unless nothing has changed
@@ -36,7 +35,6 @@ pub enum VersionCommand {
     Delete(DeleteArgs),
 }
 
-/// Arguments of `hearth version publish`.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct PublishArgs {
@@ -49,7 +47,6 @@ pub struct PublishArgs {
     description: Option<String>,
 }
 
-/// Arguments of `hearth version list`.
 #[derive(Debug, Clone, Args)]
 pub struct ListArgs {
     /// ID of the function
@@ -57,7 +54,6 @@ pub struct ListArgs {
     function: FunctionId,
 }
 
-/// Arguments of `hearth version delete`.
 #[derive(Debug, Clone, Args)]
 pub struct DeleteArgs {
     /// ID of the function
@@ -73,10 +69,6 @@ pub(crate) fn number(text: &str) -> Result<Version, InvalidId> {
     text.parse()
 }
 
-/// Runs one of the subcommands.
-///
-/// # Errors
-/// The subcommand's.
 pub(crate) async fn run(
     options: &Options,
     command: &VersionCommand,
@@ -90,9 +82,6 @@ pub(crate) async fn run(
 }
 
 /// Prints the version of this program, like `--version`.
-///
-/// # Errors
-/// When the write fails.
 pub(crate) fn print_own(options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {
     let version = env!("CARGO_PKG_VERSION");
     if options.json {

@@ -21,7 +21,6 @@ mod operation;
 pub(crate) use list::of_cluster;
 pub(crate) use operation::wait_for_backups;
 
-/// Subcommands of `hearth volume`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum VolumeCommand {
     /// List the volumes in the space, with their disk usage and latest backup
@@ -71,7 +70,6 @@ pub enum VolumeCommand {
     },
 }
 
-/// Arguments of `hearth volume restore`.
 #[derive(Debug, Clone, Args)]
 pub struct RestoreArgs {
     /// Name of the volume
@@ -94,10 +92,6 @@ pub struct RestoreArgs {
     node_is_off: Option<String>,
 }
 
-/// Runs one of the subcommands.
-///
-/// # Errors
-/// The subcommand's.
 pub(crate) async fn run(
     options: &Options,
     command: &VolumeCommand,
@@ -189,7 +183,7 @@ async fn restore(
                 .hint("`hearth volume list --all` shows the nodes of volumes"),
         );
     }
-    // Those of functions come first, and one of each function stands for all.
+    // Restore attached volumes first, and only one per function, because that restores its other volumes too.
     lost.sort_by_key(|it| {
         (
             it.function_id.is_none(),

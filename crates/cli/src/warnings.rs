@@ -1,4 +1,4 @@
-//! The warnings of one run of a command, each printed once on standard error.
+//! Collects a command's warnings, and prints each one once to stderr.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;

@@ -1,4 +1,4 @@
-//! `hearth admin recover`: gets an admin back, by a one-time token in the data directory of a running node.
+//! `hearth admin recover`: restores admin access by writing a one-time token into a running node's data directory.
 
 use std::fs;
 use std::io::{self, ErrorKind, Write};
@@ -27,7 +27,6 @@ pub(super) const AFTER_HELP: &str = "Run this command on the machine of a runnin
 /// A file that every node has in its data directory.
 const NODE_ID_FILE: &str = "node-id";
 
-/// Arguments of `hearth admin recover`.
 #[derive(Debug, Clone, Args)]
 pub struct RecoverArgs {
     /// Email address of the admin
@@ -50,7 +49,7 @@ pub struct RecoverArgs {
 /// Sets the password of an account and makes it an admin.
 ///
 /// # Errors
-/// When the directory cannot be written, or the node refuses the request.
+/// When the directory cannot be written, or the node rejects the request.
 pub(super) async fn run(
     options: &Options,
     args: &RecoverArgs,
@@ -72,7 +71,7 @@ pub(super) async fn run(
     let body = json!({ "token": token, "email": args.email, "password": password });
     let call = paths::recover_admin().post().json(&body);
     let answer = api.call(call).await;
-    // A node that accepted the token has removed it, and one that stays expires.
+    // The node deletes the file if it accepts the token. A leftover token expires.
     let _ = fs::remove_file(file);
     let answer = answer?;
     if answer.status == StatusCode::FORBIDDEN {
@@ -85,7 +84,7 @@ pub(super) async fn run(
     print_message(options, &answer.accept()?, console)
 }
 
-/// Writes the token for the owner of the node's files: the node could not read a private file of root.
+/// Writes the token file with the node's user as its owner, because the node cannot read root's private files.
 fn write_token(file: &Path, token: &str, node: &fs::Metadata) -> io::Result<()> {
     let new = NewFile::begin(file)?;
     new.file().write_all(token.as_bytes())?;

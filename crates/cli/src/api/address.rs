@@ -1,4 +1,4 @@
-//! Refuses to send a request to another cluster than the command line names.
+//! Prevents a request from going to a different cluster than the one on the command line.
 
 use url::Url;
 
@@ -8,21 +8,21 @@ use crate::options::Options;
 
 /// Where the address of one API comes from.
 struct Address<'a> {
-    /// The one that requests use.
+    /// The effective address.
     url: &'a Url,
-    /// Whether an option gives it.
+    /// Whether a command-line flag set the address.
     is_explicit: bool,
-    /// Whether an option or a variable gives it.
+    /// Whether a flag or an environment variable set the address.
     is_selected: bool,
     of_context: Option<&'a Url>,
     option: &'static str,
     variable: &'static str,
 }
 
-/// Checks that the address of an API agrees with the options on the command line.
+/// Checks that an API's address is consistent with the command-line flags.
 ///
 /// # Errors
-/// When a variable overrides `--context`, or only another API has an option, which names another host.
+/// Fails if an environment variable overrides `--context`, or a flag points only another API at a different host.
 pub(super) fn check(options: &Options, endpoint: Endpoint) -> Result<(), Failure> {
     let used = Address::of(options, endpoint);
     let Address {

@@ -1,4 +1,4 @@
-//! A complete response: parses a success, and turns an error into a failure of the command.
+//! Parses buffered responses, and converts error responses into command failures.
 
 use std::collections::BTreeMap;
 
@@ -17,17 +17,14 @@ use crate::failure::{Exit, Failure};
 /// How much of an unknown response is shown: enough to recognise the server.
 const FOREIGN_CHARS_MAX: usize = 200;
 
-/// The hint for a request that was refused because it had no token.
+/// The hint for a request that was rejected because it had no token.
 pub(crate) const LOG_IN_HINT: &str = "log in with `hearth login EMAIL` (without EMAIL for an identity provider), or specify a file with an API key or the node's admin token with --token-file FILE or HEARTH_TOKEN_FILE";
 
 /// The complete response to a [`Call`](super::Call).
 #[derive(Debug)]
 pub(crate) struct Answer {
-    /// The status.
     pub(crate) status: StatusCode,
-    /// The headers.
     pub(crate) headers: HeaderMap,
-    /// The body.
     pub(super) body: Vec<u8>,
     /// Method and URL of the request.
     pub(super) asked: String,
@@ -43,7 +40,7 @@ impl Answer {
         String::from_utf8_lossy(&self.body).into_owned()
     }
 
-    /// Checks that the API that was meant has responded. Nodes name it when they refuse a request; earlier versions do not.
+    /// Checks that the intended API responded. Nodes identify the API in error responses, except in earlier versions.
     ///
     /// # Errors
     /// When `base` is the address of another of Hearth's APIs.
@@ -101,7 +98,7 @@ impl Answer {
         serde_json::from_slice(&self.body).map_err(|error| self.unreadable(&error))
     }
 
-    /// Parses a member that lists records. The caller parses them one by one, so that an unknown type does not hide the others.
+    /// Parses an array field as untyped records, so that one record of an unknown type does not hide the others.
     ///
     /// # Errors
     /// Like [`Answer::json`].
@@ -124,7 +121,7 @@ impl Answer {
         ))
     }
 
-    /// The failure for a response that is not a success.
+    /// Converts an error response into a failure with hints.
     pub(crate) fn failure(&self) -> Failure {
         let exit = match self.status {
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Exit::Unauthorised,
@@ -150,7 +147,8 @@ impl Answer {
         failure
     }
 
-    /// Whether the error lasts until somebody fixes its cause. `Retry-After` does not tell, because every 429 and 503 has it.
+    /// Whether the error persists until someone fixes it. `Retry-After` is no indication: every 429 and 503 includes
+    /// it.
     fn needs_intervention(&self, message: &str) -> bool {
         let code = self.code();
         // Only the message distinguishes a limit of zero from a limit that is reached for now.
@@ -161,7 +159,7 @@ impl Answer {
             || code == ErrorCode::EngineUnavailable.as_str()
     }
 
-    /// The message in the error body of either API.
+    /// Extracts the message from any of the APIs' error formats.
     fn api_message(&self) -> Option<String> {
         /// A short error of the functions API, or the reason why a node is not ready.
         #[derive(Deserialize)]

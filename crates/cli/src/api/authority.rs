@@ -1,4 +1,4 @@
-//! The certificates that a command trusts, for nodes whose certificate the system does not trust.
+//! Custom trust roots, for nodes whose certificates the system does not trust.
 
 use std::path::Path;
 
@@ -19,14 +19,14 @@ const PEM_LINE_BYTES: usize = 48;
 /// How a command verifies nodes, unless `--ca-file` is set.
 #[derive(Debug, Clone, Default)]
 pub(crate) enum Trust {
-    /// By the system's authorities.
+    /// Trust the system's CAs.
     #[default]
     System,
-    /// By these authorities only.
+    /// Trust only these CAs.
     Authority(Certificates),
-    /// A node must present one of these certificates, whatever its names and its issuer.
+    /// Accept exactly these server certificates, regardless of their names and issuer.
     Pinned(Vec<CertificateDer<'static>>),
-    /// Not at all: for a request without a credential, whose response is checked in another way.
+    /// Skip verification. Only for unauthenticated requests whose response is verified separately.
     Unverified,
 }
 
@@ -50,13 +50,13 @@ impl Certificates {
         })
     }
 
-    /// The certificates in a PEM text, without its other sections, such as keys.
+    /// Parses the certificates in PEM text, ignoring other sections such as keys.
     pub(crate) fn parse(pem: &[u8]) -> Option<Self> {
         let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
         all.ok().filter(|all| !all.is_empty()).map(Self)
     }
 
-    /// The first certificate; in a chain, that of the server.
+    /// Returns the first certificate, which in a chain is the server's.
     pub(crate) fn first(&self) -> CertificateDer<'static> {
         self.0[0].clone()
     }
@@ -71,7 +71,7 @@ impl Certificates {
         Some(format!("sha256:{}", digits.concat()))
     }
 
-    /// Makes a client trust these authorities, and no others.
+    /// Configures a client to trust only these CAs.
     pub(super) fn trust(&self, builder: ClientBuilder) -> ClientBuilder {
         let all = self.0.iter();
         builder.tls_certs_only(all.filter_map(|der| Certificate::from_der(der).ok()))

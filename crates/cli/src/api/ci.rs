@@ -1,4 +1,4 @@
-//! The credential of a CI job: its OIDC token, exchanged for a token of the space whenever a request needs a fresh one.
+//! Authenticates CI jobs by exchanging their OIDC token for a space token, which is renewed as needed.
 
 use std::fmt;
 use std::sync::Arc;
@@ -19,12 +19,12 @@ use crate::failure::{Exit, Failure};
 use crate::options::Options;
 
 const GITHUB_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long a failed exchange is not repeated.
+/// How long a failed exchange is cached before it is retried.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 const RULES_HINT: &str =
     "`hearth trust list` shows the rules of a space, and an admin adds one with `hearth trust add`";
 
-/// A job that can show an OIDC token.
+/// A CI job that can obtain an OIDC token.
 pub(crate) struct CiJob {
     source: Source,
     last: Mutex<Option<Exchange>>,
@@ -50,7 +50,8 @@ struct GitHubToken {
     value: String,
 }
 
-/// The audience that names a cluster. It is not the node's to choose, or it could ask for a token of another service.
+/// Returns the OIDC audience for the cluster. The node must not choose it, or it could obtain a token for another
+/// service.
 pub(crate) fn default_audience(options: &Options) -> String {
     variable("HEARTH_OIDC_AUDIENCE").unwrap_or_else(|| options.api.origin().ascii_serialization())
 }
@@ -82,7 +83,7 @@ impl CiJob {
         }))
     }
 
-    /// The value of `Authorization`. Boxed, since the exchange is a request too.
+    /// Returns the `Authorization` header. The future is boxed because the exchange recursively sends a request.
     pub(super) fn authorization<'a>(
         &'a self,
         options: &'a Options,

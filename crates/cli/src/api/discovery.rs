@@ -1,4 +1,4 @@
-//! Finds the functions API and the events API of the node whose config API the user named.
+//! Discovers a node's functions and events APIs from its config API.
 
 use std::time::Duration;
 
@@ -10,11 +10,10 @@ use crate::context::Node;
 use crate::failure::{Exit, Failure};
 use crate::options::{CONFIG_PORT, Options};
 
-/// Longer than the timeout of a connection, whose error says more.
+/// Longer than the connect timeout, which produces a more useful error.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Replaces the assumed addresses of the options with those that the node reports. They stay assumed if it reports none, like an earlier
-/// version.
+/// Replaces guessed addresses with the ones that the node reports. Older nodes report none, so the guesses remain.
 ///
 /// # Errors
 /// When the address is wrong, so that the default ports may belong to another node.
@@ -22,10 +21,10 @@ pub(crate) async fn discover(options: &mut Options) -> Result<(), Failure> {
     let api = Api::new(&options.anonymous(), Endpoint::Config, &options.api)?;
     let call = paths::addresses().get().timeout(DISCOVERY_TIMEOUT);
     let answer = match api.call(call).await {
-        // The port wants TLS.
+        // The port requires TLS.
         Ok(answer) if answer.status == StatusCode::BAD_REQUEST => return Err(answer.failure()),
         Ok(answer) => answer,
-        // A firewall may admit clients to the other ports only.
+        // A firewall may expose only the other ports to clients.
         Err(failure)
             if failure.exit == Exit::Unreachable && options.api.port() == Some(CONFIG_PORT) =>
         {
@@ -44,13 +43,13 @@ pub(crate) async fn discover(options: &mut Options) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The address of another API of the same node, with the port that it has by default.
+/// Returns the address of another API on the same host, assuming its default port.
 pub(crate) fn with_default_port(api: &Url, endpoint: Endpoint) -> Url {
     on_same_host(api, api.scheme(), Some(endpoint.default_port()))
 }
 
-/// The address of another API. The host is always that of `api`, so that no response can send a token elsewhere. `None` behind a
-/// proxy, whose ports the node does not know.
+/// Returns the address of another API on the same host as `api`, so that a response cannot redirect tokens elsewhere.
+/// Returns `None` behind a proxy, whose ports the node does not know.
 fn beside(api: &Url, reported: &Node, endpoint: Endpoint) -> Option<Url> {
     let is_direct = reported.api.scheme() == api.scheme() && reported.api.port() == api.port();
     if !is_direct {

@@ -11,7 +11,7 @@ use super::{Api, Endpoint, Request, WARNING, is_loopback, paths, token};
 use crate::context::Node;
 use crate::failure::Failure;
 
-/// The nodes that one run of a command may use, in the order in which it tries them. Without any, it uses the addresses of its options.
+/// The failover order for one command. If it is empty, the command uses the addresses in its options.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Nodes(Arc<Mutex<Vec<Node>>>);
 
@@ -25,7 +25,7 @@ impl Nodes {
         self.0.lock().first().cloned()
     }
 
-    /// The addresses to try for the API that the user knows as `named`; at least one.
+    /// Returns the addresses to try for the API configured as `named`. Never empty.
     pub(super) fn bases(&self, endpoint: Endpoint, named: &Url) -> Vec<Url> {
         let nodes = self.0.lock();
         let urls = nodes.iter().map(|node| node.url(endpoint));
@@ -45,7 +45,8 @@ impl Nodes {
     }
 }
 
-/// Whether a request for `named` may go to an address that a node reported: it must not lose TLS, and another machine's loopback is not ours.
+/// Whether a request for `named` may fail over to `other`. Failover must not downgrade TLS, or follow a remote node's
+/// loopback address.
 pub(crate) fn may_replace(named: &Url, other: &Url) -> bool {
     (named.scheme() == "http" || other.scheme() == "https")
         && (is_loopback(named) || !is_loopback(other))
@@ -64,7 +65,7 @@ impl Api {
     pub(super) async fn send(&self, mut call: Box<Request>) -> Result<Response, Failure> {
         let is_stream = matches!(&call.body, Some((_, body)) if body.as_bytes().is_none());
         if is_stream && self.bases().len() > 1 {
-            // A stream can be sent only once, so a read finds the node.
+            // A streamed body cannot be replayed, so find a reachable node with a `GET` first.
             Box::pin(self.send_in_turn(paths::status().get().0)).await?;
         }
         if let Some(session) = &self.session {
@@ -111,7 +112,7 @@ impl Api {
                     self.collect_warnings(&response, base, &failures);
                     return Ok(response);
                 }
-                // Any other request may have arrived.
+                // Only these are safe to retry: the node may already have executed any other request.
                 Err(error) if error.is_connect() || call.method == Method::GET => {
                     self.nodes.demote(self.endpoint, base);
                     failures.push(self.unreachable(base, &error));

@@ -1,4 +1,4 @@
-//! Verifies the node on this machine by its own certificate file, which may name neither 127.0.0.1 nor a known authority.
+//! Pins the local node's certificate, which may not cover 127.0.0.1 or chain to a known CA.
 
 use rustls::pki_types::CertificateDer;
 use rustls::{CertificateError, ClientConfig};

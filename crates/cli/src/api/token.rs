@@ -1,4 +1,5 @@
-//! The bearer token of a request, from a login or a file. It is never an argument, so process lists and shell histories do not show it.
+//! Loads bearer tokens from a login or a file. Tokens are never arguments, to keep them out of process lists and shell
+//! history.
 
 use std::path::Path;
 
@@ -6,7 +7,7 @@ use reqwest::header::HeaderValue;
 
 use crate::failure::Failure;
 
-/// Tokens are shorter. A larger file is not a token file.
+/// Anything larger is not a token file.
 const TOKEN_BYTES_MAX: u64 = 64 * 1024;
 
 /// The `Authorization` header for the token of a login.

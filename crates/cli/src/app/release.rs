@@ -1,4 +1,4 @@
-//! Begins a release, by a deploy or a rollback, and follows it to its end.
+//! Starts a release for a deploy or rollback, and waits for it to finish.
 
 use std::time::Duration;
 
@@ -18,17 +18,14 @@ const BEGIN_TIMEOUT: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// After this time, the next request goes to another node of the context.
 const POLL_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long polls may fail in a row: a node may restart, or not know the release yet.
+/// How long polling tolerates consecutive failures. A node may be restarting, or not have seen the release yet.
 const FAILING_MAX: Duration = Duration::from_secs(60);
 /// How long the command waits for a release.
 const WAIT_MAX: Duration = Duration::from_secs(2 * 60 * 60);
-/// How many lines are printed after a failed check. A check is repeated, and so is the traceback that it causes.
+/// Maximum lines printed after a failed check. Checks are retried, so their tracebacks repeat.
 const CHECK_LINES_MAX: usize = 40;
 
-/// Posts to `releases` or `rollback` of an application.
-///
-/// # Errors
-/// When the API refuses the request, or does not respond.
+/// Sends a deploy or rollback request, and returns the resulting plan.
 pub(crate) async fn begin(
     options: &Options,
     call: Call<ReleasePlan>,
@@ -168,7 +165,7 @@ async fn follow(
     Ok(release)
 }
 
-/// Prints the last output of the release command, or of what has failed.
+/// Prints the last output of the release command or of the failed step.
 fn print_output(release: &ReleaseView, console: &mut Console<'_>) {
     let error = release.error.as_deref().unwrap_or_default();
     let lines = output_lines(release.output.as_deref().unwrap_or_default(), error);
@@ -191,7 +188,7 @@ fn output_lines<'a>(output: &'a str, error: &str) -> Vec<&'a str> {
     lines
 }
 
-/// The error without the output that it quotes, if all of that is printed before it.
+/// Strips the output quoted in an error if all of it has already been printed.
 fn without_printed_output<'a>(error: &'a str, output: &str) -> &'a str {
     let Some((cause, quoted)) = error.split_once("; the end of its output: ") else {
         return error;

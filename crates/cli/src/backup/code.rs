@@ -1,4 +1,4 @@
-//! The zip archives of a backup, and the blobs of its images. They are files in a directory beside its document, named by their digest.
+//! Exports and imports zip archives and image blobs. They are stored by digest in a directory next to the export file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{DirBuilder, File};
@@ -20,22 +20,22 @@ use crate::api::{Api, ApiPath, paths};
 use crate::failure::{Exit, Failure};
 use crate::image::send::{blob_path, upload_blob};
 
-/// Twice the default of `packages.transfer_timeout`: to the node, and from there to its peers.
+/// Twice the default `packages.transfer_timeout`: one transfer to the node, and one from there to its peers.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(600);
 /// Eight times the default of `packages.unpacked_max`, which limits an archive on the node.
 const ARCHIVE_BYTES_MAX: u64 = 2_000 << 20;
 
-/// The archives and blobs that a document names.
+/// The archives and blobs that an export references.
 #[derive(Debug)]
 pub(super) struct Code {
     archives: Vec<Listed>,
     blobs: BTreeSet<(Option<Space>, Digest)>,
     images: Vec<StoredImage>,
-    /// The spaces whose functions or versions run an image, by its digest.
+    /// Maps each image digest to the spaces whose functions or versions use it.
     users: BTreeMap<Digest, BTreeSet<Space>>,
 }
 
-/// An archive or an image that the cluster did not deliver.
+/// An archive or image that could not be downloaded.
 #[derive(Debug)]
 pub(super) struct Missing {
     pub(super) message: String,
@@ -64,7 +64,7 @@ struct Listed {
 }
 
 impl Code {
-    /// An invalid document lists none: the node says what is wrong with it.
+    /// Collects the references in an export. An invalid export yields none, and the node reports the error on import.
     pub(super) fn of(document: &[u8]) -> Self {
         let Document { archives, records } = serde_json::from_slice(document).unwrap_or_default();
         let mut blobs = BTreeSet::new();
@@ -94,7 +94,7 @@ impl Code {
         self.archives.is_empty() && self.blobs.is_empty()
     }
 
-    /// Downloads all that the cluster delivers, and returns the rest.
+    /// Downloads everything that is available, and returns what is missing.
     pub(super) async fn download(&self, api: &Api, dir: &Path) -> Result<Vec<Missing>, Failure> {
         let failed = |error: io::Error| unwritable(dir, &error);
         DirBuilder::new().mode(0o700).create(dir).map_err(failed)?;
@@ -142,7 +142,7 @@ impl Code {
         users.any(|spaces| image.space.as_ref().is_none_or(|own| spaces.contains(own)))
     }
 
-    /// Uploads the archives, and the blobs that the directory has.
+    /// Uploads the archives, and any blobs that exist in `dir`.
     pub(super) async fn upload(&self, api: &Api, dir: &Path) -> Result<Sent, Failure> {
         for Listed { space, sha256 } in &self.archives {
             let file = dir.join(format!("{sha256}.zip"));
@@ -158,7 +158,7 @@ impl Code {
         for (space, sha256) in &self.blobs {
             let file = dir.join(format!("{sha256}.blob"));
             let content = match File::open(&file) {
-                // The nodes may still have it. They warn if they do not.
+                // The nodes may still store the blob, and will warn if they do not.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                 content => content.map_err(|error| {
                     Failure::new(
@@ -188,7 +188,7 @@ impl Code {
     }
 }
 
-/// The image and the space of a function or a version. Reads no other field, since the node may be of a later version.
+/// Returns the image digest and space of a function or version. Ignores other fields, because the node may be newer.
 fn image_use(key: &str, record: &RawValue) -> Option<(Digest, Space)> {
     let pointer = if key.starts_with(Function::PREFIX) {
         ""
@@ -203,7 +203,8 @@ fn image_use(key: &str, record: &RawValue) -> Option<(Digest, Space)> {
     Some((sha256, function["space"].as_str()?.parse::<Space>().ok()?))
 }
 
-/// Downloads a file, unless another space had the same. If the node responds but does not deliver it, `errors` gets the reason.
+/// Downloads a file unless it was already saved for another space. If the node cannot supply it, records why in
+/// `errors`.
 async fn download(
     api: &Api,
     path: &ApiPath,
@@ -240,7 +241,7 @@ fn unwritable(path: &Path, error: &io::Error) -> Failure {
     Failure::new(Exit::Failed, message)
 }
 
-/// The directory of the archives of a document.
+/// Returns the directory that stores the code for an export file.
 pub(super) fn directory(document: &Path) -> PathBuf {
     document.with_added_extension("code")
 }

@@ -1,4 +1,4 @@
-//! Keeps secrets out of the context of a build, by the ignore files that engines read.
+//! Keeps secrets out of the build context by maintaining the engines' ignore files.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -15,10 +15,10 @@ use crate::failure::Failure;
 #[cfg(test)]
 mod tests;
 
-/// Large directories in which nobody starts a node.
+/// Large directories that are not worth searching for node data.
 const SKIPPED_DIRS: [&str; 4] = [".git", ".venv", "node_modules", "target"];
 
-/// Excludes the data directories of nodes from a context, and warns of a `.env` in it, which the program may need.
+/// Excludes node data directories from a build context. Only warns about `.env`, because the program may need it.
 ///
 /// # Errors
 /// Like [`exclude`].
@@ -49,7 +49,7 @@ pub(crate) fn exclude(
     data_dirs: &[PathBuf],
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    // Which one counts depends on the engine and its version.
+    // Which ignore file applies depends on the engine and its version.
     let others = [
         format!("{dockerfile}.dockerignore"),
         format!("{dockerfile}.containerignore"),
@@ -78,7 +78,7 @@ pub(crate) fn exclude(
     Ok(())
 }
 
-/// Whether the engine leaves a file of the directory out of the build's context.
+/// Whether the engine excludes this file from the build context.
 pub(crate) fn is_ignored(dir: &Path, dockerfile: &str, relative: &Path) -> bool {
     let own = dir.join(format!("{dockerfile}.dockerignore"));
     let file = if own.exists() {
@@ -120,7 +120,8 @@ fn read_rules(file: &Path) -> io::Result<String> {
     Ok(text.trim_start_matches(BYTE_ORDER_MARK).to_owned())
 }
 
-/// Unlike git, engines match each pattern from the top of the context, and the last one that matches a path or its parent decides.
+/// Unlike git, engines anchor each pattern at the context root. The last pattern that matches the path or a parent
+/// wins.
 fn excludes(rules: &str, relative: &Path) -> bool {
     let lines = rules.lines().rev().map(str::trim);
     for line in lines.filter(|line| !line.is_empty() && !line.starts_with('#')) {

@@ -1,4 +1,4 @@
-//! `hearth cluster backup`: schedules backups, takes one now, and shows how the last one went.
+//! `hearth cluster backup`: schedules backups, runs them on demand, and shows their status.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -19,7 +19,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const KEEP_DEFAULT: u32 = 7;
 const NOT_SCHEDULED: &str = "no backups are scheduled";
 
-/// Arguments of `hearth cluster backup`.
 #[derive(Debug, Clone, Args)]
 pub(super) struct BackupArgs {
     #[command(subcommand)]

@@ -1,4 +1,4 @@
-//! `hearth cluster drain` and `undrain`: empties a node for maintenance, and lets it take work again.
+//! `hearth cluster drain` and `undrain`: takes a node out of service for maintenance, and puts it back.
 
 use std::time::Duration;
 
@@ -12,7 +12,6 @@ use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::options::{Options, duration};
 
-/// How often the command asks whether the node is empty.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(super) const AFTER_HELP: &str = "The node and its etcd member keep running. Other nodes take over its instances, schedules and SQS mappings, \
@@ -21,7 +20,6 @@ pub(super) const AFTER_HELP: &str = "The node and its etcd member keep running. 
  unavailable until then.\n\nIf the drain takes longer than --wait, the command exits with code 1 and the drain \
  continues.";
 
-/// Arguments of `hearth cluster drain`.
 #[derive(Debug, Clone, Args)]
 pub(super) struct DrainArgs {
     /// Name of the node, as shown by `hearth cluster`
@@ -36,7 +34,6 @@ pub(super) struct DrainArgs {
     force: bool,
 }
 
-/// Arguments of `hearth cluster undrain`.
 #[derive(Debug, Clone, Args)]
 pub(super) struct UndrainArgs {
     /// Name of the node
@@ -65,9 +62,6 @@ pub(super) async fn run(
 }
 
 /// Deletes the drain mark of a node.
-///
-/// # Errors
-/// When the request fails.
 pub(super) async fn undrain(
     options: &Options,
     args: &UndrainArgs,
@@ -88,29 +82,24 @@ pub(super) async fn undrain(
     Ok(())
 }
 
-/// Lets a node take work again. Returns whether it was marked as drained.
-///
-/// # Errors
-/// When the request fails.
+/// Returns a node to service, and reports whether it had been drained.
 pub(super) async fn delete_mark(api: &Api, node: &str) -> Result<bool, Failure> {
     let answer = api.request(paths::drain(node).delete()).await?;
     Ok(!answer.is_unchanged())
 }
 
 /// Whether a live node reports a drain, finished or not.
-///
-/// # Errors
-/// When the request fails.
 pub(super) async fn is_drained(api: &Api, name: &str) -> Result<bool, Failure> {
     let cluster = api.fetch(paths::cluster().get()).await?;
     let mut nodes = cluster.nodes.iter();
     Ok(nodes.any(|node| node.name == name && node.drain.is_some()))
 }
 
-/// Marks a node as drained, and waits until it is empty and other nodes have its code. Prints the progress to standard error.
+/// Marks a node as drained, and waits until its work and code have moved to other nodes. Prints progress to stderr.
 ///
 /// # Errors
-/// When the drain is refused, the node is dead, or it is not empty within `wait`. In the last two cases it stays marked.
+/// When the drain is rejected, the node is dead, or it is not empty within `wait`. In the last two cases it stays
+/// marked.
 pub(crate) async fn drain_and_wait(
     api: &Api,
     node: &str,
@@ -148,7 +137,7 @@ pub(crate) async fn drain_and_wait(
     }
 }
 
-/// What keeps the node from being empty; `None` once it is.
+/// Describes what is blocking the drain. Returns `None` once the node is empty.
 fn waiting_for(cluster: &Cluster, requested: &DrainRequested) -> Result<Option<String>, Failure> {
     let name = &requested.node;
     let mut nodes = cluster.nodes.iter();

@@ -1,4 +1,4 @@
-//! `hearth cluster machines`, `remove` and the replacement of credentials, for a cluster that `hearth cluster init` made.
+//! `hearth cluster machines`, `remove` and credential rotation, for clusters created by `hearth cluster init`.
 
 use std::time::Duration;
 
@@ -17,14 +17,13 @@ use crate::table::table;
 use crate::volume;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// For new credentials, which take about ten seconds, and for the new voter to copy the data.
+/// Allows time to rotate credentials (about ten seconds), and for a new etcd voter to catch up.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(300);
 
 const NEW_AUTHORITY: &str = "Join tokens have ended. Give clients the new ca.pem of any node; contexts fetch it themselves. The old one still works \
                              for a client, but then whoever has the old key can pose as a node to it. Backups from before have the \
                              old authority, so take one with `hearth cluster backup now`.";
 
-/// Arguments of `hearth cluster remove`.
 #[derive(Debug, Clone, Args)]
 pub(super) struct RemoveArgs {
     /// Name of the node, as shown by `hearth cluster machines`
@@ -40,9 +39,6 @@ pub(super) struct RemoveArgs {
 }
 
 /// Prints the machines.
-///
-/// # Errors
-/// When the request fails.
 pub(super) async fn list(options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {
     let api = Api::config(options)?;
     let answer = api.request(paths::machines().get()).await?;
@@ -78,7 +74,7 @@ pub(super) async fn list(options: &Options, console: &mut Console<'_>) -> Result
 /// Drains a running machine, removes it, and waits until it is locked out and replaced in etcd.
 ///
 /// # Errors
-/// When the cluster refuses, or does not finish in time.
+/// When the cluster rejects the removal, or does not finish in time.
 pub(super) async fn remove(
     options: &Options,
     args: &RemoveArgs,
@@ -100,7 +96,7 @@ pub(super) async fn remove(
         .machines
         .iter()
         .any(|machine| machine.name == node && machine.is_healthy);
-    // A removal that the cluster will refuse drains nothing.
+    // Skip the drain if the cluster is going to reject the removal.
     let drains = is_running
         && keeps_quorum
         && node != before.node
@@ -139,7 +135,7 @@ pub(super) async fn remove(
         .map_or(Ok(()), |line| console.text(&format!("\n{line}")))?)
 }
 
-/// Replaces the secret and the authority, and waits for the end.
+/// Rotates the cluster secret and CA, and waits for the rotation to finish.
 ///
 /// # Errors
 /// When the cluster was set up by hand, or does not finish in time.
@@ -156,9 +152,6 @@ pub(super) async fn rotate(options: &Options, console: &mut Console<'_>) -> Resu
 }
 
 /// Replaces the admin token, and prints the new one.
-///
-/// # Errors
-/// When the request fails.
 pub(super) async fn rotate_admin_token(
     options: &Options,
     console: &mut Console<'_>,
@@ -190,7 +183,7 @@ fn drain_state<'a>(cluster: &'a Cluster, name: &str) -> Option<&'a str> {
         .find(|state| matches!(*state, "draining" | "drained"))
 }
 
-/// Undrains a node whose removal was refused, and adds the result to the refusal.
+/// Undrains a node whose removal was rejected, and adds the outcome to the error as a hint.
 async fn undo_drain(api: &Api, node: &str, refusal: Failure) -> Failure {
     let hint = match delete_mark(api, node).await {
         Ok(_) => format!("node {node} was drained for the removal, and takes work again"),

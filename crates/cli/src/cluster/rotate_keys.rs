@@ -10,7 +10,6 @@ use crate::credentials;
 use crate::failure::Failure;
 use crate::options::Options;
 
-/// Arguments of `hearth cluster rotate-keys`.
 #[derive(Debug, Clone, Args)]
 pub(super) struct RotateKeysArgs {
     /// Rotate the keys; without this flag, only show what would be affected
@@ -19,9 +18,6 @@ pub(super) struct RotateKeysArgs {
 }
 
 /// Lists what is affected, and with `--yes` replaces the keys.
-///
-/// # Errors
-/// When the request fails.
 pub(super) async fn run(
     options: &Options,
     args: &RotateKeysArgs,

@@ -26,7 +26,8 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 
 const WAIT_DEFAULT: &str = "10s";
 
-/// A younger secret is replaced only with `--again`: two operators, or a script that runs twice, usually want one change.
+/// Rotating a younger secret requires `--again`: two operators, or a script that runs twice, usually intend one
+/// rotation.
 const FRESH: Duration = Duration::from_secs(60 * 60);
 
 pub(super) const AFTER_HELP: &str = "For a cluster created by `hearth cluster init`, no options are needed: the nodes rotate both the secret and \
@@ -39,7 +40,6 @@ pub(super) const AFTER_HELP: &str = "For a cluster created by `hearth cluster in
  a secret that is less than an hour old requires --again. Otherwise, the command prints when you can retry and \
  exits with code 1.";
 
-/// Arguments of `hearth cluster rotate-secret`.
 #[derive(Debug, Clone, Args)]
 pub(super) struct RotateSecretArgs {
     /// File with the same cluster secrets as on the nodes; only for manually configured clusters
@@ -63,9 +63,9 @@ pub(super) struct RotateSecretArgs {
 /// The next change to a file that all nodes have read.
 #[derive(Debug, PartialEq, Eq)]
 enum Step {
-    /// Add a new secret, to decrypt with.
+    /// Append a new secret, so that nodes can decrypt with it.
     Add,
-    /// Move the new secret to the front, to encrypt with.
+    /// Move the new secret to the front, so that nodes encrypt with it.
     Seal(Vec<String>),
     /// Remove the old secrets.
     Drop(Vec<String>),
@@ -142,8 +142,8 @@ pub(super) async fn run(
     }
 }
 
-/// The file `FILE.rotating`, which names the new secret by its creation time, until the rotation is complete. It tells a run that completes
-/// a rotation from a run that starts another one.
+/// The `FILE.rotating` marker, which identifies the new secret by its creation time until the rotation completes. This
+/// lets a rerun finish the current rotation instead of starting another.
 struct Note(PathBuf);
 
 impl Note {
@@ -165,7 +165,7 @@ impl Note {
         })
     }
 
-    /// A file that remains would make the next change look like this one.
+    /// A leftover marker would make the next rotation look like a continuation of this one.
     fn remove(&self) -> Result<(), Failure> {
         fs::remove_file(&self.0).map_err(|error| {
             let shown = self.0.display();
@@ -174,7 +174,7 @@ impl Note {
     }
 }
 
-/// The creation time of a secret of this command, which identifies the secret without revealing it.
+/// Returns a generated secret's timestamp prefix, which identifies the secret without revealing it.
 fn name_of(secret: &str) -> &str {
     secret.rsplit_once('-').map_or("", |(at, _)| at)
 }
@@ -190,7 +190,7 @@ fn next(
         let Some(at) = made_at(only) else {
             return Ok(Step::Add);
         };
-        // Whoever copies the file by hand may take longer than an hour.
+        // Distributing the file manually may take longer than an hour.
         if begun == Some(name_of(only)) {
             return Ok(Step::Done);
         }

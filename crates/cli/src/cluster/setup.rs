@@ -1,4 +1,4 @@
-//! `hearth cluster init`, `join` and `recover`: their options and their output. They change this machine, which the node's binary does.
+//! Arguments and output for `hearth cluster init`, `join` and `recover`. The `node` crate performs the actual setup.
 
 use std::io::IsTerminal;
 use std::net::IpAddr;
@@ -14,7 +14,7 @@ use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::options::{Options, pair};
 
-/// Changes this machine. The token of `join` is its text.
+/// Sets up this machine. For `join`, the command contains the token itself rather than a file name.
 pub type SetUpMachine =
     fn(SetupCommand) -> Pin<Box<dyn Future<Output = Result<MachineSetup, SetupError>>>>;
 
@@ -86,7 +86,7 @@ impl SetupCommand {
     }
 }
 
-/// The options of all three.
+/// Options shared by `init`, `join` and `recover`.
 #[derive(Debug, Clone, Args)]
 pub struct MachineArgs {
     /// Address or host name that other machines use to reach this one
@@ -211,7 +211,7 @@ fn describe(command: &SetupCommand, setup: &MachineSetup, is_service: bool) -> S
             "hearth cluster join TOKEN --advertise ADDRESS --dir DIR",
         )
     };
-    // Only a single node has no authority.
+    // Only a standalone node lacks a CA.
     let is_single = ca_hash.is_empty();
     let mut parts = vec![match command {
         SetupCommand::Init { .. } => {

@@ -1,4 +1,4 @@
-//! `hearth cluster token`: creates, lists and revokes the tokens with which machines join.
+//! `hearth cluster token`: creates, lists and revokes join tokens.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -13,7 +13,6 @@ use crate::options::{Options, duration};
 use crate::records::fetch_or_print;
 use crate::table::table;
 
-/// Arguments of `hearth cluster token`.
 #[derive(Debug, Clone, Args)]
 #[command(args_conflicts_with_subcommands = true)]
 pub(super) struct TokenArgs {
@@ -37,9 +36,6 @@ enum TokenCommand {
 }
 
 /// Prints a new token, or runs the subcommand.
-///
-/// # Errors
-/// When the request fails.
 pub(super) async fn run(
     options: &Options,
     args: &TokenArgs,

@@ -1,4 +1,4 @@
-//! Selects the login or token of a command, and explains a refusal.
+//! Selects a command's credentials, and adds hints to authorization errors.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::options::Options;
 use crate::user::UserCommand;
 use crate::{api, credentials};
 
-/// Whether the command uses the stored login. The others must work after a session has ended.
+/// Whether the command uses the stored login. The exceptions must keep working after a session expires.
 pub(super) fn uses_login(command: &Command) -> bool {
     !matches!(
         command,
@@ -30,7 +30,7 @@ pub(super) fn uses_login(command: &Command) -> bool {
     )
 }
 
-/// Adds the stored login or else the token of the local node to the options, if the command needs one, and the space of its requests.
+/// Resolves the command's space and credentials. The stored login takes precedence over the local node's token.
 pub(super) async fn log_in(options: &Options, command: &Command) -> Result<Options, Failure> {
     let login = if !uses_login(command) || options.token_file.is_some() {
         None
@@ -55,7 +55,7 @@ pub(super) async fn log_in(options: &Options, command: &Command) -> Result<Optio
     })
 }
 
-/// Adds hints on the spaces that a refused user can select. The stored login does not know the user's memberships.
+/// Tells a rejected user how to find their spaces. The stored login does not record memberships.
 pub(super) fn own_space(options: &Options, failure: Failure) -> Failure {
     let about = format!("in space {}", options.space);
     match &options.login {
@@ -71,9 +71,9 @@ pub(super) fn own_space(options: &Options, failure: Failure) -> Failure {
     }
 }
 
-/// If a node refused the stored login, adds hints: whose it is, and how to use the token of the local node instead.
+/// If a node rejected the stored login, says whose login it was and how to use the local node's token instead.
 pub(super) fn name_login(options: &Options, command: &Command, failure: Failure) -> Failure {
-    // Without a body, the refusal is not from a node. With that hint, the login was not sent.
+    // An error without a body did not come from a node. `LOG_IN_HINT` means that no login was sent.
     let is_refused = failure.exit == Exit::Unauthorised
         && failure.body.is_some()
         && !failure.hints.iter().any(|hint| hint == api::LOG_IN_HINT);

@@ -1,4 +1,4 @@
-//! The output streams of a command, and the one that keeps foreign text from controlling a terminal.
+//! Output streams, including a wrapper that stops untrusted text from controlling the terminal.
 
 use std::fs::{File, Permissions};
 use std::io::{self, Write};
@@ -14,7 +14,7 @@ pub(crate) trait Stream: Write + Send {
         self.write_all(bytes)
     }
 
-    /// Prepares for a secret: if the shell redirects the stream to a new file, only its owner can read that.
+    /// Call before printing a secret. If the stream is redirected to a new file, makes it readable only by its owner.
     fn make_private(&self) {}
 }
 
@@ -52,7 +52,7 @@ impl Stream for Vec<u8> {}
 #[cfg(test)]
 impl Stream for io::Sink {}
 
-/// A file with content is left as it is: it may be a log that others need.
+/// Leaves a non-empty file alone, because it may be a log that others need to read.
 pub(super) fn restrict_if_new(stream: impl AsFd) -> io::Result<()> {
     let file = File::from(stream.as_fd().try_clone_to_owned()?);
     let metadata = file.metadata()?;

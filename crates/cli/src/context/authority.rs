@@ -1,4 +1,4 @@
-//! Gets the certificate of a cluster's authority from a node: first by its hash, later over a connection that the previous one verifies.
+//! Fetches a cluster's CA certificate. The first download is verified by hash, and later ones by the previous CA.
 
 use reqwest::StatusCode;
 
@@ -7,10 +7,7 @@ use crate::api::{Api, Certificates, Trust, paths};
 use crate::failure::{Exit, Failure};
 use crate::options::Options;
 
-/// Fetches the authority that has this hash, and checks that it verifies the node.
-///
-/// # Errors
-/// When the node has no authority or another one.
+/// Fetches the CA certificate, and checks that it matches `hash` and signed the node's certificate.
 pub(super) async fn fetch(options: &Options, hash: &str) -> Result<Certificates, Failure> {
     let url = &options.api;
     if url.scheme() != "https" {
@@ -19,7 +16,7 @@ pub(super) async fn fetch(options: &Options, hash: &str) -> Result<Certificates,
     }
     let api = client(options, Trust::Unverified)?;
     let answer = api.call(paths::authority().get()).await?;
-    // Earlier versions want a token for a path that they do not have.
+    // Older nodes respond to unknown paths with 401.
     if matches!(
         answer.status,
         StatusCode::NOT_FOUND | StatusCode::UNAUTHORIZED
@@ -30,7 +27,7 @@ pub(super) async fn fetch(options: &Options, hash: &str) -> Result<Certificates,
     }
     let ClusterCa { certificate } = answer.accept()?.json()?;
     if certificate.hash().as_deref() != Some(hash) {
-        // Without the hash that was found, which a user might copy unchecked.
+        // Omit the actual hash, which a user might copy without verifying it.
         let message = format!("the authority at {url} does not have the hash {hash}");
         return Err(Failure::new(Exit::Failed, message).hint(
             "check the address; if `hearth cluster remove` has replaced the authority, use --ca-file with ca.pem of a node",
@@ -40,12 +37,12 @@ pub(super) async fn fetch(options: &Options, hash: &str) -> Result<Certificates,
     Ok(certificate)
 }
 
-/// The authority that has replaced the one that the options trust, if there is one.
+/// Returns the cluster's new CA certificate if the trusted one has been rotated.
 pub(super) async fn replacement(options: &Options) -> Option<Certificates> {
     let Trust::Authority(trusted) = &options.trust else {
         return None;
     };
-    // A bundle is the user's own choice, and may also be for proxies.
+    // Never replace a bundle: the user chose it, and it may also cover proxies.
     let trusted = trusted.hash()?;
     let api = Api::config(&options.anonymous()).ok()?;
     if api.base().scheme() != "https" {
@@ -55,7 +52,7 @@ pub(super) async fn replacement(options: &Options) -> Option<Certificates> {
     if certificate.hash()? == trusted {
         return None;
     }
-    // A proxy in front of the node may have a certificate of another authority.
+    // A proxy in front of the node may use a certificate from another CA.
     verify(options, &certificate).await.ok()?;
     Some(certificate)
 }

@@ -1,4 +1,4 @@
-//! The contexts of this user, in a file beside the credentials file.
+//! Stores the user's contexts in a file next to the credentials file.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -19,19 +19,19 @@ use crate::user_file::{FileLock, UserFile};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Context {
-    /// The addresses that the context was added with. A login is stored for that of the functions API.
+    /// The addresses that the context was created with. Logins are keyed by the functions API address.
     #[serde(flatten)]
     pub(crate) own: Node,
-    /// The file of the CA certificates. While it is readable, it goes before `authority`.
+    /// The CA certificate file. Takes precedence over `authority` while it is readable.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) ca_file: Option<PathBuf>,
-    /// The CA certificates to trust: a copy of `ca_file`, or those of the cluster. Earlier versions stored none.
+    /// The trusted CA certificates, copied from `ca_file` or fetched from the cluster. Absent in older files.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) authority: Option<Certificates>,
     /// The default space.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) space: Option<Space>,
-    /// The APIs whose address only has the default port, until the node has been asked.
+    /// The APIs whose addresses are guessed from default ports until discovery succeeds.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) assumed: Vec<Endpoint>,
     /// The nodes, as the cluster reported them.
@@ -40,12 +40,12 @@ pub(crate) struct Context {
     /// The config API of the node that commands try first, after another one has failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) last_node: Option<String>,
-    /// When the cluster was last asked for its nodes and its authority.
+    /// When the node list and CA certificate were last refreshed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) refreshed_at_ms: Option<u64>,
 }
 
-/// The addresses of one node: [`protocol::api::NodeAddresses`], checked.
+/// A validated form of [`protocol::api::NodeAddresses`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Node {
@@ -72,7 +72,7 @@ pub(crate) struct Contexts {
 pub(crate) struct SelectedContext {
     pub(crate) name: String,
     pub(crate) record: Context,
-    /// The file that has it.
+    /// The file that stores the context.
     pub(crate) file: PathBuf,
 }
 
@@ -106,7 +106,7 @@ pub(crate) fn selected(options: &Options) -> Result<Option<SelectedContext>, Fai
     }))
 }
 
-/// Names the context in the failure of a request, if the address of the API is from there.
+/// Adds a hint to a connection error if the failing address came from a context.
 pub(crate) fn name_source(options: &Options, failure: Failure) -> Failure {
     let Some(context) = &options.context else {
         return failure;
@@ -126,9 +126,6 @@ pub(crate) fn name_source(options: &Options, failure: Failure) -> Failure {
 }
 
 /// Reads all contexts; none if there is no file.
-///
-/// # Errors
-/// When the file cannot be read.
 pub(crate) fn read_if_present(options: &Options) -> Result<Contexts, Failure> {
     match file(options) {
         // A service may run without a config directory, or without access to it. It has no contexts.
@@ -137,7 +134,7 @@ pub(crate) fn read_if_present(options: &Options) -> Result<Contexts, Failure> {
     }
 }
 
-/// The file of the contexts.
+/// Locates the contexts file.
 ///
 /// # Errors
 /// When the user has no config directory.
@@ -158,7 +155,8 @@ fn read(file: &UserFile) -> Result<Contexts, Failure> {
 }
 
 impl Context {
-    /// The certificates in `ca_file` while it is readable, otherwise the stored ones. `None` if none are stored, or the file has none.
+    /// Returns the certificates from `ca_file` if it is readable, and the stored copy otherwise. Returns `None` if
+    /// there is no stored copy, or the file contains no certificates.
     pub(crate) fn current_authority(&self) -> Option<Certificates> {
         let stored = self.authority.as_ref()?;
         match &self.ca_file {
@@ -167,8 +165,8 @@ impl Context {
         }
     }
 
-    /// The nodes in the order in which commands try them: the last one that responded, the context's own addresses, the others. Empty if
-    /// the cluster has reported none.
+    /// Returns the failover order: the last node that responded, the context's own node, then the rest. Empty if the
+    /// cluster has not reported its nodes.
     pub(crate) fn nodes_in_order(&self) -> Vec<Node> {
         if self.nodes.is_empty() {
             return Vec::new();
@@ -212,9 +210,6 @@ impl Contexts {
 
 impl LockedContexts {
     /// Locks and reads the file.
-    ///
-    /// # Errors
-    /// When the file cannot be used.
     pub(crate) fn open(options: &Options) -> Result<Self, Failure> {
         let file = file(options)?;
         Ok(Self {
@@ -225,9 +220,6 @@ impl LockedContexts {
     }
 
     /// Writes the contexts.
-    ///
-    /// # Errors
-    /// When the file cannot be written.
     pub(crate) fn save(&self) -> Result<(), Failure> {
         self.file.write(&self.contexts)
     }

@@ -163,7 +163,7 @@ CURRENT  CONTEXT  API                                SPACE  USER
 -        local    http://127.0.0.1:4001/             -      -
 *        staging  https://node.example:4001/config  team   -
 ";
-    // The widths of columns are tabled's.
+    // Column widths are up to `tabled`.
     let words = |text: &str| -> Vec<_> { text.split_whitespace().map(str::to_owned).collect() };
     assert_eq!(words(&home.succeed("context list")), words(expected));
     let shown = home.succeed("context show -o json");

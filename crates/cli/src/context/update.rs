@@ -1,4 +1,4 @@
-//! Keeps a context current after a command: its addresses, its nodes, the one that responds, and the authority.
+//! Refreshes a context's addresses, node list, preferred node and CA certificate after a command.
 
 use std::time::{Duration, SystemTime};
 
@@ -18,19 +18,19 @@ use crate::warnings::Warnings;
 const REFRESH_INTERVAL_MS: u64 = 60_000;
 /// The command has done its work, so each request may delay its exit only briefly.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(3);
-/// The most nodes that a context keeps, which bounds the attempts of a request.
+/// Maximum nodes stored in a context, which bounds the failover attempts per request.
 const NODES_MAX: usize = 64;
 
-/// Whether to ask the cluster for its nodes and its authority.
+/// Whether to refresh the node list and CA certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Refresh {
     Never,
-    /// If that was last done a while ago, or a node has failed.
+    /// Refresh if the interval has elapsed or a node has failed.
     IfDue,
     Now,
 }
 
-/// Stores what the command has found out about the cluster of its context. A failure leaves the context as it was.
+/// Saves what the command learned about its context's cluster. On failure, the context is left unchanged.
 pub(crate) async fn update(options: &Options, refresh: Refresh) {
     let selected = options.context.as_ref();
     let Some(selected) = selected.filter(|_| !options.has_selected_address()) else {
@@ -69,13 +69,13 @@ pub(crate) async fn update(options: &Options, refresh: Refresh) {
 async fn refresh_record(options: &mut Options, record: &mut Context) -> Result<(), Failure> {
     if let Some(authority) = authority::replacement(options).await {
         record.authority = Some(authority);
-        // The file has the old authority, which a removed machine can still use.
+        // The file contains the old CA, whose key a removed machine still has.
         record.ca_file = None;
     }
     if !options.assumed.is_empty() {
         api::discover(options).await?;
     }
-    // A context with nodes never has assumed addresses: only its first node could confirm them.
+    // Do not store nodes while any address is a guess, because only the original node can confirm it.
     if !options.assumed.is_empty() {
         return Ok(());
     }
@@ -96,12 +96,12 @@ async fn refresh_record(options: &mut Options, record: &mut Context) -> Result<(
     Ok(())
 }
 
-/// Whether the reported addresses lead to the same cluster from this machine. Behind a tunnel or a proxy, they may be those of another
-/// one, which must not get the token.
+/// Whether the reported addresses reach the same cluster from this machine. Behind a tunnel or proxy, they could reach
+/// a different cluster, which must not receive the token.
 fn are_usable(record: &Context, reported: &[Node]) -> bool {
     let is_reported = |api: &Url| reported.iter().any(|node| node.api == *api);
     let verifies_nodes = record.own.api.scheme() == "https" && record.authority.is_some();
-    // The stored nodes have passed this check, so they outlast the removal of the context's own node.
+    // The stored nodes already passed this check, so they remain trusted after the context's own node is removed.
     verifies_nodes
         || is_reported(&record.own.api)
         || record.nodes.iter().any(|node| is_reported(&node.api))

@@ -8,12 +8,12 @@ use super::{Login, MARGIN, find};
 use crate::failure::Failure;
 use crate::options::Options;
 
-/// The stored login of one run of a command.
+/// The login that a running command uses.
 #[derive(Debug)]
 pub(crate) struct Session {
-    /// For the refresh, so without a credential.
+    /// Options for the refresh request, which is sent without credentials.
     options: Options,
-    /// Locked during a refresh, since a second request would block its thread on the lock of the file.
+    /// Locked during a refresh, because a concurrent refresh would block its thread on the file lock.
     current: Mutex<Current>,
 }
 
@@ -25,7 +25,7 @@ struct Current {
 
 impl Current {
     fn new(login: Login) -> Self {
-        // A token that lasts less than the margin still serves several requests.
+        // Cap the margin at half the lifetime, so that a short-lived token is not refreshed on every request.
         let half_ms = login.expires_at_ms.saturating_sub(now_ms()) / 2;
         Self {
             refresh_at_ms: login.expires_at_ms - half_ms.min(MARGIN.as_secs() * 1000),
@@ -48,7 +48,7 @@ impl Session {
         self.current.lock().await.login.token.clone()
     }
 
-    /// The token for the next request. Boxed, since a refresh is a request too.
+    /// Returns the token for the next request. The future is boxed because a refresh recursively sends a request.
     ///
     /// # Errors
     /// When the token has expired and cannot be refreshed.
@@ -57,7 +57,7 @@ impl Session {
             let mut current = self.current.lock().await;
             if now_ms() >= current.refresh_at_ms {
                 match find(&self.options).await {
-                    // After a login in another terminal, the command must not go on as somebody else.
+                    // If someone else logged in from another terminal, do not continue as that user.
                     Ok(Some(login)) if login.email == current.login.email => {
                         *current = Current::new(login);
                     }

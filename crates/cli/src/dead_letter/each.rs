@@ -49,14 +49,14 @@ pub(super) async fn run(
         && is_forbidden(failure)
         && tally.outcomes.is_empty()
     {
-        // The attempt as a member prints the summary.
+        // The caller retries as a member, and prints the summary then.
         return Err(failure.clone());
     }
     print_summary(what, ids.len(), tally, console)
 }
 
-/// The given IDs, or those of the node's dead letters in the space. They are listed before the first redrive, because a redriven one may fail again.
-/// Also returns their spaces, as far as these are known.
+/// Returns the selected IDs and, where known, their spaces. The list is complete before the first redrive, because a
+/// redriven delivery may fail and be listed again.
 async fn chosen(
     api: &Api,
     what: Action,
@@ -111,7 +111,7 @@ pub(super) async fn process_all(
     bulk::send_all(ids, move |id| what.call(api, id, may_be_gone), bar, stop).await
 }
 
-/// Prints the number of processed dead letters, and returns why some are left.
+/// Prints how many dead letters were processed, and returns an error if the run stopped early.
 pub(super) fn print_summary(
     what: Action,
     count: usize,
@@ -146,7 +146,7 @@ pub(super) fn print_summary(
 }
 
 impl Action {
-    /// Names a space that is about to lose dead letters.
+    /// Prints the name of a space before purging its dead letters.
     pub(super) fn announce(self, space: &str, console: &mut Console<'_>) -> std::io::Result<()> {
         match self {
             Self::Redrive => Ok(()),

@@ -15,7 +15,7 @@ use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::options::Options;
 
-/// The most dead letters that a search returns, and the most IDs that a change takes.
+/// The API's limit on results per search and on IDs per update.
 const PAGE_LEN: usize = 1_000;
 
 /// The dead letters of the selected space.
@@ -66,7 +66,7 @@ impl SpaceLetters<'_> {
             let older = found.total.saturating_sub(found.dead_letters.len());
             let known = letters.len();
             for letter in found.dead_letters {
-                // Pages overlap, since several may have died in the same millisecond.
+                // Pages overlap, because several dead letters can share a timestamp.
                 query = format!("limit={PAGE_LEN}&until={}", letter.died_at_ms);
                 letters.insert((letter.died_at_ms, letter.id.clone()), letter);
             }
@@ -118,7 +118,7 @@ impl SpaceLetters<'_> {
     }
 
     async fn change_all(&mut self, what: Action) -> Result<(), Failure> {
-        // The time leaves out those that fail again, whatever this machine's clock says.
+        // A server-side cutoff excludes deliveries that fail again, regardless of this machine's clock.
         if let Some(newest) = self.search("limit=1").await?.dead_letters.first() {
             self.change_matching(what, json!({ "untilMs": newest.died_at_ms }))
                 .await?;
@@ -144,7 +144,7 @@ impl SpaceLetters<'_> {
         Err(Failure::new(Exit::Failed, message))
     }
 
-    /// Repeats the request while fewer remain each time: a node works on one for a limited time.
+    /// Repeats the request while it makes progress, because a node limits the time that it spends on each one.
     async fn change_matching(&mut self, what: Action, filter: Value) -> Result<(), Failure> {
         let path = match what {
             Action::Redrive => paths::redrive_dead_letters(self.space),

@@ -169,7 +169,7 @@ fn space_of_a_context_narrows_unless_all_spaces_are_asked_for() {
     check_ok(&run(&format!("{line} --all-spaces")), "purged: 1\n");
 }
 
-/// Refuses the node's route, and then gives these answers.
+/// Rejects the node-level request, then sends these responses.
 fn for_member(bodies: &[&str]) -> Server {
     let mut answers = vec![("403 Forbidden", &[][..], r#"{"error":"only for admins"}"#)];
     answers.extend(bodies.iter().map(|body| ("200 OK", &[][..], *body)));

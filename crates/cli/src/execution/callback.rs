@@ -1,4 +1,4 @@
-//! `hearth execution complete`, `fail` and `heartbeat`: answers the callback for which a workflow waits.
+//! `hearth execution complete`, `fail` and `heartbeat`: responds to a workflow's pending callback.
 
 use std::path::PathBuf;
 
@@ -34,7 +34,6 @@ pub struct CallbackArgs {
     id: Target,
 }
 
-/// Arguments of `hearth execution complete`.
 #[derive(Debug, Clone, Args)]
 pub struct CompleteArgs {
     #[command(flatten)]
@@ -54,7 +53,6 @@ pub struct CompleteArgs {
     result_file: Option<PathBuf>,
 }
 
-/// Arguments of `hearth execution fail`.
 #[derive(Debug, Clone, Args)]
 pub struct FailArgs {
     #[command(flatten)]
@@ -149,7 +147,7 @@ async fn send(
     Ok(id)
 }
 
-/// The ID of the one callback of an execution that has not ended.
+/// Returns the ID of an execution's only pending callback.
 async fn only_open(api: &Api, options: &Options, id: ExecutionId) -> Result<String, Failure> {
     let operations = timeline::read(api, options, id).await?.operations;
     let open = operations

@@ -1,4 +1,4 @@
-//! `hearth execution cancel`: ends executions that wait or run.
+//! `hearth execution cancel`: cancels waiting or running executions.
 
 use clap::Args;
 use protocol::execution::Status;
@@ -20,10 +20,9 @@ const TERMS: Terms = Terms {
     skipped: ("alreadyEnded", "already ended"),
 };
 
-/// In the order in which an execution has them, so that one that advances during the search is found.
+/// Listed in lifecycle order, so that the search still finds an execution that advances meanwhile.
 const UNFINISHED: [Status; 3] = [Status::Accepted, Status::Queued, Status::Running];
 
-/// Arguments of `hearth execution cancel`.
 #[derive(Debug, Clone, Args)]
 pub struct CancelArgs {
     /// Execution ID from `invoke --async` or `execution list`, or a workflow's `FUNCTION/NAME`

@@ -1,4 +1,4 @@
-//! Cancels, retries or resumes many executions, several at once, and reports what became of them.
+//! Cancels, retries or resumes executions concurrently, and reports the outcomes.
 
 use protocol::ExecutionId;
 use reqwest::StatusCode;
@@ -19,22 +19,22 @@ executions it changed, and shows a progress bar for more than 500 if standard er
 Exit codes:
   0 success, 1 rejected, 64 invalid usage, 69 no response, 77 not authorised, 130 stopped by Ctrl-C";
 
-/// The words of a command's report.
+/// The labels in a command's report.
 #[derive(Clone, Copy)]
 pub(super) struct Terms {
-    /// What it does to an execution, such as `cancelled`.
+    /// The action in the past tense, such as `cancelled`.
     pub(super) done: &'static str,
-    /// The field of the JSON report, and the text, for executions that need no change.
+    /// The JSON field and the text label for skipped executions.
     pub(super) skipped: (&'static str, &'static str),
 }
 
-/// The node's answer for one execution.
+/// The outcome for one execution.
 pub(super) enum Outcome {
     Done(Done),
     Refused(Refused),
-    /// The node has accepted the move of a workflow, and decides about it later.
+    /// The node accepted a request to switch the workflow's code, and will verify it later.
     Pending(ExecutionId),
-    /// It needs no change any more.
+    /// The execution no longer needs the change.
     Skipped,
 }
 
@@ -61,13 +61,13 @@ pub(super) struct Report {
     refused: Vec<Refused>,
     pending: Vec<ExecutionId>,
     pub(super) skipped: usize,
-    /// Whether a refused execution fails the command.
+    /// Whether a rejected execution fails the command.
     pub(super) fails_on_refusal: bool,
-    /// Why the command stopped before it had an answer for all.
+    /// Why the command stopped early.
     failure: Option<Failure>,
 }
 
-/// The end of a command's help: its own text, and what all three have in common.
+/// Appends the help text that `cancel`, `retry` and `resume` share.
 pub(super) fn after_help(own: &str) -> String {
     format!("{own}\n\n{HELP}")
 }
@@ -114,7 +114,7 @@ impl Outcome {
         Self::Done(Done { id, retried_as })
     }
 
-    /// The outcome for an error that concerns only this execution; `None` for any other answer.
+    /// Returns a rejection if the error affects only this execution, and `None` for any other response.
     pub(super) fn refusal(id: ExecutionId, answer: &Answer) -> Option<Self> {
         matches!(answer.status, StatusCode::NOT_FOUND | StatusCode::CONFLICT).then(|| {
             let message = answer.failure().message;
@@ -127,7 +127,7 @@ impl Report {
     /// Prints the report.
     ///
     /// # Errors
-    /// When a request failed, an execution was refused, or the user stopped the command.
+    /// When a request failed, an execution was rejected, or the user stopped the command.
     pub(super) fn finish(
         self,
         options: &Options,

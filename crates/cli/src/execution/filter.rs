@@ -15,7 +15,7 @@ use crate::options::{self, Options};
 /// The statuses of executions that can be retried or resumed.
 pub(super) const FAILED: [Status; 2] = [Status::Failed, Status::Expired];
 
-/// The alternative to a command's argument `named`.
+/// Filters that select executions in place of a command's `named` argument.
 #[derive(Debug, Clone, Args)]
 pub(super) struct FilterArgs {
     /// Select all eligible executions in the space
@@ -44,7 +44,8 @@ pub(super) struct FilterArgs {
 }
 
 impl FilterArgs {
-    /// The ids of its arguments. With any of them the parser asks for no ID, so that [`Self::find`] can ask for `--all`.
+    /// The clap IDs of the filters. Any of them makes the execution ID optional, so that [`Self::find`] can ask for
+    /// `--all`.
     pub(super) const IDS: [&'static str; 6] =
         ["all", "function", "group", "status", "since", "dry_run"];
 
@@ -78,7 +79,7 @@ impl FilterArgs {
         if let Some(function) = &self.function
             && found.is_empty()
         {
-            // A misspelt name is not the same as nothing to do.
+            // Report a misspelled function name instead of an empty result.
             let path = paths::function(&options.space, function);
             api.request(path.get()).await?;
         }
@@ -113,9 +114,6 @@ impl FilterArgs {
 }
 
 /// Prints what `--dry-run` has selected. `done` is a word such as `cancelled`.
-///
-/// # Errors
-/// When the write fails.
 pub(super) fn print_dry_run(
     found: Vec<Execution>,
     done: &str,

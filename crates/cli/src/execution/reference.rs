@@ -1,4 +1,4 @@
-//! How a command names an execution: by its ID, or a workflow by its function and its name.
+//! Parses and resolves execution references: an ID, or a workflow's function and name.
 
 use std::str::FromStr;
 
@@ -11,11 +11,11 @@ use crate::function::function_id;
 use crate::function::invoke::space_option;
 use crate::options::Options;
 
-/// An execution, as the user named it.
+/// An execution as specified on the command line.
 #[derive(Debug, Clone)]
 pub(super) enum Reference {
     Id(ExecutionId),
-    /// With the name, or any idempotency key.
+    /// A function and a workflow name or idempotency key.
     Name(FunctionId, String),
 }
 

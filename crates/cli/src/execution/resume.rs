@@ -24,7 +24,6 @@ const TERMS: Terms = Terms {
     skipped: ("alreadyResumed", "already resumed"),
 };
 
-/// Arguments of `hearth execution resume`.
 #[derive(Debug, Clone, Args)]
 pub struct ResumeArgs {
     /// Workflow ID from `invoke --async` or `execution list`, or its `FUNCTION/NAME`
@@ -87,7 +86,7 @@ pub(super) async fn run(
     report.finish(options, console)
 }
 
-/// How to go on after a workflow has failed; `None` for any other execution.
+/// Returns the hint for resuming a failed workflow, or `None` for any other execution.
 pub(super) fn hint(execution: &Execution, options: &Options) -> Option<String> {
     let id = execution.id;
     let space = space_option(options);
@@ -110,7 +109,7 @@ async fn resume(
     if answer.status == StatusCode::ACCEPTED {
         return Ok(Outcome::Pending(id));
     }
-    // A called workflow is resumed with its caller, which may be selected too.
+    // Resuming a parent workflow also resumes its children, and both may be selected.
     if had_failed && answer.status == StatusCode::CONFLICT && is_resumed(api, options, id).await {
         return Ok(Outcome::Skipped);
     }

@@ -19,7 +19,6 @@ const TERMS: Terms = Terms {
     skipped: ("alreadyRetried", "already retried"),
 };
 
-/// Arguments of `hearth execution retry`.
 #[derive(Debug, Clone, Args)]
 pub struct RetryArgs {
     /// IDs of the executions, as shown by `list`

@@ -19,7 +19,7 @@ use crate::table::table;
 /// Operations per request, which is the most that the API allows.
 const PAGE_LEN: usize = 1000;
 
-/// How much of a result, and of an error, is printed. `--json` has all that the API sends.
+/// Truncation limits for results and errors. `--json` output is not truncated.
 const TEXT_CHARS_MAX: usize = 120;
 const ERROR_CHARS_MAX: usize = 1000;
 
@@ -121,7 +121,8 @@ pub(super) async fn print_logs(
     logs::print_invocations(api, options, function, invocations, console).await
 }
 
-/// When the function of a waiting execution was paused. `None` also if the function cannot be read, which need not stop `show`.
+/// Returns when a waiting execution's function was paused. Lookup errors yield `None`, because they should not fail
+/// `show`.
 async fn paused_at_ms(api: &Api, options: &Options, execution: &Execution) -> Option<u64> {
     let is_waiting = matches!(execution.status, Status::Accepted | Status::Queued)
         || execution.workflow.as_ref().is_some_and(|it| it.is_waiting);
@@ -144,7 +145,7 @@ async fn read_page(
     accept(answer)?.json()
 }
 
-/// Whether a workflow is reduced to its name and its outcome.
+/// Whether a workflow's history was removed, leaving only its name and outcome.
 pub(super) fn lacks_details(execution: &Execution) -> bool {
     let workflow = execution.workflow.as_ref();
     workflow.is_some_and(|it| it.details_removed)
@@ -186,7 +187,7 @@ fn summary(execution: &Execution, answered: &Answered) -> String {
     lines.collect::<Vec<_>>().join("\n")
 }
 
-/// The state of a move to the live code, unless it has succeeded.
+/// Describes a pending or rejected switch to the deployed code.
 fn describe_move(workflow: &Workflow) -> Option<String> {
     if workflow.is_moving {
         return Some("waits for the trial of the live code".to_owned());
@@ -280,7 +281,7 @@ fn one_line(text: &str) -> String {
     cut(text, TEXT_CHARS_MAX)
 }
 
-/// The beginning of a function's text, without line breaks or escape sequences.
+/// Truncates text from a function, and replaces line breaks and other control characters with spaces.
 fn cut(text: &str, chars_max: usize) -> String {
     let mut chars = text
         .chars()

@@ -1,4 +1,4 @@
-//! `hearth execution wait`: polls an execution until it ends, also through a restart of the node or an outage of the store.
+//! `hearth execution wait`: polls until an execution finishes, tolerating node restarts and store outages.
 
 use std::time::Duration;
 
@@ -16,13 +16,11 @@ use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::options::{self, Options};
 
-/// The pauses between the requests of `wait`.
 const WAIT_BACKOFF: Backoff = Backoff::capped(Duration::from_millis(50), Duration::from_secs(2));
 
-/// How long requests may fail in a row. The first is not repeated, since the address may be wrong.
+/// How long to tolerate consecutive failures. The first request is not retried, because the address may be wrong.
 const OUTAGE_MAX: Duration = Duration::from_secs(60);
 
-/// Arguments of `hearth execution wait`.
 #[derive(Debug, Clone, Args)]
 pub struct WaitArgs {
     /// Execution ID from `invoke --async` or `execution list`, or a workflow's `FUNCTION/NAME`
@@ -75,7 +73,7 @@ pub(super) async fn run(
     }
 }
 
-/// Whether the node or its store is away. A proxy before the node says so with 502 or 504.
+/// Whether the node or its store is unavailable. A proxy in front of the node reports this as 502 or 504.
 fn is_outage(answer: &Result<Answer, Failure>) -> bool {
     match answer {
         Ok(answer) => matches!(

@@ -17,7 +17,7 @@ use crate::options::{self, Options};
 
 mod batch;
 
-/// A record allows a run of at most 24 h, and the node ends the invocation soon after. No response can come later.
+/// An invocation can run for at most 24 h, and the node stops it soon after, so no response can arrive later than this.
 pub(crate) const INVOKE_TIMEOUT: Duration = Duration::from_secs(25 * 60 * 60);
 
 /// After this time without a result, the user is told if the function is durable.
@@ -61,7 +61,6 @@ Exit codes:
   0 success, 1 function not found or failed, 64 payload is not JSON,
   69 no response, 77 not authorised";
 
-/// Arguments of `hearth function invoke`.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct InvokeArgs {
@@ -207,7 +206,8 @@ pub(crate) async fn run(
     print(&result, console)
 }
 
-/// Explains a long wait if the function is durable, and never ends. The invocation does not depend on it, so failures are ignored.
+/// Explains a long wait if the function is durable, then stays pending forever. Errors are ignored: this is only a
+/// notice.
 async fn notice_workflow(
     options: &Options,
     id: &FunctionId,
@@ -228,7 +228,7 @@ async fn notice_workflow(
     std::future::pending().await
 }
 
-/// `--space` for a suggested command, with a space before it; empty if the user has selected none.
+/// Returns ` --space NAME` to append to a suggested command, or an empty string if no space is selected.
 pub(crate) fn space_option(options: &Options) -> String {
     match &options.selected_space {
         Some(space) => format!(" --space {space}"),
@@ -294,7 +294,7 @@ fn key(text: &str) -> Result<HeaderValue, String> {
     value.ok_or_else(|| "expected 1 to 255 visible ASCII characters".to_owned())
 }
 
-/// The unchanged payload, after a check that it is JSON.
+/// Reads the payload and validates it as JSON, without reformatting it.
 fn payload(args: &InvokeArgs, console: &mut Console<'_>) -> Result<Box<RawValue>, Failure> {
     let (text, origin) = match (&args.payload, &args.payload_file) {
         (Some(text), _) => (text.clone(), "the payload".to_owned()),

@@ -12,9 +12,6 @@ use crate::options::Options;
 use crate::records::{List, text};
 
 /// Prints the functions of the space, sorted by ID.
-///
-/// # Errors
-/// When the request fails, or the response cannot be printed.
 pub(crate) async fn run(options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {
     let list = List {
         path: paths::functions(&options.space),
@@ -40,7 +37,7 @@ pub(crate) async fn run(options: &Options, console: &mut Console<'_>) -> Result<
     list.print_records(&records, console)
 }
 
-/// Gives the functions of applications the `scaling` of their versions in service, since only those have a minimum.
+/// Replaces each application function's `scaling` with its live version's, because only that version has the minimum.
 async fn use_live_scaling(api: &Api, space: &Space, records: &mut [Value]) {
     let listed = read(api, &paths::applications(space)).await;
     let Some(applications) = listed["applications"].as_array() else {
@@ -62,7 +59,7 @@ async fn use_live_scaling(api: &Api, space: &Space, records: &mut [Value]) {
     }
 }
 
-/// Null if the request fails: a node may have no applications, and a release may just have removed a version.
+/// Returns null on failure: the node may not support applications, or a release may have just removed the version.
 async fn read<T>(api: &Api, path: &ApiPath<T>) -> Value {
     let answer = api.request(path.get()).await;
     let value = answer.and_then(|answer| answer.json::<Value>());

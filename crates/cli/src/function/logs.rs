@@ -20,12 +20,11 @@ use crate::table::short_id;
 mod merged;
 mod tail;
 
-/// The node splits longer lines of a function, so more data without a line break is not a log.
+/// Nodes split longer log lines, so more data than this without a line break is not a log.
 const LINE_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// 9999-12-31T23:59:59.999Z, the latest time that `humantime` can format.
 const DATE_MS_MAX: u64 = 253_402_300_799_999;
 
-/// Arguments of `hearth function logs`.
 #[derive(Debug, Clone, Default, Args)]
 pub struct LogsArgs {
     /// ID of the function [default: all functions in the space]
@@ -75,7 +74,7 @@ struct Line {
     #[serde(default)]
     invocations: Vec<String>,
     text: String,
-    /// Only in the result of a search.
+    /// Present only in search results.
     function_id: Option<String>,
 }
 
@@ -83,7 +82,7 @@ struct Line {
 #[derive(Debug)]
 pub(crate) struct LineText {
     pub(crate) text: String,
-    /// Whether the node wrote it, and not the function.
+    /// Whether the node wrote the line, rather than the function.
     pub(crate) is_notice: bool,
 }
 
@@ -94,9 +93,9 @@ struct LineReader<'a> {
     response: Option<Response>,
     /// How long to wait for more data.
     limit: Duration,
-    /// Lines that do not match are skipped: a node of an earlier version ignores some parameters.
+    /// Filters are also applied locally, because older nodes ignore some parameters.
     args: &'a LogsArgs,
-    /// What the response lacks.
+    /// Warnings about incomplete results.
     warnings: Vec<String>,
     pending: BytesMut,
 }
@@ -145,7 +144,7 @@ pub(crate) async fn run(
             Err(failure) => break failure,
         }
     };
-    // A node cuts the stream of a caller that has lost its access. A new request shows whether that is the cause.
+    // A node closes the stream when the caller loses access. A new request reveals whether that was the cause.
     let refusal = LineReader::open(&api, options, args, "").await.err();
     Err(refusal
         .filter(|it| it.exit == Exit::Unauthorised)
@@ -180,7 +179,7 @@ pub(crate) async fn print_invocations(
     warn(&warnings, console)
 }
 
-/// Adds to the failure for an unknown function how to read an application's logs, and what has become of a removed function's.
+/// Adds hints about applications and removed functions to a "function not found" error.
 fn explain_missing(failure: Failure, follows: bool) -> Failure {
     if !failure.message.starts_with("Function ") || !failure.message.ends_with(" not found.") {
         return failure;
@@ -249,9 +248,6 @@ pub(crate) fn missing_nodes_warning(names: &str) -> String {
 }
 
 /// Prints warnings to standard error.
-///
-/// # Errors
-/// When they cannot be printed.
 pub(crate) fn warn(warnings: &[String], console: &mut Console<'_>) -> Result<(), Failure> {
     for warning in warnings {
         writeln!(console.err, "hearth: {warning}")?;
@@ -259,7 +255,8 @@ pub(crate) fn warn(warnings: &[String], console: &mut Console<'_>) -> Result<(),
     Ok(())
 }
 
-/// Prints the stored lines, oldest first: the nodes send theirs independently. Those before a broken connection are printed too.
+/// Prints stored lines sorted by time, because nodes send them independently. If the connection breaks, prints what
+/// arrived.
 async fn print_by_time(
     lines: &mut LineReader<'_>,
     options: &Options,
@@ -280,7 +277,7 @@ async fn print_by_time(
     ended
 }
 
-/// The text of the last stored lines of a function, on all nodes together.
+/// Returns a function's most recent log lines across all nodes.
 ///
 /// # Errors
 /// When the request fails, or the connection breaks.
@@ -325,7 +322,7 @@ impl LogsArgs {
         ])
     }
 
-    /// Whether a line is wanted. One in an unknown format is, so that no output is lost.
+    /// Whether a line matches the filters. Lines in an unknown format always match, so that no output is lost.
     fn selects(&self, line: &str) -> bool {
         let Ok(line) = serde_json::from_str::<Line>(line) else {
             return true;
@@ -360,7 +357,7 @@ impl<'a> LineReader<'a> {
             api,
             warnings: warnings(&response),
             response: Some(response),
-            // With `--follow`, a function may write nothing for any time. Without it, all lines come at once.
+            // With `--follow`, a function may be silent indefinitely. Otherwise all lines arrive at once.
             limit: if follows { Duration::MAX } else { api.limit() },
             args,
             pending: BytesMut::new(),
@@ -403,7 +400,7 @@ impl<'a> LineReader<'a> {
     }
 }
 
-/// What a response lacks, according to its headers.
+/// Builds warnings from the headers that mark a response as incomplete.
 fn warnings(response: &Response) -> Vec<String> {
     let header = |name: &str| {
         let value = response.headers().get(name)?;

@@ -10,9 +10,6 @@ use crate::options::Options;
 use crate::records::confirm;
 
 /// Pauses or resumes a function, and prints a confirmation.
-///
-/// # Errors
-/// When the request fails, or the node refuses it.
 pub(super) async fn run(
     options: &Options,
     id: &FunctionId,

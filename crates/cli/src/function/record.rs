@@ -18,7 +18,6 @@ use crate::options::Options;
 /// A record to send to the API.
 #[derive(Debug)]
 pub(super) struct Record {
-    /// The ID of the function.
     pub(super) id: FunctionId,
     /// The record as JSON.
     pub(super) body: Vec<u8>,
@@ -206,7 +205,7 @@ fn no_source(args: &RegisterArgs, command: &[String]) -> Failure {
     .hint("see more examples with `hearth function register --help`")
 }
 
-/// Leaves out a part of the record in which nothing is set.
+/// Omits a record section in which nothing is set.
 fn unless_default<T: Default + PartialEq>(spec: T) -> Option<T> {
     (spec != T::default()).then_some(spec)
 }

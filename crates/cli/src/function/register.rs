@@ -45,7 +45,6 @@ hearth function register <ID> --image <IMAGE> [OPTIONS] [-- <COMMAND>...]
        hearth function register <ID> --url <URL> [OPTIONS]
        hearth function register [ID] --file <FILE> [OPTIONS]";
 
-/// Arguments of `hearth function register`.
 #[derive(Debug, Clone, Default, Args)]
 #[command(
     override_usage = USAGE,
@@ -274,7 +273,7 @@ pub(super) enum EventFormat {
 /// Registers the function, or replaces its record.
 ///
 /// # Errors
-/// When the record is not valid, the API refuses it, or does not respond.
+/// When the record is not valid, the API rejects it, or does not respond.
 pub(super) async fn run(
     options: &Options,
     args: &RegisterArgs,
@@ -415,7 +414,7 @@ fn secret(text: &str) -> Result<SecretUse, String> {
     Ok(SecretUse { name, env, file })
 }
 
-/// The last word names the secret; all before it is the prefix.
+/// Parses `NAME=[PREFIX ]SECRET`, where the last word is the secret's name.
 fn secret_header(text: &str) -> Result<(String, SecretHeader), String> {
     let (name, value) = text.split_once('=').ok_or("expected NAME=SECRET")?;
     let (prefix, secret) = value.split_at(value.rfind(' ').map_or(0, |space| space + 1));

@@ -17,7 +17,6 @@ use crate::table::{short_id, table};
 /// The end of the year 9999: later times have no RFC 3339 form.
 const TIME_MS_MAX: u64 = 253_402_300_799_000;
 
-/// Arguments of `hearth function scaling`.
 #[derive(Debug, Clone, Args)]
 pub struct ScalingArgs {
     /// ID of the function; `ID:VERSION` or `ID:ALIAS` shows only the instances of those versions
@@ -37,10 +36,7 @@ fn qualified_id(text: &str) -> Result<QualifiedId, String> {
     Ok(QualifiedId { id, qualifier })
 }
 
-/// Prints what the nodes expect, their instances and their last decisions.
-///
-/// # Errors
-/// When the request fails, or the response cannot be printed.
+/// Prints each node's demand forecast, instances and recent scaling decisions.
 pub(super) async fn run(
     options: &Options,
     args: &ScalingArgs,
@@ -65,7 +61,7 @@ pub(super) async fn run(
     if options.json {
         return Ok(console.json(&json!(report).to_string())?);
     }
-    // The report knows only calls, so a worker is always idle in it.
+    // The report tracks only calls, so it always shows a worker as idle.
     let record = api.fetch(paths::function(space, id).get()).await?;
     let is_worker = record["worker"] == true;
     let nodes = &report.nodes;
@@ -89,7 +85,7 @@ pub(super) async fn run(
     Ok(console.text(&parts.join("\n\n"))?)
 }
 
-/// The versions that a qualifier names. `None` is the record that can still be changed.
+/// Resolves a qualifier to versions. `None` stands for `$LATEST`.
 async fn resolve(
     api: &Api,
     space: &Space,

@@ -12,7 +12,7 @@ use protocol::package::Digest;
 use serde::Deserialize;
 use sha2::{Digest as _, Sha256};
 
-/// Nodes read no larger configuration.
+/// Nodes reject larger image configs.
 const DOCUMENT_BYTES_MAX: u64 = 4 << 20;
 /// Compressing a smaller blob saves less than a packet.
 const COMPRESSED_BYTES_MIN: u64 = 1024;
@@ -20,7 +20,7 @@ const COMPRESSED_BYTES_MIN: u64 = 1024;
 /// The configuration or a layer.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Part {
-    /// The digest of its uncompressed content.
+    /// Digest of the uncompressed content.
     pub(super) sha256: Digest,
     place: Place,
 }
@@ -48,7 +48,7 @@ struct RootFs {
     diff_ids: Vec<String>,
 }
 
-/// The configuration, then each layer once.
+/// Returns the image config, followed by each distinct layer.
 pub(super) fn read(archive: &File) -> io::Result<Vec<Part>> {
     let mut places = HashMap::new();
     let mut tar = tar::Archive::new(archive);
@@ -86,17 +86,17 @@ pub(super) fn read(archive: &File) -> io::Result<Vec<Part>> {
 }
 
 impl Part {
-    /// Its bytes in the archive.
+    /// The part's size in the archive.
     pub(super) fn size(&self) -> u64 {
         self.place.size
     }
 
-    /// Copies it to a temporary file, compressed with gzip unless it is small. Nodes take no other compression.
+    /// Copies the part to a temporary file, gzipped unless it is small. Nodes accept no other compression.
     pub(super) fn extract(&self, archive: &File, bar: &ProgressBar) -> io::Result<File> {
         let mut content = BufReader::new(bar.wrap_read(self.place.open(archive)?));
         let head = content.fill_buf()?;
         let is_gzip = head.starts_with(&[0x1f, 0x8b]);
-        // A frame, or a skippable frame.
+        // The magic number of a regular or skippable zstd frame.
         let is_zstd = matches!(
             head,
             [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..]

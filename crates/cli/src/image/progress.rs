@@ -1,4 +1,4 @@
-//! Shows that a long step of sending an image goes on: with a bar on a terminal, otherwise with a line now and then.
+//! Shows upload progress: a bar on a terminal, and occasional log lines otherwise.
 
 use std::io::Write;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use crate::failure::Failure;
 
 /// The time until the first line. It doubles with each line, so that a log stays short.
 const PAUSE_MIN: Duration = Duration::from_secs(10);
-/// Well below the ten minutes of silence after which some CI systems end a job.
+/// Well below the ten minutes of silence after which some CI systems kill a job.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// The progress of one step.
@@ -30,7 +30,7 @@ impl Progress {
         Self { step, bar }
     }
 
-    /// A step of so many bytes. It has a bar if standard error is a terminal.
+    /// Creates a step of known size, with a progress bar if stderr is a terminal.
     pub(super) fn with_bytes(step: &'static str, bytes: u64, is_watched: bool) -> Self {
         let target = if is_watched {
             ProgressDrawTarget::stderr()
@@ -47,7 +47,7 @@ impl Progress {
         Self { step, bar }
     }
 
-    /// Waits for the work of the step, and meanwhile writes its progress to `err`, unless the bar shows it.
+    /// Awaits `work`, logging progress to `err` if no bar is visible.
     ///
     /// # Errors
     /// When the work or a write fails.

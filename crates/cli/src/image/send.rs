@@ -1,4 +1,4 @@
-//! Sends an image to a space: only the blobs that the space lacks.
+//! Uploads an image to a space, skipping blobs that the space already has.
 
 use std::fs::File;
 use std::io;
@@ -29,14 +29,14 @@ use crate::options::Options;
 /// The node's limit for one blob.
 pub(crate) const BLOB_TIMEOUT: Duration = Duration::from_secs(3600);
 const PIECE_BYTES: usize = 64 << 10;
-/// The config API's response to a path that it does not have. The other listeners respond with JSON.
+/// The config API's response body for an unknown path. The other listeners respond with JSON.
 pub(crate) const UNKNOWN_PATH: &str = "404 page not found";
 
-/// Sends the image of an archive, which the cluster keeps while a function or version uses it. Returns false if the cluster is of
-/// a version that takes no images.
+/// Uploads the image in an archive. The cluster keeps it while a function or version uses it. Returns false if the
+/// cluster is too old to store images.
 ///
 /// # Errors
-/// When the archive cannot be read, or the node refuses the image.
+/// When the archive cannot be read, or the node rejects the image.
 pub(crate) async fn send(
     options: &Options,
     image: &str,
@@ -136,7 +136,7 @@ async fn extract_all(
 /// Uploads a blob of a space, or of an imported image.
 ///
 /// # Errors
-/// When the file cannot be read, or the node refuses it.
+/// When the file cannot be read, or the node rejects it.
 pub(crate) async fn upload_blob(
     api: &Api,
     space: Option<&Space>,

@@ -13,10 +13,9 @@ use crate::options::Options;
 use crate::records::fetch_or_print;
 use crate::table::table;
 
-/// The most functions that a row names.
+/// Maximum number of functions listed per row.
 const USERS_SHOWN_MAX: usize = 3;
 
-/// Arguments of `hearth image list`.
 #[derive(Debug, Clone, Args)]
 pub struct ListArgs {
     /// List only imported images, with the functions that use them in any space
@@ -24,7 +23,6 @@ pub struct ListArgs {
     pub(crate) imported: bool,
 }
 
-/// Arguments of `hearth image delete`.
 #[derive(Debug, Clone, Args)]
 pub struct DeleteArgs {
     /// Image name, or a digest to delete all of the image's names

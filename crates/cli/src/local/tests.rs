@@ -44,7 +44,7 @@ impl Machine {
         }
     }
 
-    /// Starts a node, and makes it that of the current context `c`.
+    /// Starts a node, and points the current context `c` at it.
     fn start_context(&self) -> FakeNode {
         let node = FakeNode::start(None);
         let url = &node.url;

@@ -1,4 +1,4 @@
-//! Signs in through the identity provider: a browser brings the code back to a port on loopback (RFC 8252).
+//! Single sign-on: the browser returns the authorization code to a loopback port (RFC 8252).
 
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal};
@@ -25,7 +25,7 @@ use crate::failure::{Exit, Failure};
 use crate::open_console::open_browser;
 use crate::options::Options;
 
-/// As long as the node accepts the state.
+/// Matches how long the node accepts the `state` parameter.
 const SIGN_IN_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const HEAD_BYTES_MAX: u64 = 64 * 1024;
@@ -90,7 +90,7 @@ pub(super) async fn sign_in(
 
 async fn fetch<T: DeserializeOwned>(api: &Api, call: Call<T>) -> Result<T, Failure> {
     let answer = api.call(call).await?;
-    // The usual hints ask for a login.
+    // Drop the usual hints, which would suggest logging in.
     answer
         .accept()
         .map_err(|failure| Failure::new(failure.exit, failure.message))?
@@ -109,7 +109,7 @@ async fn wait_for_return(
             console.err,
             "a browser on another machine ends at an address that it cannot open; paste that here"
         )?;
-        // The runtime would wait for one of its own threads at the exit.
+        // Use a plain thread, because the runtime would wait for a blocking task on exit.
         std::thread::spawn(move || {
             io::stdin()
                 .lines()
@@ -152,7 +152,7 @@ async fn answer(mut stream: TcpStream, state: &str) -> Option<Parameters> {
     parameters
 }
 
-/// The provider's answer in an address, if it belongs to this sign-in.
+/// Parses the callback parameters from a URL, if its `state` matches this sign-in.
 fn parameters(address: &str, state: &str) -> Option<Parameters> {
     let (_, query) = address.split_once("/callback?")?;
     let parameters: Parameters = url::form_urlencoded::parse(query.as_bytes())

@@ -1,4 +1,4 @@
-//! The manifest of an application: its functions, what calls them, and its environments.
+//! Application manifests: functions, their triggers, and environments.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -30,17 +30,15 @@ pub(super) const SCHEDULE_FIELDS: [&str; 10] = [
     "metadata",
 ];
 
-/// An application, as the selected environment has it.
+/// An application with the selected environment's overrides applied.
 #[derive(Debug)]
 pub(crate) struct Application {
-    /// The directory of the file, absolute.
+    /// The absolute path of the manifest's directory.
     pub(crate) dir: PathBuf,
-    /// Its name.
     pub(crate) name: ApplicationName,
-    /// Its functions.
     pub(crate) functions: Vec<Manifest>,
     space: Option<Space>,
-    /// Name and space without the environment, if one is selected.
+    /// The name and space before overrides, if an environment is selected.
     base: Option<(ApplicationName, Option<Space>)>,
     similar_ids: SimilarIds,
     locator: Locator,
@@ -59,7 +57,7 @@ pub(super) struct Root {
 
 type Environments = BTreeMap<String, Map<String, Value>>;
 
-/// The functions that only an environment has, each with the ID outside it that is close to its own.
+/// Likely typos: function IDs that appear only in an environment, each paired with the closest top-level ID.
 #[derive(Debug, Default)]
 struct SimilarIds(Vec<(String, String)>);
 
@@ -158,10 +156,10 @@ impl Application {
         Ok((application, root.environments))
     }
 
-    /// The options with the application's space.
+    /// Returns the options with the application's space selected.
     ///
     /// # Errors
-    /// When `--space` contradicts the file, or the environment would overwrite the application that the file describes without it.
+    /// Fails if `--space` contradicts the manifest, or the environment would overwrite the base application.
     pub(crate) fn select_space(&self, options: &Options) -> Result<Options, Failure> {
         let space = self.space.as_ref().unwrap_or(&options.space);
         if let Some(named) = options.explicit_space().filter(|named| *named != space) {
@@ -204,7 +202,7 @@ impl Application {
         Ok(())
     }
 
-    /// Adds file and line to an error of the API about a function, and gives its field the name that the file has.
+    /// Adds the file and line to an API error about a function, and translates its field name to the manifest's.
     pub(crate) fn locate(&self, mut failure: Failure) -> Failure {
         // The other space is probably production, which must keep its domains.
         if self.base.is_some() && failure.message.contains("belongs to another space") {
@@ -231,12 +229,13 @@ impl Application {
             let rest = message.strip_prefix(function.id.as_str())?;
             rest.starts_with(['.', ':']).then_some((function, rest))
         });
-        // One ID may begin with another and a dot.
+        // Prefer the longest ID, because `web` is also a prefix of `web.api`.
         found.min_by_key(|(_, rest)| rest.len())
     }
 }
 
-/// Advice for a refused `.localhost` domain, which `hearth init` writes. The API's message lists the space's patterns, then the host.
+/// Returns a hint for a rejected `.localhost` domain, which `hearth init` generates. The API error lists the allowed
+/// patterns, then the host.
 fn local_domain_hint(message: &str) -> Option<String> {
     let (_, advice) = message.split_once(".localhost is not allowed for space ")?;
     let (_, patterns) = advice.split_once("--domains '")?;
@@ -278,7 +277,7 @@ impl SimilarIds {
     }
 }
 
-/// The space of a command without `--space`.
+/// Returns the space that the command would use without `--space`.
 fn usual_space(options: &Options) -> Space {
     if options.explicit_space().is_none() {
         return options.space.clone();
@@ -292,10 +291,10 @@ fn usual_space(options: &Options) -> Space {
 }
 
 impl Manifest {
-    /// The function as a part of a release.
+    /// Builds this function's entry in a release.
     ///
     /// # Errors
-    /// When the API would refuse a value, which the message names.
+    /// When the API would reject a value, which the message names.
     pub(crate) fn spec(&self, space: &Space, runs: Runs<'_>) -> Result<FunctionSpec, Failure> {
         let file = &self.file;
         let release = match runs {
@@ -338,7 +337,7 @@ impl Manifest {
             .hint("without a container, run `process.command` with `hearth up --process`"))
     }
 
-    /// The routes, and then the events.
+    /// Builds the subscriptions, with routes before events.
     fn subscriptions(&self) -> Result<Vec<Map<String, Value>>, Failure> {
         let file = &self.file;
         if file.authorizer.is_some() && file.domains.is_empty() && file.routes.is_empty() {
@@ -407,7 +406,7 @@ impl Manifest {
         Value::Object(fields).to_string().into_bytes()
     }
 
-    /// Renames the field of a [`FunctionSpec`] that a text begins with, after a dot.
+    /// Translates the leading `.field` in an error from its [`FunctionSpec`] name to its manifest name.
     fn own_field(&self, text: &str) -> String {
         let routes = self.file.routes.len();
         if let Some((index, rest)) = text

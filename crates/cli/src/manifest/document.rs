@@ -1,4 +1,4 @@
-//! The text of a manifest as JSON values, and the line of each field for messages.
+//! Parses a manifest into JSON values, and tracks each field's line for error messages.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +27,7 @@ pub(super) struct Locator {
 /// # Errors
 /// When the text is not TOML, or has a value that JSON cannot represent.
 pub(super) fn parse(shown: String, text: &str) -> Result<(Locator, Map<String, Value>), Failure> {
-    // A string of several lines, such as a script, must not depend on the editor.
+    // Normalize line endings, so that multi-line strings such as scripts do not depend on the editor.
     let text = text.replace("\r\n", "\n");
     let text = text.as_str();
     let table = DeTable::parse(text).map_err(|error| {
@@ -47,7 +47,7 @@ pub(super) fn parse(shown: String, text: &str) -> Result<(Locator, Map<String, V
     Ok((locator, values))
 }
 
-/// Merges tables; other values replace.
+/// Merges tables recursively. Any other value replaces the existing one.
 pub(super) fn merge(base: &mut Map<String, Value>, changes: Map<String, Value>) {
     for (name, change) in changes {
         match (base.entry(name).or_insert(Value::Null), change) {
@@ -57,7 +57,7 @@ pub(super) fn merge(base: &mut Map<String, Value>, changes: Map<String, Value>) 
     }
 }
 
-/// The message for a field that its table does not have. `path` ends with `name`.
+/// Formats the error for an unknown field. `path` ends with `name`.
 pub(super) fn unknown_field(path: &str, name: &str, known: &[&str]) -> String {
     if known.contains(&"limits") && fields::<LimitsSpec>().contains(&name) {
         return format!("{path}: unknown field; the nearest is \"limits.{name}\"");
@@ -72,7 +72,7 @@ pub(super) fn unknown_field(path: &str, name: &str, known: &[&str]) -> String {
 }
 
 impl Locator {
-    /// The locator for the values that an environment was merged into.
+    /// Returns a locator for values that include this environment's overrides.
     pub(super) fn in_environment(&self, name: &str) -> Self {
         Self {
             environment: Some(name.to_owned()),
@@ -111,7 +111,7 @@ impl Locator {
         Failure::usage(self.locate(message))
     }
 
-    /// Puts file and line before a message that begins with the path of a field. A missing field has the line of its table.
+    /// Prefixes a message that starts with a field path with its file and line. A missing field uses its table's line.
     pub(super) fn locate(&self, message: &str) -> String {
         let shown = &self.shown;
         let (len, line) = self.find(message).unwrap_or((0, 1));
@@ -196,7 +196,7 @@ impl Locator {
     }
 }
 
-/// Names a character that came with pasted text, and that looks like one of TOML's.
+/// Returns a hint for a pasted Unicode character that looks like TOML syntax.
 fn lookalike_hint(text: &str, offset: usize) -> Option<String> {
     let hint = match text.get(offset..)?.chars().next()? {
         '\u{a0}' => "this is a no-break space (U+00A0): replace it with a plain space",

@@ -1,4 +1,4 @@
-//! The table `image` of a manifest: what an image is made from, and its name.
+//! The manifest's `image` table, which sets an image's source and name.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -27,7 +27,7 @@ pub(super) struct Image {
     from: Option<String>,
 }
 
-/// A value of this machine that only the build can read.
+/// A local secret that is exposed only to the build.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields, expecting = "a table with name, and env or file")]
 pub(super) struct BuildSecret {
@@ -46,7 +46,7 @@ impl Manifest {
     /// The image name without a tag: `image.name`, or a name derived from those of application and function.
     ///
     /// # Errors
-    /// When an engine would refuse the name.
+    /// When an engine would reject the name.
     pub(crate) fn image_name(&self) -> Result<String, Failure> {
         let Some(name) = &self.file.image.name else {
             let name = match &self.application {
@@ -86,7 +86,7 @@ impl Manifest {
         self.file.image.name == other.file.image.name && self.image_origin() == other.image_origin()
     }
 
-    /// Whether it has `image.from`, and so needs no Dockerfile.
+    /// Whether `image.from` is set, so that no Dockerfile is needed.
     pub(super) fn has_ready_image(&self) -> bool {
         self.file.image.from.is_some()
     }
@@ -111,7 +111,7 @@ impl Manifest {
         Ok(())
     }
 
-    /// Checks the table by itself, without a look at this machine.
+    /// Validates the table without accessing files or environment variables.
     pub(super) fn check_image(&self) -> Result<(), Failure> {
         let image = &self.file.image;
         let checked = image.check_from().and_then(|()| image.check_build());
@@ -228,7 +228,7 @@ fn is_name(text: &str) -> bool {
     is_word(text, b"._-")
 }
 
-/// Whether the text has only letters, digits and these signs, and cannot be taken for an option.
+/// Whether the text contains only letters, digits and `signs`, and cannot be mistaken for a flag.
 fn is_word(text: &str, signs: &[u8]) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || signs.contains(&byte);
     !text.is_empty() && !text.starts_with('-') && text.bytes().all(is_allowed)

@@ -1,6 +1,6 @@
-//! Rewords serde's messages about a value of the wrong type in the terms of the file: `FIELD is VALUE, expected …`.
+//! Rewrites serde's type errors in TOML terms, as `FIELD is VALUE, expected …`.
 
-/// Fields for which an example says more than their type, each with the end of its path.
+/// Fields for which an example helps more than a type name, keyed by path suffix.
 #[rustfmt::skip]
 const EXPECTED_BY_FIELD: [(&str, &str); 18] = [
     ("affinity", r#""cookie""#),
@@ -26,7 +26,7 @@ const EXPECTED_BY_FIELD: [(&str, &str); 18] = [
 /// Tables whose keys the user chooses, so that a key may equal the name of a field.
 const TABLES_OF_STRINGS: [&str; 4] = ["env", "image.args", "metadata", "placement"];
 
-/// Rewords `PATH: invalid type: …` and its like; `None` for other messages.
+/// Rewrites `PATH: invalid type: …` and similar errors. Returns `None` for other messages.
 pub(super) fn describe(message: &str) -> Option<String> {
     let (path, why) = message.split_once(": ")?;
     let (found, expected) = why.rsplit_once(", expected ")?;
@@ -66,7 +66,7 @@ fn value_as_written(found: &str) -> Option<String> {
     let value = match found {
         "sequence" => "an array",
         "map" => "a table",
-        // A string has its quotes, and other values stand between backticks.
+        // serde puts strings in quotes, and other values in backticks.
         _ => found
             .strip_prefix("string ")
             .or_else(|| found.split('`').nth(1))?,

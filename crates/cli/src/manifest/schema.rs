@@ -1,4 +1,4 @@
-//! `hearth schema`: prints the JSON Schema of `hearth.toml`, which the site of the docs publishes too.
+//! `hearth schema`: prints the JSON Schema for `hearth.toml`, which the documentation site also publishes.
 
 use serde_json::Value;
 
@@ -9,9 +9,6 @@ use crate::options::Options;
 const SCHEMA: &str = include_str!("../../../../docs/hearth.schema.json");
 
 /// Prints the schema.
-///
-/// # Errors
-/// When the write fails.
 pub(crate) fn run(options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {
     if options.json {
         let schema: Value = serde_json::from_str(SCHEMA).expect("a test parses it");
@@ -82,7 +79,7 @@ mod tests {
         check("sandbox", fields::<SandboxSpec>());
     }
 
-    /// The variants of an enum, which serde lists when it refuses another one.
+    /// The variants of an enum, which serde lists when it rejects another one.
     fn variants<T: DeserializeOwned>() -> Value {
         let error = serde_json::from_value::<T>(json!("?")).err().unwrap();
         let error = error.to_string();

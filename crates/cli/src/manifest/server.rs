@@ -6,12 +6,11 @@ use super::Manifest;
 use crate::failure::Failure;
 
 impl Manifest {
-    /// Whether it has `health`.
     pub(crate) fn has_health(&self) -> bool {
         self.file.health.is_some()
     }
 
-    /// Refuses what calls a worker, and an affinity without visitors.
+    /// Rejects triggers on a worker, and `affinity` without domains.
     pub(super) fn check_callers(&self) -> Result<(), Failure> {
         let file = &self.file;
         let of_calls = [
@@ -38,7 +37,7 @@ impl Manifest {
 
     pub(super) fn add_server_fields(&self, record: &mut Map<String, Value>) {
         let file = &self.file;
-        // Others take requests as events, so only a release checks them.
+        // Functions that receive requests as events are only checked during a release.
         let health =
             (file.health.as_ref()).filter(|_| self.has_health_field && file.takes_requests());
         record.extend(health.map(|path| ("health".to_owned(), json!(path))));

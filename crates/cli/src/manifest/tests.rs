@@ -28,7 +28,7 @@ fn record(text: &str, runs: Runs<'_>) -> Value {
     serde_json::from_slice(&manifest.record(&space(), runs).unwrap()).unwrap()
 }
 
-/// Expects that a file is refused, with a message that contains all of these texts.
+/// Expects that a file is rejected, with a message that contains all of these texts.
 #[track_caller]
 fn check_bad(text: &str, expected: &[&str]) {
     let failure = parse(text).expect_err(text);

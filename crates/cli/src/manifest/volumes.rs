@@ -22,9 +22,9 @@ pub(super) struct Volume {
 }
 
 impl Manifest {
-    /// The warning for a `VOLUME` of the function's image, unless one of its volumes has that path in it.
+    /// Returns a warning if none of the function's volumes covers this `VOLUME` of its image.
     pub(crate) fn warning_for_image_volume(&self, path: &str) -> Option<String> {
-        // An engine takes a relative `VOLUME` from the root.
+        // Engines resolve a relative `VOLUME` against the root directory.
         let path = Path::new("/").join(path);
         if self
             .file
@@ -47,7 +47,7 @@ impl Manifest {
         ))
     }
 
-    /// Says which of its fields have no effect without a container, if any.
+    /// Describes the settings that have no effect without a container, if any.
     pub(crate) fn lacking_as_process(&self) -> Option<String> {
         let id = &self.id;
         let file = &self.file;
@@ -72,13 +72,13 @@ impl Manifest {
             record.extend((!volumes.is_empty()).then(|| ("volumes".to_owned(), json!(volumes))));
             record.extend((!needs.is_empty()).then(|| ("needs".to_owned(), json!(needs))));
         } else if !volumes.is_empty() {
-            // The program expects to be alone with its files, wherever they are.
+            // The program expects exclusive access to its files, even without a real volume.
             record.entry("scaling").or_insert(Value::Null)["max"] = json!(1);
         }
     }
 }
 
-/// Refuses one name of a volume in two functions.
+/// Rejects a volume name that two functions use.
 pub(super) fn check_names(functions: &[Manifest]) -> Result<(), Failure> {
     let mut users = BTreeMap::new();
     for function in functions {

@@ -1,4 +1,5 @@
-//! Read access to an AWS account. The program provides it, since this crate knows neither credentials nor signatures of AWS.
+//! Read access to an AWS account. The binary implements it, because this crate does not handle AWS credentials or
+//! signing.
 
 use bytes::Bytes;
 use clap::Args;
@@ -47,6 +48,5 @@ pub struct AccountError {
     pub status: Option<u16>,
     /// Whether the same request may succeed soon.
     pub is_transient: bool,
-    /// The cause.
     pub message: String,
 }

@@ -1,4 +1,4 @@
-//! Copies code and configuration: those of a function as it is now, and those of its versions.
+//! Copies the code and configuration of a function and its versions.
 
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -10,11 +10,11 @@ use super::{Migration, differences, is_empty, items, pick, text};
 use crate::api::paths::lambda;
 use crate::failure::Failure;
 
-/// What a version consists of, in a form that both sides give alike.
+/// A version's code and settings, normalized for comparison between AWS and Hearth.
 pub(super) struct Definition {
     /// The members of `UpdateFunctionConfiguration`.
     settings: Value,
-    /// The hash of its archive, or the reference of its image.
+    /// The archive hash or image reference.
     code: Value,
     is_image: bool,
 }
@@ -102,7 +102,7 @@ impl Definition {
 }
 
 impl Migration<'_> {
-    /// Gives a function what it has in the account. `before` is what it had here before its versions were copied.
+    /// Updates `$LATEST` to match AWS. `before` is its definition in Hearth before any versions were copied.
     pub(super) async fn copy_latest(
         &mut self,
         name: &str,
@@ -129,7 +129,8 @@ impl Migration<'_> {
         Ok(())
     }
 
-    /// Publishes a version unless an equal one exists, and returns its number here. One that is only planned gets a placeholder.
+    /// Publishes a version unless an identical one exists. Returns its number in Hearth, or a placeholder when only
+    /// planning.
     pub(super) async fn copy_version(
         &mut self,
         name: &str,
@@ -160,14 +161,14 @@ impl Migration<'_> {
         Ok(here.map_or_else(|| format!("copy-of-{number}"), str::to_owned))
     }
 
-    /// The definition that a function of the account gets here. Copies its layers.
+    /// Translates an AWS function's definition for Hearth, and copies its layers.
     pub(super) async fn define(&mut self, source: &Value) -> Result<Definition, Failure> {
         if let Some(why) = source["Configuration"]["Environment"]["Error"]["Message"].as_str() {
             return Err(failed(format!("its environment cannot be read: {why}")));
         }
         let mut wanted = Definition::of(source);
         if !wanted.is_image {
-            // So that the plan already shows code that cannot be copied.
+            // Check now, so that the plan reports code that cannot be copied.
             Location::of(&source["Code"])?;
         }
         // The tag may have moved since the function was deployed.

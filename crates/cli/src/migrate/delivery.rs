@@ -14,7 +14,7 @@ const LIMITS: [&str; 2] = ["MaximumRetryAttempts", "MaximumEventAgeInSeconds"];
 const OUTCOMES: [&str; 2] = ["OnSuccess", "OnFailure"];
 
 impl Migration<'_> {
-    /// `config` is the function's configuration in the account. If that has no target, one that was set here stays.
+    /// Copies the dead-letter target from the AWS `config`. If AWS has none, any target set in Hearth is kept.
     pub(super) async fn copy_dead_letters(
         &mut self,
         name: &str,
@@ -107,7 +107,7 @@ impl Migration<'_> {
         if action == Action::Create {
             self.target.write(Method::PUT, &path, &wanted).await?;
         } else if action == Action::Update {
-            // An update keeps the other values that were set here.
+            // `POST` preserves other values that were set in Hearth.
             self.target.write(Method::POST, &path, &wanted).await?;
         }
         let resource = format!("retries {there}");
@@ -115,7 +115,8 @@ impl Migration<'_> {
         Ok(())
     }
 
-    /// Whether a destination means the same here. An event bus does not: here, its name is a type of events.
+    /// Whether a destination means the same in Hearth. An event bus does not, because Hearth treats its name as an
+    /// event type.
     async fn is_reachable(&self, arn: &str, source_arn: &str) -> Result<bool, Failure> {
         let Some((account, _)) = arn.split_once(":function:") else {
             return Ok(arn.parse::<MessageArn>().is_ok());
@@ -134,13 +135,13 @@ fn destination<'a>(config: &'a Value, outcome: &str) -> Option<&'a str> {
     arn.filter(|arn| !arn.is_empty())
 }
 
-/// The name of a function, whose ARN has another account here. Other ARNs stay as they are.
+/// Reduces a function ARN to its name, because the account ID differs in Hearth. Other ARNs are unchanged.
 fn short_name(arn: &str) -> &str {
     let name = arn.split_once(":function:").map_or(arn, |(_, name)| name);
     name.trim_end_matches(":$LATEST")
 }
 
-/// The values of a configuration, in a form that both sides give alike.
+/// Normalizes a configuration for comparison between AWS and Hearth.
 fn comparable(config: &Value) -> Value {
     let mut members = pick(config, &LIMITS);
     for outcome in OUTCOMES {

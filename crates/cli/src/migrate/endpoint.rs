@@ -27,13 +27,13 @@ pub(super) struct Source(pub(super) Box<dyn LambdaAccount>);
 
 pub(super) struct Target {
     pub(super) api: Api,
-    /// False while the plan is only shown.
+    /// False without `--apply`.
     pub(super) is_written: bool,
 }
 
 /// A server of AWS Lambda's API.
 pub(super) trait Endpoint {
-    /// Its name in messages.
+    /// How error messages refer to this side.
     const NAME: &str;
 
     /// Reads a resource, if it exists.
@@ -44,7 +44,7 @@ pub(super) trait Endpoint {
         found.ok_or_else(|| failed(format!("{} has no {path}", Self::NAME)))
     }
 
-    /// Reads all pages of a list. That of a missing resource is empty.
+    /// Reads all pages of a list. A missing resource yields an empty list.
     async fn list(&self, path: &str, member: &str) -> Result<Vec<Value>, Failure> {
         let separator = if path.contains('?') { '&' } else { '?' };
         let mut all = Vec::new();
@@ -89,7 +89,7 @@ impl Endpoint for Source {
 }
 
 impl Source {
-    /// Downloads an archive, and returns it as requests carry it.
+    /// Downloads an archive and encodes it for a request body.
     pub(super) async fn archive(&self, location: Location<'_>) -> Result<Value, Failure> {
         let (archive, place) = match location {
             Location::Url(url) => (with_retries(|| self.0.download(url)).await, String::new()),
@@ -125,7 +125,7 @@ impl Endpoint for Target {
 }
 
 impl Target {
-    /// Sends a change and returns the response. While the plan is only shown, it sends nothing and returns null.
+    /// Sends a change and returns the response. Without `--apply`, sends nothing and returns null.
     pub(super) async fn write(
         &self,
         method: Method,

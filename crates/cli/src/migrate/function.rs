@@ -1,4 +1,4 @@
-//! Copies one function with all that belongs to it, and lists what stays behind.
+//! Copies one function and its related resources, and reports what cannot be copied.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ use super::{Migration, is_empty, items, qualifier, text};
 use crate::api::paths::lambda;
 use crate::failure::Failure;
 
-/// Settings that are not copied: where they are in a configuration, and what that means.
+/// Settings that are not copied, as pairs of JSON pointer and consequence.
 const UNSUPPORTED: [(&str, &str); 6] = [
     (
         "/VpcConfig/SubnetIds",
@@ -31,12 +31,12 @@ const UNSUPPORTED: [(&str, &str); 6] = [
     ("/TenancyConfig", "tenants share instances"),
 ];
 
-/// The numbers of versions here, by their numbers in the account.
+/// Maps version numbers on AWS to their numbers in Hearth.
 #[derive(Default)]
 pub(super) struct VersionNumbers(BTreeMap<String, String>);
 
 impl VersionNumbers {
-    /// The qualifier here. Aliases keep their names.
+    /// Translates an AWS qualifier for Hearth. Aliases keep their names.
     pub(super) fn translate<'a>(&'a self, qualifier: &'a str) -> Result<&'a str, Failure> {
         match self.0.get(qualifier) {
             Some(number) => Ok(number),
@@ -142,7 +142,7 @@ impl Migration<'_> {
         for (number, weight) in weights(alias) {
             translated.insert(numbers.translate(number)?, weight);
         }
-        // Equal versions have become one.
+        // Identical versions were merged, so a weight may now point at the primary version.
         translated.remove(version);
         let mut wanted = json!({
             "FunctionVersion": version,
@@ -192,7 +192,7 @@ impl Migration<'_> {
         }
     }
 
-    /// Services that push events to a function are known to Lambda only by its policy.
+    /// Reports the services that push events to a function, which Lambda records only in its resource policy.
     async fn list_triggers(&mut self, qualified: &str) -> Result<(), Failure> {
         let response = self
             .source

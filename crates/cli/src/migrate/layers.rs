@@ -1,4 +1,4 @@
-//! Copies versions of layers. A version is recognised by the hash of its archive, since its number here may differ.
+//! Copies layer versions. They are matched by archive hash, because their numbers may differ in Hearth.
 
 use reqwest::Method;
 use serde_json::Value;
@@ -22,7 +22,7 @@ impl Migration<'_> {
         Ok(())
     }
 
-    /// Copies a version of a layer of any account, and returns its ARN here.
+    /// Copies a layer version from any AWS account, and returns its ARN in Hearth.
     pub(super) async fn copy_layer(&mut self, arn: &str) -> Result<String, Failure> {
         if let Some(copied) = self.layers.get(arn) {
             return Ok(copied.clone());

@@ -6,7 +6,6 @@ use super::endpoint::failed;
 use super::text;
 use crate::failure::Failure;
 
-/// The place of an archive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Location<'a> {
     /// A presigned URL of Lambda's copy.

@@ -1,4 +1,4 @@
-//! Copies event source mappings. They stay disabled until the user asks, or both sides would take messages from one queue.
+//! Copies event source mappings. They are disabled by default, so that AWS and Hearth do not consume the same queue.
 
 use reqwest::Method;
 use serde_json::{Value, json};

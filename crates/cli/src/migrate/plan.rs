@@ -25,15 +25,15 @@ struct Step {
 pub(super) enum Action {
     Create,
     Update,
-    /// It is the same on both sides.
+    /// The resource is already identical.
     Keep,
-    /// It cannot be taken over.
+    /// The resource cannot be migrated.
     Skip,
     Fail,
 }
 
 impl Action {
-    /// What gives a resource the wanted members.
+    /// Returns the action that brings a resource to the wanted state.
     pub(super) fn to_reach(wanted: &Value, present: Option<&Value>) -> Self {
         match present {
             None => Self::Create,
@@ -52,14 +52,14 @@ impl Plan {
         });
     }
 
-    /// Records a failure, so that the migration goes on with other resources.
+    /// Records a failure in the plan, so that the migration continues with other resources.
     pub(super) fn check<T>(&mut self, resource: &str, outcome: Result<T, Failure>) -> Option<T> {
         outcome
             .map_err(|failure| self.add(Action::Fail, resource, failure.message))
             .ok()
     }
 
-    /// Prints the steps, with those last that need attention.
+    /// Prints the steps, with skipped and failed ones last.
     pub(super) fn print(
         mut self,
         is_applied: bool,

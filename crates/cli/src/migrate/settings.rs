@@ -1,4 +1,4 @@
-//! Copies the settings that have operations of their own: tags, concurrency, loops and URLs.
+//! Copies the settings that have separate API operations: tags, concurrency, recursion and URLs.
 
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -98,7 +98,7 @@ impl Migration<'_> {
         Ok(())
     }
 
-    /// Allows loops for a function that may have them; others keep the default, which is that of AWS.
+    /// Copies the setting that allows recursive loops. Other functions keep the default, which matches AWS.
     async fn copy_loops(&mut self, name: &str) -> Result<(), Failure> {
         let path = lambda::RECURSION.of(name);
         let wanted = json!({"RecursiveLoop": "Allow"});
@@ -119,7 +119,7 @@ impl Migration<'_> {
 
     async fn copy_tags(&mut self, name: &str, tags: &Value) -> Result<(), Failure> {
         let mut tags = tags.as_object().cloned().unwrap_or_default();
-        // AWS's own, such as those of CloudFormation, cannot be set.
+        // Reserved `aws:` tags, such as CloudFormation's, cannot be set.
         tags.retain(|key, _| !key.starts_with("aws:"));
         if tags.is_empty() {
             return Ok(());

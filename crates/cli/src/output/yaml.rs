@@ -10,7 +10,7 @@ use serde_saphyr::ser_options;
 
 use crate::console::Stream;
 
-/// Deeper JSON stays as it is; it is valid YAML too. The same limit as `serde_json`'s.
+/// Matches `serde_json`'s limit. Deeper values are printed as JSON, which is also valid YAML.
 const DEPTH_MAX: usize = 128;
 
 /// Converts JSON to YAML whenever it is flushed. Each JSON value becomes a document, and `---` separates documents. Other text stays as it
@@ -23,7 +23,6 @@ pub(crate) struct YamlWriter<'a> {
 }
 
 impl<'a> YamlWriter<'a> {
-    /// Creates a writer in front of another one.
     pub(crate) fn new(out: &'a mut dyn Stream) -> Self {
         Self {
             out,
@@ -75,7 +74,7 @@ fn document(value: &RawValue) -> String {
     converted.unwrap_or_else(|_| format!("{}\n", value.get()))
 }
 
-/// A JSON value and the depth that it may have. It keeps the order of members and all digits of an integer of up to 128 bits.
+/// A JSON value and its remaining depth budget. Preserves key order, and integers of up to 128 bits.
 struct Json<'a>(&'a RawValue, usize);
 
 impl Serialize for Json<'_> {

@@ -24,7 +24,6 @@ Examples:
 Exit codes:
   0 created, 1 rejected, 64 invalid usage or value, 69 no response, 77 not authorised";
 
-/// Arguments of `hearth schedule create`.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct CreateArgs {
@@ -85,7 +84,7 @@ pub struct CreateArgs {
 /// Creates the schedule, or replaces its record.
 ///
 /// # Errors
-/// When the record is not valid, the API refuses it, or does not respond.
+/// When the record is not valid, the API rejects it, or does not respond.
 pub(super) async fn run(
     options: &Options,
     args: &CreateArgs,

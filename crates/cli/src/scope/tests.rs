@@ -3,7 +3,7 @@ use clap::CommandFactory;
 use super::*;
 use crate::testing::{Hearth, Server, check_ok, parse, run_against, run_line};
 
-/// Commands that need a node, a project or an AWS account. Cluster tests and those of contexts run them with a space.
+/// Commands that need a node, a project or an AWS account. The cluster and context tests run them with a space.
 const TESTED_ELSEWHERE: [&str; 4] = ["dev", "up", "migrate aws", "context add"];
 
 fn commands(wanted: SpaceUse) -> Vec<String> {

@@ -1,4 +1,4 @@
-//! Reads a `.env` file. Errors quote no value, and no line that may be part of one.
+//! Parses `.env` files. Errors never quote a value, or a line that could be part of one.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use protocol::SecretName;
 
 type Entry = (SecretName, String);
 
-/// Returns the values by name, or the line and the reason of the first mistake.
+/// Returns the values by name, or the line number and message of the first error.
 pub(super) fn parse(text: &str) -> Result<BTreeMap<SecretName, String>, (usize, String)> {
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
     let mut values = BTreeMap::new();
@@ -28,7 +28,7 @@ pub(super) fn parse(text: &str) -> Result<BTreeMap<SecretName, String>, (usize, 
 
 /// Reads one entry, comment or empty line, and returns the text after it.
 fn entry(text: &str) -> Result<(Option<Entry>, &str), String> {
-    // Files that were joined have a byte order mark in the middle.
+    // Concatenated files can have a byte order mark in the middle.
     let text = text.trim_start_matches('\u{feff}');
     let (line, after) = split_line(text);
     if line.contains('\0') {
@@ -75,7 +75,7 @@ fn entry(text: &str) -> Result<(Option<Entry>, &str), String> {
             "the value of {name} is in backticks or typographic quotes, expected \" or '; to keep them, put it in single quotes"
         ));
     }
-    // Some readers replace it, and others do not.
+    // Variable references are ambiguous: some `.env` parsers expand them and others do not.
     if quote != Some('\'') && value.contains("${") {
         return Err(format!(
             "the value of {name} has ${{…}}, which is not replaced: write the value out, or keep that text with single quotes"
@@ -109,7 +109,7 @@ fn quoted(text: &str, quote: char) -> Result<(String, &str), &'static str> {
     Err("has no closing quote")
 }
 
-/// Whether the value is in quotes that would become a part of the secret, which its author hardly means.
+/// Whether the value is wrapped in unsupported quotes, which would unintentionally become part of the secret.
 fn has_foreign_quotes(value: &str) -> bool {
     const QUOTES: [char; 6] = ['`', '“', '”', '„', '‘', '’'];
     value

@@ -43,7 +43,6 @@ Examples:
 Exit codes:
   0 created, 1 rejected, 64 invalid usage or value, 69 no response, 77 not authorised";
 
-/// Arguments of `hearth subscription create`.
 #[derive(Debug, Clone, Default, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct CreateArgs {
@@ -135,7 +134,7 @@ const CORS: &str = "Cross-origin requests";
 /// Creates the subscription.
 ///
 /// # Errors
-/// When the record is not valid, the API refuses it, or does not respond.
+/// When the record is not valid, the API rejects it, or does not respond.
 pub(super) async fn run(
     options: &Options,
     args: &CreateArgs,

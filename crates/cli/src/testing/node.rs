@@ -34,7 +34,7 @@ impl Authority {
         self.0.pem()
     }
 
-    /// A new authority, and its certificate as this one signs it.
+    /// Returns a new CA, and its certificate cross-signed by this one.
     pub(crate) fn successor(&self, name: &str) -> (Self, CertificateDer<'static>) {
         let key = KeyPair::generate().unwrap();
         let cross_signed = authority_params(name).signed_by(&key, &self.0).unwrap();
@@ -149,7 +149,7 @@ impl FakeNode {
 impl Drop for FakeNode {
     fn drop(&mut self) {
         self.state.lock().is_off = true;
-        // Ends the thread's wait for a connection.
+        // Wake the thread from `accept`.
         let _ = TcpStream::connect(self.address);
         if let Some(thread) = self.thread.take() {
             let _ = thread.join();

@@ -21,13 +21,13 @@ use crate::manifest::{self, Application, Manifest, Runs};
 use crate::options::Options;
 use crate::{capabilities, placement, sources};
 
-/// Checks everything but whether the images exist, and stores nothing.
+/// Validates everything except that the images exist, and stores nothing.
 const DRY_RUN: &str = "dryRun=true&unbuilt=true";
-/// The tag of an image before the build. The node takes such an image for the one in service.
+/// Placeholder tag used before the build. The node treats such an image as unchanged.
 const UNBUILT: &str = "unbuilt";
-/// Time limit for git, and for lists that the deploy can do without.
+/// Timeout for git, and for optional lookups.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long `--wait` waits for another release. That of a killed node ends after about 20 s.
+/// How long `--wait` waits for another release. A release on a killed node expires after about 20 s.
 const OTHER_RELEASE_WAIT_MAX: Duration = Duration::from_secs(60);
 const OTHER_RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -44,7 +44,7 @@ struct Deploy<'a> {
 /// Deploys the application, or prints what that would change.
 ///
 /// # Errors
-/// When a build fails, the API refuses the application, or the release fails. The release before it then stays in service.
+/// When a build fails, the API rejects the application, or the release fails. The release before it then stays in service.
 pub(super) async fn run(
     options: &Options,
     args: &UpArgs,
@@ -86,7 +86,7 @@ pub(super) async fn run(
         {
             writeln!(console.err, "warning: {lacking}")?;
         }
-        // With a placeholder every function would count as changed, and a release has room for only some changes.
+        // With a placeholder, every function would count as changed, which could exceed the release size limit.
         unbuilt = deploy.hash_sources()?;
     }
     let checked = deploy.post(&deploy.spec(&unbuilt)?, DRY_RUN, console).await;
@@ -186,7 +186,8 @@ impl Deploy<'_> {
     }
 
     fn hash_sources(&self) -> Result<Builds, Failure> {
-        // The records have the values of the manifest, so a change of one function leaves the others alone.
+        // Exclude the manifest: its values are already in the records, and editing one function must not redeploy the
+        // others.
         let file = self.application.dir.join(manifest::FILE);
         let hashes = self.application.functions.iter().map(|function| {
             let hash = sources::hash(&function.dir, &file);
@@ -220,14 +221,14 @@ impl Deploy<'_> {
         let options = self.options;
         let args = self.args;
         if !unsent.is_empty() {
-            // The first dry run took all images for unchanged. New ones can make the release too large.
+            // The first dry run treated all images as unchanged. New images can make the release too large.
             self.post(spec, DRY_RUN, console).await?;
         }
         if args.how.push.is_some() {
             build::push(&unsent, &args.source, &args.how, console).await?;
             unsent.clear();
         }
-        // A node of this machine usually has the images in its engine.
+        // A local node usually shares our engine and already has the images.
         if !unsent.is_empty() && !is_loopback(&options.api) {
             let stored = self.list(paths::images, "images").await;
             let missing = unsent.values().filter(|image| !is_stored(&stored, image));
@@ -292,7 +293,7 @@ impl Deploy<'_> {
         Ok(())
     }
 
-    /// A list of the space; empty if it cannot be read.
+    /// Lists records in the space, or returns an empty list on error.
     async fn list<T>(&self, path: fn(&Space) -> ApiPath<T>, name: &'static str) -> Vec<Value> {
         let path = path(&self.options.space);
         let Ok(api) = Api::config(self.options) else {
@@ -323,13 +324,13 @@ fn is_local(name: &DomainName) -> bool {
     name.host().ends_with(".localhost")
 }
 
-/// The name under which browsers and curl reach a domain on this machine, unless it has one.
+/// Returns a domain's `.localhost` equivalent, or `None` if it is already local.
 fn local_name(name: &DomainName) -> Option<DomainName> {
     let local = format!("{}.localhost{}", name.host(), name.prefix());
     local.parse().ok().filter(|_| !is_local(name))
 }
 
-/// Keeps the names that `hearth dev` gave to the domains, which these changes would delete.
+/// Preserves the `.localhost` domains added by `hearth dev`, which these changes would otherwise delete.
 fn keep_local_names(spec: &mut ApplicationSpec, changes: &[RecordChange]) {
     let is_deleted = |name: &DomainName| {
         changes
@@ -341,7 +342,7 @@ fn keep_local_names(spec: &mut ApplicationSpec, changes: &[RecordChange]) {
         let kept: Vec<_> = local.filter(is_deleted).collect();
         if !kept.is_empty() {
             function.domains.extend(kept);
-            // The order of `--localhost`.
+            // Match the order that `--localhost` produces.
             function.domains.sort();
         }
     }

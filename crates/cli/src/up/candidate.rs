@@ -1,6 +1,6 @@
-//! The trial of a new version: a function of its own beside the one in service, which no other caller knows.
+//! Tests a new version as a separate, temporary function that other callers do not know about.
 //!
-//! A published version would not do, because only the record in service can be published.
+//! A published version would not work, because only the live record can be published.
 
 use std::time::Duration;
 
@@ -19,10 +19,10 @@ use crate::failure::{Exit, Failure};
 use crate::manifest::MADE_BY;
 use crate::options::Options;
 
-/// What the ID of a candidate adds to that of the function.
+/// Appended to a function's ID to form its candidate's ID.
 pub(super) const SUFFIX: &str = ".candidate";
 
-/// The metadata with the ID of the function that a candidate is to replace.
+/// Metadata key for the ID of the function that a candidate will replace.
 const CANDIDATE_OF: &str = "candidateOf";
 
 /// How long to wait for the deletion of the candidate, also after Ctrl-C.
@@ -30,13 +30,13 @@ const DELETE_TIMEOUT: Duration = Duration::from_secs(5);
 
 const OLD_STAYS: &str = "the version before it stays in service";
 
-/// The new version while it is on trial.
+/// The new version under test.
 struct Candidate<'a> {
     options: &'a Options,
-    /// The function that it is to replace.
+    /// The function that the candidate will replace.
     target: &'a FunctionId,
     id: FunctionId,
-    /// Known once it is registered.
+    /// Set once the candidate is registered.
     revision: Option<HeaderValue>,
 }
 
@@ -51,7 +51,7 @@ pub(super) async fn invoke(
     trial: &Trial,
     console: &mut Console<'_>,
 ) -> Result<Invocation, Failure> {
-    // Installed before the registration: an earlier Ctrl-C would end the process and leave the candidate.
+    // Install the handler before registering, or Ctrl-C would kill the process and leave the candidate behind.
     let stop = ctrl_c();
     invoke_until(stop, options, target, record, trial, console).await
 }
@@ -82,7 +82,7 @@ pub(super) async fn invoke_until(
     };
     let is_own = candidate.delete(console).await;
     if outcome.is_ok() && !is_own {
-        // The answer may have been that of the other one.
+        // The response may have come from the other run's candidate.
         let message = format!("another `hearth up` of {target} ran at the same time; {OLD_STAYS}");
         return Err(Failure::new(Exit::Failed, message).hint("run this command again"));
     }
@@ -119,7 +119,8 @@ impl Candidate<'_> {
         })
     }
 
-    /// The record under the candidate's ID. Nobody finds it by the function's metadata, and no instance starts before it is invoked.
+    /// Rewrites the record for the candidate, so that it matches no metadata queries and starts no instance until
+    /// invoked.
     fn changed(&self, mut record: Value) -> Vec<u8> {
         record["functionId"] = json!(self.id);
         record["metadata"] = json!({ MADE_BY.0: MADE_BY.1, CANDIDATE_OF: self.target });
@@ -142,10 +143,10 @@ impl Candidate<'_> {
         registered.map_err(|failure| self.renamed(failure))
     }
 
-    /// The revision of the stored candidate, if there is one.
+    /// Returns the revision of the stored candidate, if any.
     ///
     /// # Errors
-    /// When a function has this ID that is no candidate.
+    /// Fails if an unrelated function has the candidate's ID.
     async fn leftover(&self) -> Result<Option<HeaderValue>, Failure> {
         let path = paths::function(&self.options.space, &self.id);
         let call = path.get().timeout(DELETE_TIMEOUT);
@@ -167,7 +168,7 @@ impl Candidate<'_> {
         Ok(Some(revision(&answer.headers)))
     }
 
-    /// Deletes the candidate. Returns whether it was still the one that this run registered, as far as the node says.
+    /// Deletes the candidate. Returns false if it is known not to be the one that this run registered.
     async fn delete(&self, console: &mut Console<'_>) -> bool {
         let Some(revision) = &self.revision else {
             // The registration may have succeeded without a response. The next run replaces what cannot be deleted now.
@@ -189,7 +190,7 @@ impl Candidate<'_> {
         })
     }
 
-    /// Deletes the candidate if it has this revision. Returns whether it had.
+    /// Deletes the candidate if its revision matches, and returns whether it did.
     async fn delete_revision(&self, revision: &HeaderValue) -> Result<bool, Failure> {
         let path = paths::function(&self.options.space, &self.id);
         let api = Api::config(self.options)?;
@@ -209,7 +210,7 @@ impl Candidate<'_> {
         }
     }
 
-    /// The failure with the ID that the user knows.
+    /// Replaces the candidate's ID in an error with the function ID that the user knows.
     fn renamed(&self, mut failure: Failure) -> Failure {
         let id = self.id.as_str();
         let target = self.target.as_str();

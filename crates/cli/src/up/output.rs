@@ -17,8 +17,8 @@ const LINES_MAX: usize = 20;
 const READS_MAX: usize = 4;
 const READ_AGAIN_AFTER: Duration = Duration::from_millis(50);
 
-/// Prints the last output of a function to standard error, without the end that the failure quotes. `shown` is the ID that the user knows.
-/// If it cannot be read or printed, only the failure is reported.
+/// Prints a function's last output to stderr, omitting lines that `failure` already quotes. `shown` is the user-facing
+/// ID. Errors are ignored, so that the original failure is reported.
 pub(super) async fn print(
     options: &Options,
     id: &FunctionId,
@@ -51,8 +51,8 @@ pub(super) async fn print(
     let _ = write!(console.err, "{which} output of {shown}:\n{lines}");
 }
 
-/// How many lines precede those that the message quotes. After a crash it has the form `CAUSE: OUTPUT (code …)`, and the node's
-/// notices repeat the cause.
+/// Counts the lines before the ones that `message` quotes. A crash message has the form `CAUSE: OUTPUT (code …)`, and
+/// the node's notices repeat the cause.
 fn unquoted_len(lines: &[LineText], message: &str) -> usize {
     let message = message
         .rsplit_once(" (code ")

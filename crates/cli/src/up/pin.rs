@@ -15,13 +15,10 @@ use crate::options::Options;
 /// Marks the versions that a later deploy may delete.
 const DESCRIPTION: &str = "published by hearth up";
 
-/// The newest versions stay, since a node that lags may still start an execution on one.
+/// Number of recent versions to keep, because a lagging node may still start an execution on one.
 const KEPT: usize = 3;
 
 /// Publishes the record with this revision, and deletes the versions of earlier deploys that nothing uses.
-///
-/// # Errors
-/// When the API refuses a request, or does not respond.
 pub(super) async fn publish(
     options: &Options,
     id: &FunctionId,
@@ -47,7 +44,7 @@ pub(super) async fn publish(
     for old in older.filter(|it| it.description.as_deref() == Some(DESCRIPTION)) {
         let path = paths::version(space, id, old.version);
         let answer = api.call(path.delete()).await?;
-        // An alias or a running execution uses it, or another deploy was quicker.
+        // An alias or a running execution uses the version, or another deploy already deleted it.
         if ![StatusCode::CONFLICT, StatusCode::NOT_FOUND].contains(&answer.status) {
             answer.accept()?;
         }
@@ -55,10 +52,8 @@ pub(super) async fn publish(
     Ok(())
 }
 
-/// A local command cannot keep its code: a version of it would run the files that are on the disk now.
-///
-/// # Errors
-/// When the API refuses the request, or does not respond.
+/// Warns that running executions will use the new code. A process function cannot be pinned, because it runs the files
+/// on disk.
 pub(super) async fn warn_of_running(
     options: &Options,
     id: &FunctionId,

@@ -14,10 +14,10 @@ const ANSWER: &str = r#"{"result":{"hello":"Ada"}}"#;
 const HEADERS: &[&str] = &["x-hearth-node: n2", "x-hearth-start: cold"];
 
 const CAPABILITIES: &str = "GET /v1/capabilities";
-/// The response of an earlier version to that request.
+/// An older node's response to the capabilities request.
 const NO_CAPABILITIES: (&str, &[&str], &str) = ("404 Not Found", &[], "404 page not found\n");
 
-/// A function's directory, and a fake program of an engine.
+/// A function's directory and a fake container CLI.
 struct Work {
     dir: TempDir,
 }

@@ -1,4 +1,4 @@
-//! The request with which `hearth up` tries a single function: an invocation, a workflow, or `GET` of a path.
+//! Tests a single function for `hearth up` with an invocation, a workflow or a `GET` request.
 
 use std::time::Duration;
 
@@ -21,26 +21,26 @@ use crate::options::Options;
 /// How long a node may take to learn of a function that was registered through another node.
 const KNOWN_WITHIN: Duration = Duration::from_secs(5);
 
-/// How a function shows that it works.
+/// The check that a function must pass.
 pub(super) enum Trial {
     /// An invocation with this payload succeeds.
     Invoke(Box<RawValue>),
-    /// An execution with this payload succeeds, or gets to a wait. There it is stopped, unless it `goes_on`.
+    /// An execution with this payload succeeds or reaches a wait. It is then cancelled, unless `keeps_running` is set.
     Workflow {
         payload: Box<RawValue>,
         goes_on: bool,
     },
-    /// It answers `GET` of a path with a status below a bound.
+    /// A `GET` request for the path returns a status below the bound.
     Get { path: String, status_below: u16 },
 }
 
-/// A trial that the node answered, and the time from the request to the response.
+/// The response to a trial, and its latency.
 pub(super) struct Invocation {
     answer: Answer,
     took: Duration,
-    /// For `GET`: what the function answered, as an error if it has failed.
+    /// The outcome of a `GET` trial.
     verdict: Option<Result<String, String>>,
-    /// For a workflow: how far its execution got. The answer is then that execution.
+    /// The outcome of a workflow trial. In that case, `response` contains the execution.
     progress: Option<Progress>,
 }
 
@@ -113,7 +113,7 @@ async fn get(
     let call = route.post().json(&body).timeout(invoke::INVOKE_TIMEOUT);
     let answer = Api::config(options)?.call(call).await?;
     if answer.status == StatusCode::NOT_FOUND && answer.text().trim_end() == UNKNOWN_PATH {
-        // A node of an earlier version has only invocations.
+        // Older nodes have no check endpoint, so fall back to an invocation.
         return Ok((invoke::once(options, id, RawValue::NULL).await?, None));
     }
     if !answer.status.is_success() {
@@ -131,7 +131,7 @@ async fn get(
 }
 
 impl Invocation {
-    /// Why the trial has failed, if it has. `of_answer` describes an error of the API.
+    /// Returns the trial's failure, if any. `on_api_error` converts an error response.
     pub(super) fn failure(&self, of_answer: impl FnOnce(&Answer) -> Failure) -> Option<Failure> {
         if let Some(Progress::Failed(why)) = &self.progress {
             return Some(Failure::new(Exit::Failed, why.as_str()));

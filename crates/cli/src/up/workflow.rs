@@ -1,4 +1,4 @@
-//! The trial of a durable function. Its execution may wait for days, so only the first invocation decides.
+//! Tests a durable function. An execution may wait for days, so only its first invocation is judged.
 
 use std::time::Duration;
 
@@ -19,27 +19,25 @@ use crate::options::Options;
 
 const PAUSES: Backoff = Backoff::capped(Duration::from_millis(50), Duration::from_millis(500));
 
-/// A first invocation that has made a checkpoint passes after this time, although it still runs.
+/// A first invocation that is still running passes after this time, if it has made a checkpoint.
 const RUNS_FOR: Duration = Duration::from_secs(10);
 
-/// How long an execution may show no progress, with a cold start on a busy node.
+/// How long to wait for any progress, allowing for a cold start on a busy node.
 const STARTS_WITHIN: Duration = Duration::from_secs(120);
 
 /// How far the execution of a trial got.
 pub(super) enum Progress {
     Succeeded,
-    /// It has passed, and still waits or runs.
+    /// The execution passed, and is still waiting or running.
     GoesOn,
-    /// It has passed, and was stopped.
+    /// The execution passed, and was cancelled.
     Stopped,
-    /// Why it has not passed. It no longer runs.
+    /// The execution failed for this reason, and is no longer running.
     Failed(String),
 }
 
-/// Follows an execution until it has passed or failed, and returns its last state. It is stopped, unless it has passed and `goes_on`.
-///
-/// # Errors
-/// When the API refuses a request, or does not respond.
+/// Polls an execution until it passes or fails, and returns its last state. Cancels it unless it passed and
+/// `keeps_running` is set.
 pub(super) async fn observe(
     options: &Options,
     id: ExecutionId,
@@ -49,7 +47,8 @@ pub(super) async fn observe(
     let began = Instant::now();
     let mut pauses = PAUSES;
     loop {
-        // In this order, the execution has the outcome of each invocation that has ended in the timeline.
+        // Read the timeline first, so that the execution reflects every invocation that the timeline shows as
+        // finished.
         let timeline = timeline::read(&api, options, id).await?;
         let answer = execution::one(&api, options, Method::GET, id).await?;
         let progress = match classify(&answer.json()?, &timeline, began.elapsed()) {
@@ -67,10 +66,7 @@ pub(super) async fn observe(
     }
 }
 
-/// Prints the result of a trial that has passed, or how to go on.
-///
-/// # Errors
-/// When the answer is no execution, or the write fails.
+/// Prints the result of a successful trial, or the next step.
 pub(super) fn print(
     options: &Options,
     answer: &Answer,
@@ -98,7 +94,7 @@ pub(super) fn print(
     Ok(writeln!(console.err, "execution {id} {state}")?)
 }
 
-/// The outcome of the trial; `None` while it is open.
+/// Returns the trial's outcome, or `None` while it is undecided.
 fn classify(execution: &Execution, timeline: &Timeline, elapsed: Duration) -> Option<Progress> {
     if execution.status == Status::Succeeded {
         return Some(Progress::Succeeded);
@@ -112,7 +108,7 @@ fn classify(execution: &Execution, timeline: &Timeline, elapsed: Duration) -> Op
             execution.status
         )));
     }
-    // The SDKs retry a step that throws, so a mistake in it would look like a wait.
+    // The SDKs retry a step that throws, so a bug in the step would look like a wait.
     let retried = timeline.operations.iter().find_map(|operation| {
         let error = operation.attempts.last()?.error.as_ref()?;
         let is_retried = operation.status == OperationStatus::Pending;

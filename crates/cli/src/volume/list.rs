@@ -14,7 +14,7 @@ use crate::options::Options;
 use crate::records::fetch_or_print;
 use crate::table::table;
 
-/// The volumes of all spaces; none if the node is of a version without volumes.
+/// Lists the volumes in all spaces. Returns none if the node is too old to support volumes.
 pub(crate) async fn of_cluster(api: &Api) -> Result<Vec<VolumeView>, Failure> {
     let answer = api.call(paths::cluster_volumes().get()).await?;
     if answer.status == StatusCode::NOT_FOUND {

@@ -19,14 +19,14 @@ use crate::options::Options;
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The time between two lines about one step.
 const LINE_INTERVAL: Duration = Duration::from_secs(5);
-/// How long the node of an operation may give no answer.
+/// How long to tolerate an unresponsive node while polling.
 const OUTAGE_MAX: Duration = Duration::from_secs(30);
 
 /// The last step that was shown, and when.
 #[derive(Default)]
 struct Progress(Option<(String, Instant)>);
 
-/// Begins an operation, waits for its end, and prints its result. The node limits its time.
+/// Starts an operation, waits for it to finish, and prints its result. The node enforces the timeout.
 pub(super) async fn run(
     options: &Options,
     space: &Space,
@@ -49,7 +49,7 @@ pub(super) async fn run(
         match answer.and_then(Answer::accept) {
             Ok(answer) => (operation, answered_at) = (answer.json()?, Instant::now()),
             Err(failure) if is_refused || answered_at.elapsed() >= OUTAGE_MAX => {
-                // A new failure, so that a renewed login does not begin the operation again.
+                // Build a new failure, so that renewing the login does not restart the operation.
                 return Err(Failure::new(failure.exit, failure.message).hint("`hearth volume list` shows whether the operation goes on, and where the volume is"));
             }
             Err(_) => {}
@@ -65,10 +65,10 @@ pub(super) async fn run(
         .map_or(Ok(()), |error| Err(Failure::new(Exit::Failed, error)))
 }
 
-/// Waits until all volumes have followed a request for a backup of the cluster.
+/// Waits until every volume has been backed up for the given cluster backup request.
 ///
 /// # Errors
-/// When one of them has no backup then, or at the deadline.
+/// Fails if a volume cannot be backed up, or the deadline passes.
 pub(crate) async fn wait_for_backups(
     api: &Api,
     requested: u64,

@@ -60,7 +60,7 @@ fn a_secret_of_this_hour_is_replaced_only_when_that_is_asked_for() {
             assert!(shown.contains(part), "{part}: {shown}");
         }
     }
-    // One is an hour old, the other is from a clock that is ahead.
+    // One secret is an hour old, and the other comes from a clock that runs ahead.
     check(&[&made(940)], false, &Step::Add);
     assert!(step(&[&made(2000)], None, false).is_err());
 }
@@ -156,7 +156,7 @@ fn replaced_file_keeps_owner_and_permissions() {
     let file = dir.path().join("secret");
     fs::write(&file, OLD).unwrap();
     fs::set_permissions(&file, fs::Permissions::from_mode(0o640)).unwrap();
-    // Only root can give a file away; for others it stays their own.
+    // Only root can change a file's owner; for other users this has no effect.
     let _ = chown(&file, Some(65534), Some(65534));
     let facts = || {
         let found = fs::metadata(&file).unwrap();

@@ -19,7 +19,7 @@ impl Home {
         Self(tempfile::tempdir().unwrap())
     }
 
-    /// With a current context of this node.
+    /// Creates a user whose current context points to this node.
     fn with_context(node: &FakeNode, options: &str) -> Self {
         let home = Self::new();
         home.succeed(&format!("context add c --api {} {options}", node.url));
@@ -179,7 +179,7 @@ fn silent_machine_is_skipped_within_the_timeout() {
     let identity = authority.issue("127.0.0.1", None);
     let first = FakeNode::start(Some(&identity));
     let last = FakeNode::start(Some(&identity));
-    // Nothing accepts its connections, so no handshake ends.
+    // Nothing accepts connections on this listener, so no handshake completes.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("https://{}", silent.local_addr().unwrap());
     let silent_node = json!({"api": url, "functionsApi": url, "eventsApi": url});

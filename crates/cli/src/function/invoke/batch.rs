@@ -57,12 +57,12 @@ pub(super) async fn run(
         .hint("send only these lines again, or the whole file if each line has an idempotency_key"))
 }
 
-/// The items of a file, and the number of each one's line.
+/// Parses a batch file into line numbers and their items.
 fn parse(text: &[u8], file: &str) -> Result<(Vec<usize>, Vec<BatchItem>), Failure> {
     let mut lines = Vec::new();
     let mut items = Vec::new();
     for (number, line) in (1..).zip(text.split(|byte| *byte == b'\n')) {
-        // Files that were joined have a byte order mark in the middle.
+        // Concatenated files can have a byte order mark in the middle.
         let line = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(line);
         let line = line.trim_ascii();
         if line.is_empty() {

@@ -1,4 +1,4 @@
-//! The output of all functions of an application or a space. The API follows only one function per request.
+//! Merges the logs of all functions in an application or space, because the API follows only one function per request.
 
 use futures_util::future::try_join_all;
 use futures_util::{TryStreamExt, stream};
@@ -11,7 +11,7 @@ use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::options::Options;
 
-/// Each function takes up to two requests at once, and by default a node allows a user 128.
+/// Each function needs up to two concurrent requests, and a node allows 128 per user by default.
 const FUNCTIONS_MAX: usize = 50;
 
 /// Prints the stored lines by time, and with `--follow` new ones as they arrive.
@@ -118,7 +118,7 @@ async fn next_line(
     Ok(line.map(|line| (with_function_id(line, reader.args), reader)))
 }
 
-/// Adds the field that the lines of a search have.
+/// Adds the `function_id` field, so that the line has the same shape as a search result.
 fn with_function_id(line: String, args: &LogsArgs) -> String {
     let Ok(mut fields) = serde_json::from_str::<Map<String, Value>>(&line) else {
         return line;

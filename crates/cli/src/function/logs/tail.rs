@@ -1,8 +1,8 @@
-//! `--tail`: the last lines of a function, on all nodes together.
+//! Implements `--tail` across all nodes.
 //!
-//! With `follow`, nothing in the response marks where the stored lines end, so a second request counts them. It is sent when the first
-//! response has begun: from then on, the first response gets each line that a node stores. So it has all lines that are counted, and
-//! only its lines are printed. None is lost or printed twice.
+//! A `follow` response does not mark where the stored lines end, so a second request counts them. That request is sent
+//! after the first response has started streaming, so the stream includes every counted line. Only lines from the
+//! stream are printed, so none is lost or duplicated.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -15,17 +15,17 @@ use crate::failure::Failure;
 /// How long to wait for the stored lines. A node that answered only the second request would otherwise delay the output forever.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The newest lines so far. Nodes send theirs independently, so the times decide.
+/// The newest lines so far. Nodes send lines independently, so they are ordered by timestamp.
 struct NewestLines {
     len_max: usize,
-    /// By time, and for equal times in the order of arrival.
+    /// Keyed by timestamp, then by arrival order.
     lines: BTreeMap<(u64, u64), String>,
     received: u64,
 }
 
-/// Reads the stored lines and returns the last `len_max` of them, oldest first.
+/// Returns the last `len_max` stored lines, oldest first.
 ///
-/// If `lines` continues with new ones, `stored` is a later response without them.
+/// If `lines` is a `follow` stream, `stored` must be a later request for only the stored lines.
 ///
 /// # Errors
 /// When a connection breaks.

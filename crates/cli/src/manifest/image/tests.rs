@@ -4,7 +4,7 @@ use std::path::Path;
 use crate::failure::Failure;
 use crate::manifest::{Manifest, Project};
 
-/// The functions of an application whose text begins with the table of `a`, in line 2.
+/// Parses an application's functions. The text starts with the table for `a`, on line 2.
 fn parse(dir: &Path, fields: &str) -> Result<Vec<Manifest>, Failure> {
     let text = format!("app = 'shop'\n[functions.a]\n{fields}");
     match Project::parse(dir, "f".to_owned(), &text, None)? {

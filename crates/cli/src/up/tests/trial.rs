@@ -1,4 +1,4 @@
-//! A function in service is replaced after the new version has answered.
+//! A live function is replaced only after the new version responds.
 
 use std::time::Duration;
 
@@ -168,7 +168,7 @@ fn function_of_the_user_with_the_candidates_id_is_kept() {
     );
 }
 
-/// The answer may have come from the other run's version.
+/// The response may have come from the other run's version.
 #[test]
 fn candidate_replaced_by_another_run_is_not_put_into_service() {
     let changed = r#"{"errors":[{"message":"Function \"greet.candidate\" changed meanwhile."}]}"#;

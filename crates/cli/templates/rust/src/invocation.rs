@@ -1,4 +1,4 @@
-//! Calls the function, and makes its errors and panics responses.
+//! Calls the function, and converts its errors and panics into responses.
 
 use std::error::Error;
 use std::panic::{self, AssertUnwindSafe};

@@ -5,13 +5,13 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
-use crate::api::{Answer, Api, Call, paths};
+use crate::api::{Api, ApiResponse, Call, paths};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::options::Options;
 use crate::password::{PasswordArgs, read_secret};
 use crate::records::{confirm, text};
-use crate::replaced::Previous;
+use crate::replaced::PreviousRecord;
 use crate::space::{LimitArgs, shown};
 use crate::table::table;
 use crate::user::print_message;
@@ -147,16 +147,16 @@ pub(crate) async fn run(
         AdminCommand::SetRole(args) => {
             let id = user_id(options, &args.user).await?;
             let body = json!({ "role": args.role });
-            let answer = send(options, paths::user(&id).patch().json(&body)).await?;
+            let response = send(options, paths::user(&id).patch().json(&body)).await?;
             let done = format!("set the role of {} to {}", args.user, args.role);
-            confirm(options, &answer, &done, console)
+            confirm(options, &response, &done, console)
         }
         AdminCommand::SetPassword(args) => {
             let id = user_id(options, &args.user).await?;
             let body = json!({ "password": args.password.read_new(console)? });
-            let answer = send(options, paths::user(&id).patch().json(&body)).await?;
+            let response = send(options, paths::user(&id).patch().json(&body)).await?;
             let done = format!("set a new password for {}", args.user);
-            confirm(options, &answer, &done, console)
+            confirm(options, &response, &done, console)
         }
         AdminCommand::SetLimits(args) => {
             let limits = args.limits.change(&[]).ok_or_else(|| {
@@ -165,21 +165,26 @@ pub(crate) async fn run(
             let id = user_id(options, &args.user).await?;
             let path = paths::user(&id);
             let body = json!({ "limits": limits });
-            let previous = Previous::read(options, &path).await?;
-            let answer = send(options, path.patch().json(&body)).await?;
-            previous.report(options, &format!("user {}", args.user), &answer, console)?;
-            let limits = shown(&answer.json::<Value>()?["limits"]);
+            let previous = PreviousRecord::read(options, &path).await?;
+            let response = send(options, path.patch().json(&body)).await?;
+            previous.report(options, &format!("user {}", args.user), &response, console)?;
+            let limits = shown(&response.json::<Value>()?["limits"]);
             let done = format!("limits of {}: {limits}", args.user);
-            confirm(options, &answer, &done, console)
+            confirm(options, &response, &done, console)
         }
         AdminCommand::DeleteUser(args) => {
             let id = user_id(options, &args.user).await?;
-            let answer = send(options, paths::user(&id).delete()).await?;
+            let response = send(options, paths::user(&id).delete()).await?;
             writeln!(
                 console.err,
                 "everything in the user's space u-{id} is deleted too"
             )?;
-            confirm(options, &answer, &format!("deleted {}", args.user), console)
+            confirm(
+                options,
+                &response,
+                &format!("deleted {}", args.user),
+                console,
+            )
         }
         AdminCommand::Join(args) => {
             let id = user_id(options, &args.user).await?;
@@ -188,9 +193,9 @@ pub(crate) async fn run(
             } else {
                 (paths::member(space, &id), "")
             };
-            let answer = send(options, path.put()).await?;
+            let response = send(options, path.put()).await?;
             let done = format!("added {} to space {space}{role}", args.user);
-            confirm(options, &answer, &done, console)
+            confirm(options, &response, &done, console)
         }
         AdminCommand::Leave(args) => leave(options, &args.user, console).await,
     }
@@ -199,7 +204,7 @@ pub(crate) async fn run(
 async fn leave(options: &Options, name: &str, console: &mut Console<'_>) -> Result<(), Failure> {
     let id = user_id(options, name).await?;
     let space = &options.space;
-    let answer = send(options, paths::member(space, &id).delete()).await?;
+    let response = send(options, paths::member(space, &id).delete()).await?;
     let user = send(options, paths::user(&id).get()).await?;
     let user: Value = user.json()?;
     if user["role"] == "admin" {
@@ -213,7 +218,7 @@ async fn leave(options: &Options, name: &str, console: &mut Console<'_>) -> Resu
             "warning: {name} owns space {space}, and still has access to it"
         )?;
     }
-    if answer.is_unchanged() {
+    if response.is_unchanged() {
         let message = format!("nobody was removed: {name} is not in space {space}");
         let spaces = [spaces_of(&user, "spaces"), spaces_of(&user, "viewerSpaces")].concat();
         let hint = if spaces.is_empty() {
@@ -227,7 +232,7 @@ async fn leave(options: &Options, name: &str, console: &mut Console<'_>) -> Resu
         return Err(Failure::new(Exit::Failed, message).hint(hint));
     }
     let done = format!("removed {name} from space {space}");
-    confirm(options, &answer, &done, console)
+    confirm(options, &response, &done, console)
 }
 
 async fn init(
@@ -240,8 +245,8 @@ async fn init(
     let password = args.password.read_new(console)?;
     let body = json!({ "token": token.trim(), "email": args.email, "password": password });
     let call = paths::init_admin().post().json(&body);
-    let answer = Api::functions(options)?.request(call).await?;
-    print_message(options, &answer, console)
+    let response = Api::functions(options)?.request(call).await?;
+    print_message(options, &response, console)
 }
 
 async fn create(
@@ -251,10 +256,10 @@ async fn create(
 ) -> Result<(), Failure> {
     let password = args.password.read_new(console)?;
     let body = json!({ "email": args.email, "password": password, "role": args.role });
-    let answer = send(options, paths::new_user().post().json(&body)).await?;
-    let made: Value = answer.json()?;
+    let response = send(options, paths::new_user().post().json(&body)).await?;
+    let made: Value = response.json()?;
     let id = made["id"].as_str().unwrap_or_default();
-    confirm(options, &answer, &format!("created {id}"), console)
+    confirm(options, &response, &format!("created {id}"), console)
 }
 
 /// Resolves an email address or ID to a user ID.
@@ -334,7 +339,7 @@ fn spaces_of(user: &Value, field: &str) -> Vec<String> {
     spaces.map(text).collect()
 }
 
-async fn send(options: &Options, call: Call) -> Result<Answer, Failure> {
+async fn send(options: &Options, call: Call) -> Result<ApiResponse, Failure> {
     Api::config(options)?.request(call).await
 }
 

@@ -15,7 +15,7 @@ use crate::failure::Failure;
 use crate::function::function_id;
 use crate::options::Options;
 use crate::records::fetch_or_print;
-use crate::replaced::Previous;
+use crate::replaced::PreviousRecord;
 use crate::table::table;
 use crate::version::number;
 
@@ -176,20 +176,20 @@ async fn set(options: &Options, args: &SetArgs, console: &mut Console<'_>) -> Re
     options
         .warnings
         .add_repeated_keys("--weight", &args.weights);
-    let previous = Previous::read(options, &path).await?;
-    let answer = Api::config(options)?.request(call).await?;
+    let previous = PreviousRecord::read(options, &path).await?;
+    let response = Api::config(options)?.request(call).await?;
     let AliasArgs { function, name } = &args.alias;
     let subject = format!("alias {function}:{name} in space {}", options.space);
-    previous.report(options, &subject, &answer, console)?;
+    previous.report(options, &subject, &response, console)?;
     if options.json {
-        return Ok(console.json(&answer.text())?);
+        return Ok(console.json(&response.text())?);
     }
-    let verb = match answer.status {
+    let verb = match response.status {
         StatusCode::CREATED => "created",
         _ => "set",
     };
-    let said: Value = answer.json()?;
-    Ok(console.text(&describe_change(verb, options, &args.alias, &said))?)
+    let alias: Value = response.json()?;
+    Ok(console.text(&describe_change(verb, options, &args.alias, &alias))?)
 }
 
 /// Runs `hearth rollback FUNCTION ALIAS`.
@@ -202,10 +202,10 @@ pub(crate) async fn roll_back(
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     let call = paths::roll_back_alias(&options.space, &args.function, &args.name).post();
-    let Some(said) = fetch_or_print(options, call, console).await? else {
+    let Some(alias) = fetch_or_print(options, call, console).await? else {
         return Ok(());
     };
-    Ok(console.text(&describe_change("rolled back", options, args, &said))?)
+    Ok(console.text(&describe_change("rolled back", options, args, &alias))?)
 }
 
 fn describe_change(verb: &str, options: &Options, args: &AliasArgs, alias: &Value) -> String {
@@ -221,19 +221,19 @@ fn describe_target(alias: &Value) -> String {
     if alias["version"] == LATEST {
         return LATEST.to_owned();
     }
-    let mut told = format!("version {}", alias["version"]);
+    let mut text = format!("version {}", alias["version"]);
     for (version, share) in alias["weights"].as_object().into_iter().flatten() {
         // Four decimals are enough to tell realistic shares apart.
         let percent = (share.as_f64().unwrap_or_default() * 1e6).round() / 1e4;
-        told.push_str(&format!(", {percent} % to {version}"));
+        text.push_str(&format!(", {percent} % to {version}"));
     }
     let canary = &alias["canary"];
     if let Some(header) = canary["header"].as_str() {
         let value = canary["value"].as_str();
         let value = value.map_or_else(String::new, |value| format!(": {value}"));
-        told.push_str(&format!(", {header}{value} to {}", canary["version"]));
+        text.push_str(&format!(", {header}{value} to {}", canary["version"]));
     }
-    told
+    text
 }
 
 async fn list(
@@ -242,11 +242,11 @@ async fn list(
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     let path = paths::aliases(&options.space, id);
-    let answer = Api::config(options)?.request(path.get()).await?;
+    let response = Api::config(options)?.request(path.get()).await?;
     if options.json {
-        return Ok(console.json(&answer.text())?);
+        return Ok(console.json(&response.text())?);
     }
-    let aliases = answer.list("aliases")?;
+    let aliases = response.list("aliases")?;
     if aliases.is_empty() {
         writeln!(
             console.err,

@@ -22,7 +22,6 @@ use crate::options::{CONFIG_PORT, EVENTS_PORT, FUNCTIONS_PORT, Options};
 use crate::warnings::Warnings;
 
 mod address;
-mod answer;
 mod authority;
 mod call;
 mod ci;
@@ -30,25 +29,26 @@ mod discovery;
 mod failover;
 pub(crate) mod paths;
 mod pinned;
+mod response;
 mod token;
 pub(crate) mod types;
 
-pub(crate) use answer::{Answer, LOG_IN_HINT};
 pub(crate) use authority::{Certificates, Trust};
 use call::Request;
 pub(crate) use call::{ApiPath, Call};
 pub(crate) use ci::{CiJob, default_audience};
 pub(crate) use discovery::{discover, with_default_port};
 pub(crate) use failover::{Nodes, may_replace};
+pub(crate) use response::{ApiResponse, LOG_IN_HINT};
 
 /// An address that accepts no connection within this time is down or wrong.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The connect timeout when there is another node to try. Long enough to survive one lost packet.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The slowest request is a registration, where the node resolves an image for at most 10 s.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Responses are buffered in memory, so they are capped at a quarter of the largest configurable payload.
-const ANSWER_BYTES_MAX: usize = 256 * 1024 * 1024;
+const RESPONSE_BYTES_MAX: usize = 256 * 1024 * 1024;
 
 /// The header in which a node warns about a request that it accepted.
 const WARNING: &str = "x-hearth-warning";
@@ -63,7 +63,7 @@ const PROXY_HINT: &str = "check the proxy in HTTPS_PROXY, HTTP_PROXY or ALL_PROX
 pub(crate) struct Api {
     http: reqwest::Client,
     /// The address that the user configured, before any failover.
-    named: Url,
+    configured: Url,
     nodes: Nodes,
     endpoint: Endpoint,
     has_token: bool,
@@ -241,7 +241,7 @@ impl Api {
         })?;
         Ok(Self {
             http,
-            named: base.clone(),
+            configured: base.clone(),
             nodes,
             endpoint,
             has_token,
@@ -264,12 +264,12 @@ impl Api {
     ///
     /// # Errors
     /// When the response is not complete in time, or comes from another of Hearth's APIs.
-    pub(crate) async fn call<T>(&self, call: Call<T>) -> Result<Answer, Failure> {
+    pub(crate) async fn call<T>(&self, call: Call<T>) -> Result<ApiResponse, Failure> {
         self.exchange(call.0).await
     }
 
     /// Like [`Api::call`], but fails unless the status is 2xx.
-    pub(crate) async fn request<T>(&self, call: Call<T>) -> Result<Answer, Failure> {
+    pub(crate) async fn request<T>(&self, call: Call<T>) -> Result<ApiResponse, Failure> {
         self.exchange(call.0).await?.accept()
     }
 
@@ -278,7 +278,7 @@ impl Api {
         self.exchange(call.0).await?.accept()?.json()
     }
 
-    async fn exchange(&self, call: Box<Request>) -> Result<Answer, Failure> {
+    async fn exchange(&self, call: Box<Request>) -> Result<ApiResponse, Failure> {
         let limit = self.timeout.unwrap_or(call.timeout);
         let method = call.method.clone();
         let exchange = async {
@@ -286,9 +286,9 @@ impl Api {
             self.read(response, &method).await
         };
         match timeout(limit, exchange).await {
-            Ok(answer) => answer,
+            Ok(response) => response,
             Err(_) => {
-                let failure = self.no_answer_within(limit);
+                let failure = self.no_response_within(limit);
                 if method == Method::GET {
                     // A frozen node accepts connections, and would hold up every later command.
                     self.nodes.demote(self.endpoint, &self.base());
@@ -315,13 +315,13 @@ impl Api {
         };
         match timeout(limit, exchange).await {
             Ok(response) => response,
-            Err(_) => Err(self.no_answer_within(limit)),
+            Err(_) => Err(self.no_response_within(limit)),
         }
     }
 
     /// The time limit for a response.
     pub(crate) fn limit(&self) -> Duration {
-        self.timeout.unwrap_or(ANSWER_TIMEOUT)
+        self.timeout.unwrap_or(RESPONSE_TIMEOUT)
     }
 
     /// Reads the next chunk of a response from [`Api::open`]. Returns `None` at the end of the body.
@@ -334,13 +334,13 @@ impl Api {
         limit: Duration,
     ) -> Result<Option<Bytes>, Failure> {
         match timeout(limit, response.chunk()).await {
-            Ok(chunk) => chunk.map_err(|error| self.lost(&self.base(), &error)),
-            Err(_) => Err(self.no_answer_within(limit)),
+            Ok(chunk) => chunk.map_err(|error| self.connection_lost(&self.base(), &error)),
+            Err(_) => Err(self.no_response_within(limit)),
         }
     }
 
     /// Builds the error for a connection that broke mid-response.
-    fn lost(&self, base: &Url, error: &reqwest::Error) -> Failure {
+    fn connection_lost(&self, base: &Url, error: &reqwest::Error) -> Failure {
         let name = self.endpoint.name();
         let base = with_proxy(base);
         Failure::new(
@@ -353,7 +353,7 @@ impl Api {
     }
 
     /// Builds the error for an API that did not respond in time.
-    pub(crate) fn no_answer(&self) -> Failure {
+    pub(crate) fn no_response(&self) -> Failure {
         let name = self.endpoint.name();
         let base = with_proxy(&self.base());
         Failure::new(
@@ -362,8 +362,8 @@ impl Api {
         )
     }
 
-    fn no_answer_within(&self, limit: Duration) -> Failure {
-        let mut failure = self.no_answer();
+    fn no_response_within(&self, limit: Duration) -> Failure {
+        let mut failure = self.no_response();
         failure.message = format!(
             "{} within {}",
             failure.message,
@@ -374,32 +374,33 @@ impl Api {
         )
     }
 
-    async fn read(&self, mut response: Response, method: &Method) -> Result<Answer, Failure> {
-        let asked = format!("{method} {}", with_proxy(response.url()));
+    async fn read(&self, mut response: Response, method: &Method) -> Result<ApiResponse, Failure> {
+        let request_line = format!("{method} {}", with_proxy(response.url()));
         let status = response.status();
         let headers = std::mem::take(response.headers_mut());
         let mut body = Vec::new();
         while let Some(chunk) = response
             .chunk()
             .await
-            .map_err(|error| self.lost(&self.base(), &error))?
+            .map_err(|error| self.connection_lost(&self.base(), &error))?
         {
-            if body.len() + chunk.len() > ANSWER_BYTES_MAX {
-                let message = format!("{asked} returned more than {ANSWER_BYTES_MAX} bytes");
+            if body.len() + chunk.len() > RESPONSE_BYTES_MAX {
+                let message =
+                    format!("{request_line} returned more than {RESPONSE_BYTES_MAX} bytes");
                 return Err(Failure::new(Exit::Failed, message));
             }
             body.extend_from_slice(&chunk);
         }
-        let answer = Answer {
+        let response = ApiResponse {
             status,
             headers,
             body,
-            asked,
+            request_line,
             endpoint: self.endpoint,
             has_token: self.has_token,
         };
-        answer.check_api(&self.base())?;
-        Ok(answer)
+        response.check_api(&self.base())?;
+        Ok(response)
     }
 
     fn unreachable(&self, base: &Url, error: &reqwest::Error) -> Failure {
@@ -413,7 +414,7 @@ impl Api {
         }
         if !error.is_connect() {
             return self
-                .lost(base, error)
+                .connection_lost(base, error)
                 .hint("the request may have been carried out; check before you send it again");
         }
         let name = self.endpoint.name();

@@ -139,8 +139,8 @@ pub(crate) async fn run(
         let path = paths::application(space, app);
         // Older nodes cannot list volumes.
         let volumes = volumes_of(&api, space, app).await.unwrap_or_default();
-        let answer = api.call(path.delete()).await?.accept();
-        answer.map_err(|failure| name_space(space, failure))?;
+        let response = api.call(path.delete()).await?.accept();
+        response.map_err(|failure| mention_space(space, failure))?;
         let confirmation = format!("deleted {app} from space {space}");
         if options.json {
             writeln!(console.err, "{confirmation}")?;
@@ -155,11 +155,11 @@ pub(crate) async fn run(
         }
         return Ok(());
     }
-    let answer = api.request(paths::applications(space).get()).await?;
+    let response = api.request(paths::applications(space).get()).await?;
     if options.json {
-        return Ok(console.json(&answer.text())?);
+        return Ok(console.json(&response.text())?);
     }
-    let Applications { applications } = answer.json()?;
+    let Applications { applications } = response.json()?;
     if applications.is_empty() {
         let hint = "`hearth up` deploys one";
         return Ok(writeln!(
@@ -182,8 +182,12 @@ async fn volumes_of(
         .request(paths::volumes(space).get())
         .await?
         .list("volumes")?;
-    volumes.retain(|it| functions.keys().any(|id| it["functionId"] == id.as_str()));
-    let names = volumes.iter().filter_map(|it| it["name"].as_str());
+    volumes.retain(|volume| {
+        functions
+            .keys()
+            .any(|id| volume["functionId"] == id.as_str())
+    });
+    let names = volumes.iter().filter_map(|volume| volume["name"].as_str());
     Ok(names.map(str::to_owned).collect())
 }
 
@@ -200,12 +204,12 @@ pub(crate) async fn list_releases(
     let (options, name) = select(options, app, args.environment.as_deref(), console)?;
     let space = &options.space;
     let path = paths::releases(space, &name);
-    let answer = Api::config(&options)?.request(path.get()).await;
-    let answer = answer.map_err(|failure| name_space(space, failure))?;
+    let response = Api::config(&options)?.request(path.get()).await;
+    let response = response.map_err(|failure| mention_space(space, failure))?;
     if options.json {
-        return Ok(console.json(&answer.text())?);
+        return Ok(console.json(&response.text())?);
     }
-    let Releases { releases } = answer.json()?;
+    let Releases { releases } = response.json()?;
     let heading = ["RELEASE", "STATUS", "CREATED", "AUTHOR", "COMMIT", "NOTE"];
     Ok(console.text(&table(heading, releases.into_iter().map(release_row)))?)
 }
@@ -235,7 +239,7 @@ pub(crate) async fn roll_back(
                 "for a function, use `hearth rollback {name} ALIAS`"
             ));
         }
-        name_space(&options.space, failure)
+        mention_space(&options.space, failure)
     })?;
     release::finish(&options, &name, plan, args.dry_run, console).await
 }
@@ -296,7 +300,7 @@ fn select_from_manifest(
 }
 
 /// Adds the space to the API's message about an application that does not exist.
-fn name_space(space: &Space, mut failure: Failure) -> Failure {
+fn mention_space(space: &Space, mut failure: Failure) -> Failure {
     if failure.message.starts_with("Application \"")
         && let Some(subject) = failure.message.strip_suffix(" not found.")
     {
@@ -306,7 +310,7 @@ fn name_space(space: &Space, mut failure: Failure) -> Failure {
 }
 
 fn application_row(application: &ApplicationView) -> [String; 5] {
-    let number = |number: Option<u64>| number.map_or_else(String::new, |it| it.to_string());
+    let number = |number: Option<u64>| number.map_or_else(String::new, |number| number.to_string());
     let functions: Vec<_> = application
         .functions
         .keys()

@@ -13,7 +13,7 @@ use crate::output::OutputFormat;
 
 mod code;
 
-use code::{Code, Sent};
+use code::{CodeFiles, UploadCounts};
 
 #[derive(Debug, Clone, Args)]
 pub struct ExportArgs {
@@ -45,8 +45,8 @@ pub(crate) async fn export(
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     let api = Api::config(options)?;
-    let answer = api.request(paths::export().get()).await?;
-    let code = Code::of(answer.text().as_bytes());
+    let response = api.request(paths::export().get()).await?;
+    let code = CodeFiles::of(response.text().as_bytes());
     let Some(file) = &args.out else {
         console.out.make_private();
         if !code.is_empty() {
@@ -55,10 +55,10 @@ pub(crate) async fn export(
                 "warning: this export lacks the zip archives of functions and layers, and the files of images: use --out FILE"
             )?;
         }
-        return Ok(console.json(&answer.text())?);
+        return Ok(console.json(&response.text())?);
     };
     let shown = file.display();
-    support::files::create(file, answer.text().as_bytes())
+    support::files::create(file, response.text().as_bytes())
         .map_err(|error| Failure::new(Exit::Failed, format!("cannot write {shown}: {error}")))?;
     let mut needed = Vec::new();
     if !code.is_empty() {
@@ -98,21 +98,21 @@ pub(crate) async fn import(
 ) -> Result<(), Failure> {
     let document = console.read_large(&args.file)?;
     let api = Api::config(options)?;
-    let Sent { archives, images } = if args.file.as_os_str() == "-" {
-        Sent::default()
+    let UploadCounts { archives, images } = if args.file.as_os_str() == "-" {
+        UploadCounts::default()
     } else {
-        Code::of(&document)
+        CodeFiles::of(&document)
             .upload(&api, &code::directory(&args.file))
             .await?
     };
     let call = paths::import().post().raw_json(document);
-    let answer = api.request(call).await?;
-    let ImportSummary { imported, warnings } = answer.json()?;
+    let response = api.request(call).await?;
+    let ImportSummary { imported, warnings } = response.json()?;
     for warning in &warnings {
         options.warnings.add(warning);
     }
     if options.json {
-        return Ok(console.json(&answer.text())?);
+        return Ok(console.json(&response.text())?);
     }
     if archives + images > 0 {
         let plural = |count: usize| if count == 1 { "" } else { "s" };

@@ -150,7 +150,10 @@ pub(crate) async fn images(
     let mut built = Images::new();
     for (index, function) in functions.iter().enumerate() {
         let earlier = &functions[..index];
-        if let Some(first) = earlier.iter().find(|it| it.shares_image_with(function)) {
+        if let Some(first) = earlier
+            .iter()
+            .find(|other| other.shares_image_with(function))
+        {
             let image = built[first.id()].clone();
             built.insert(function.id().clone(), image);
             continue;
@@ -180,8 +183,10 @@ async fn warn_of_volumes(
     let distinct: BTreeSet<_> = built.values().collect();
     for image in distinct {
         for path in engine.volumes(image).await {
-            let users = functions.iter().filter(|it| built[it.id()] == *image);
-            for warning in users.filter_map(|it| it.warning_for_image_volume(&path)) {
+            let users = functions
+                .iter()
+                .filter(|function| built[function.id()] == *image);
+            for warning in users.filter_map(|user| user.warning_for_image_volume(&path)) {
                 writeln!(console.err, "{warning}")?;
             }
         }

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep_until};
 use crate::failure::Failure;
 
 /// Maximum requests in flight. Each one waits for the node's disk, etcd or NATS, which batch concurrent requests.
-const AT_ONCE: usize = 8;
+const CONCURRENCY: usize = 8;
 
 /// How long to wait for the requests in flight after Ctrl-C or a failure.
 const STOP_TIME: Duration = Duration::from_secs(5);
@@ -21,7 +21,7 @@ const STOP_TIME: Duration = Duration::from_secs(5);
 const QUIET_COUNT_MAX: usize = 500;
 
 /// The outcome of a batch of requests.
-pub(crate) struct Tally<T> {
+pub(crate) struct BatchOutcome<T> {
     /// The results of the requests that did not fail, in the order of the IDs.
     pub(crate) outcomes: Vec<T>,
     /// Number of requests that never received a response.
@@ -37,46 +37,46 @@ pub(crate) async fn send_all<'a, Id, T, Request>(
     request: impl Fn(&'a Id) -> Request,
     bar: &ProgressBar,
     stop: impl Future<Output = ()>,
-) -> Tally<T>
+) -> BatchOutcome<T>
 where
     Request: Future<Output = Result<T, Failure>>,
 {
-    let mut tally = Tally {
+    let mut tally = BatchOutcome {
         outcomes: Vec::new(),
         open: 0,
         failure: None,
         is_stopped: false,
     };
     let mut stop = pin!(stop);
-    let mut over = None;
+    let mut deadline = None;
     let mut waiting = ids.iter();
-    let mut asked = FuturesOrdered::new();
+    let mut in_flight = FuturesOrdered::new();
     loop {
-        while asked.len() < AT_ONCE && over.is_none() {
+        while in_flight.len() < CONCURRENCY && deadline.is_none() {
             let Some(id) = waiting.next() else { break };
-            asked.push_back(request(id));
+            in_flight.push_back(request(id));
         }
-        if asked.is_empty() {
+        if in_flight.is_empty() {
             return tally;
         }
         tokio::select! {
             biased;
-            Some(ended) = asked.next() => {
+            Some(ended) = in_flight.next() => {
                 bar.inc(1);
                 match ended {
                     Ok(outcome) => tally.outcomes.push(outcome),
                     Err(failure) => {
                         tally.failure.get_or_insert(failure);
-                        over.get_or_insert_with(|| Instant::now() + STOP_TIME);
+                        deadline.get_or_insert_with(|| Instant::now() + STOP_TIME);
                     }
                 }
             }
             () = &mut stop, if !tally.is_stopped => {
                 tally.is_stopped = true;
-                over.get_or_insert_with(|| Instant::now() + STOP_TIME);
+                deadline.get_or_insert_with(|| Instant::now() + STOP_TIME);
             }
-            () = sleep_until(over.unwrap_or_else(Instant::now)), if over.is_some() => {
-                tally.open = asked.len();
+            () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => {
+                tally.open = in_flight.len();
                 return tally;
             }
         }

@@ -12,11 +12,14 @@ use crate::options::Options;
 /// # Errors
 /// When the node does not respond, or rejects the credential.
 pub(crate) async fn read(options: &Options) -> Result<Capabilities, Failure> {
-    let answer = Api::config(options)?
+    let response = Api::config(options)?
         .call(paths::capabilities().get())
         .await?;
-    if matches!(answer.status, StatusCode::NOT_FOUND | StatusCode::FORBIDDEN) {
+    if matches!(
+        response.status,
+        StatusCode::NOT_FOUND | StatusCode::FORBIDDEN
+    ) {
         return Ok(Capabilities::default());
     }
-    answer.accept()?.json()
+    response.accept()?.json()
 }

@@ -12,7 +12,7 @@ use crate::console::{Console, shown};
 use crate::failure::Failure;
 use crate::options::Options;
 use crate::records::{self, List, fetch_or_print, text};
-use crate::replaced::Previous;
+use crate::replaced::PreviousRecord;
 
 #[derive(Debug, Clone, Subcommand)]
 pub enum CertificateCommand {
@@ -140,20 +140,20 @@ async fn acme(
                     .transpose()?,
             };
             let body = json!(settings);
-            previous = Some(Previous::read(options, &paths::acme()).await?);
+            previous = Some(PreviousRecord::read(options, &paths::acme()).await?);
             paths::acme().put().json(&body)
         }
     };
-    let answer = Api::config(options)?.request(call).await?;
+    let response = Api::config(options)?.request(call).await?;
     if let Some(previous) = previous {
-        previous.report(options, "the cluster", &answer, console)?;
+        previous.report(options, "the cluster", &response, console)?;
     }
-    if answer.is_unchanged() {
+    if response.is_unchanged() {
         writeln!(console.err, "nothing changed: ACME was not enabled")?;
     }
     let report = match command {
         AcmeCommand::Disable => AcmeReport { acme: None },
-        _ => answer.json::<AcmeReport>()?,
+        _ => response.json::<AcmeReport>()?,
     };
     if options.json {
         return Ok(console.json(&json!(report).to_string())?);

@@ -110,7 +110,11 @@ pub(crate) async fn run(
         if let Some(problem) = &node.delivery_problem {
             console.text(&format!("node {} cannot deliver: {problem}", node.name))?;
         }
-        if let Some(work) = node.drain.as_ref().and_then(|it| it.waiting_for.as_ref()) {
+        if let Some(work) = node
+            .drain
+            .as_ref()
+            .and_then(|drain| drain.waiting_for.as_ref())
+        {
             console.text(&format!("node {} waits for {work}", node.name))?;
         }
     }
@@ -148,10 +152,10 @@ fn nodes(cluster: &Cluster) -> String {
     let row = |node: &ClusterNode| {
         let processors = node
             .processors
-            .map(|it| format!("{} of {}", it.asked, it.total));
+            .map(|cpus| format!("{} of {}", cpus.asked, cpus.total));
         let pressure = node
             .processors
-            .map(|it| format!("{}%", it.pressure_percent));
+            .map(|cpus| format!("{}%", cpus.pressure_percent));
         let labels = node
             .labels
             .iter()

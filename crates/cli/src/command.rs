@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use clap::Subcommand;
 
-use self::identity::{log_in, name_login, own_space, uses_login};
+use self::identity::{hint_at_login, hint_at_spaces, log_in, uses_login};
 use crate::admin::{self, AdminCommand};
 use crate::alias::{self, AliasCommand};
 use crate::api::{self, Endpoint, Nodes};
@@ -313,7 +313,7 @@ async fn perform_in_cluster(
     let mut options = Box::pin(select_cluster(options, command)).await?;
     Box::pin(locate_api(&mut options, command)).await;
     let outcome = Box::pin(perform_as_user(&options, command, console)).await;
-    outcome.map_err(|failure| context::name_source(&options, options.local.explain(failure)))
+    outcome.map_err(|failure| context::hint_at_context(&options, options.local.explain(failure)))
 }
 
 /// Resolves the API addresses, and records the context or local node that supplied them.
@@ -422,9 +422,9 @@ async fn perform_as_user(
         Box::pin(context::update(&options, refresh)).await;
     }
     outcome.map_err(|failure| {
-        let failure = name_login(&options, command, own_space(&options, failure));
+        let failure = hint_at_login(&options, command, hint_at_spaces(&options, failure));
         if uses_login(command) {
-            credentials::name_unused_logins(&options, failure)
+            credentials::hint_at_unused_logins(&options, failure)
         } else {
             failure
         }

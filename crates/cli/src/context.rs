@@ -19,7 +19,7 @@ mod store;
 mod tests;
 mod update;
 
-pub(crate) use store::{Context, Node, SelectedContext, name_source, selected};
+pub(crate) use store::{Context, Node, SelectedContext, hint_at_context, selected};
 use store::{Contexts, LockedContexts, file, read_if_present};
 pub(crate) use update::{Refresh, update};
 
@@ -98,7 +98,7 @@ pub struct DeleteArgs {
 /// A context as `list` and `show` print it.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Shown<'a> {
+struct ContextView<'a> {
     name: &'a str,
     is_current: bool,
     #[serde(flatten)]
@@ -313,9 +313,9 @@ fn shown<'a>(
     options: &'a Options,
     contexts: &'a Contexts,
     name: &'a str,
-) -> Result<Shown<'a>, Failure> {
+) -> Result<ContextView<'a>, Failure> {
     let context = &contexts.contexts[name];
-    Ok(Shown {
+    Ok(ContextView {
         name,
         is_current: current(options, contexts) == Some(name),
         context,

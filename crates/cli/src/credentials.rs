@@ -138,8 +138,8 @@ pub(crate) async fn find(options: &Options) -> Result<Option<Login>, Failure> {
     }
     let body = json!({ "refreshToken": login.refresh_token });
     let call = paths::refresh_login().post().json(&body);
-    let answer = Api::of_login(options)?.call(call).await?;
-    if answer.status == StatusCode::UNAUTHORIZED {
+    let response = Api::of_login(options)?.call(call).await?;
+    if response.status == StatusCode::UNAUTHORIZED {
         held.put(options, None)?;
         let message = format!("the session of {} has ended", login.email);
         let failure = Failure::new(Exit::Unauthorised, message);
@@ -150,7 +150,7 @@ pub(crate) async fn find(options: &Options) -> Result<Option<Login>, Failure> {
         api: login.api,
         space: login.space,
         is_federated: login.is_federated,
-        ..Login::new(options, &login.email, answer.accept()?.json()?)
+        ..Login::new(options, &login.email, response.accept()?.json()?)
     };
     held.put(options, Some(login.clone()))?;
     Ok(Some(login))
@@ -217,7 +217,7 @@ pub(crate) fn user_at(options: &Options, functions_api: &Url) -> Result<Option<S
 }
 
 /// If a request was sent without a token although logins are stored, lists the addresses that they are valid for.
-pub(crate) fn name_unused_logins(options: &Options, mut failure: Failure) -> Failure {
+pub(crate) fn hint_at_unused_logins(options: &Options, mut failure: Failure) -> Failure {
     let Some(at) = failure.hints.iter().position(|hint| hint == LOG_IN_HINT) else {
         return failure;
     };

@@ -26,11 +26,11 @@ pub enum DeadLetterCommand {
 
     /// Deliver dead letters again, as if they were new events
     #[command(after_help = each::EXIT_CODES)]
-    Redrive(ChosenArgs),
+    Redrive(SelectionArgs),
 
     /// Delete dead letters
     #[command(after_help = each::EXIT_CODES)]
-    Purge(ChosenArgs),
+    Purge(SelectionArgs),
 }
 
 /// The spaces whose dead letters a command concerns.
@@ -53,7 +53,7 @@ pub struct DeadLetterArgs {
 
 /// Arguments that name several dead letters.
 #[derive(Debug, Clone, Args)]
-pub struct ChosenArgs {
+pub struct SelectionArgs {
     /// IDs of the dead letters, as shown by `list`
     #[arg(value_name = "ID", required_unless_present = "all")]
     ids: Vec<String>,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use protocol::api::{Finding, Findings, Severity};
 use reqwest::StatusCode;
 
-use crate::api::{Answer, Api, paths};
+use crate::api::{Api, ApiResponse, paths};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::options::Options;
@@ -27,10 +27,10 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 /// When one of them is an error, or the node rejects the request.
 pub(crate) async fn run(options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {
     match request(options).await {
-        Ok(answer) => print(
+        Ok(response) => print(
             options,
-            &answer.json::<Findings>()?,
-            &answer.text(),
+            &response.json::<Findings>()?,
+            &response.text(),
             console,
         ),
         Err(failure) => report_failure(options, failure, console),
@@ -69,14 +69,14 @@ pub(crate) fn report_failure(
     print(options, &report, &json, console)
 }
 
-async fn request(options: &Options) -> Result<Answer, Failure> {
+async fn request(options: &Options) -> Result<ApiResponse, Failure> {
     let call = paths::findings().get().timeout(TIMEOUT);
-    let answer = Api::config(options)?.call(call).await?;
-    if answer.status == StatusCode::NOT_FOUND {
+    let response = Api::config(options)?.call(call).await?;
+    if response.status == StatusCode::NOT_FOUND {
         let hint = "a node of an earlier version has no checks; select another one with --api";
-        return Err(answer.failure().hint(hint));
+        return Err(response.failure().hint(hint));
     }
-    answer.accept()
+    response.accept()
 }
 
 fn print(

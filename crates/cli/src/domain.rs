@@ -81,12 +81,12 @@ async fn add(options: &Options, args: &AddArgs, console: &mut Console<'_>) -> Re
         record["debugHeaders"] = true.into();
     }
     let call = paths::domains(&options.space).post().json(&record);
-    let answer = Api::config(options)?.request(call).await?;
+    let response = Api::config(options)?.request(call).await?;
     warn_of_default_format(options, function_id).await;
     if options.json {
-        return Ok(console.json(&answer.text())?);
+        return Ok(console.json(&response.text())?);
     }
-    let added: DomainView = answer.json()?;
+    let added: DomainView = response.json()?;
     let space = &options.space;
     let urls = added.urls.join(" ");
     Ok(console.text(&format!("added {name} to space {space}: {urls}"))?)

@@ -79,11 +79,11 @@ pub(crate) async fn run(
     if let Some(group) = &group {
         call = call.header("ce-partitionkey", group);
     }
-    let answer = Api::events(options)?.request(call).await?;
+    let response = Api::events(options)?.request(call).await?;
     if args.data.is_none() && args.data_file.is_none() {
         options.warn_of_piped_input("--data-file");
     }
-    let id = answer.headers.get("x-hearth-invocation");
+    let id = response.headers.get("x-hearth-invocation");
     let id = id.and_then(|id| id.to_str().ok()).unwrap_or_default();
     if options.json {
         console.json(&serde_json::json!({ "id": id }).to_string())?;

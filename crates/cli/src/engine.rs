@@ -20,7 +20,7 @@ use crate::program;
 const PROGRAMS: [&str; 2] = ["docker", "podman"];
 
 /// Time limit for `version`. An engine that takes longer does not work.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A container CLI whose engine is reachable.
 #[derive(Debug)]
@@ -76,11 +76,11 @@ impl Engine {
                 .into(),
         };
         let engine = Self { program };
-        engine.check_answer().await?;
+        engine.check_reachable().await?;
         Ok(engine)
     }
 
-    async fn check_answer(&self) -> Result<(), Failure> {
+    async fn check_reachable(&self) -> Result<(), Failure> {
         let name = self.program.display();
         let mut command = Command::new(&self.program);
         // `version` contacts the engine; `--version` does not.
@@ -88,15 +88,15 @@ impl Engine {
             .arg("version")
             .stdin(Stdio::null())
             .kill_on_drop(true);
-        let why = match tokio::time::timeout(ANSWER_TIMEOUT, command.output()).await {
+        let why = match tokio::time::timeout(RESPONSE_TIMEOUT, command.output()).await {
             Ok(Ok(output)) if output.status.success() => return Ok(()),
             Ok(Ok(output)) => {
-                let said = String::from_utf8_lossy(&output.stderr);
-                let said = said.trim().lines().last().unwrap_or_default().to_owned();
-                format!("`{name} version` failed: {said}")
+                let stderr = String::from_utf8_lossy(&output.stderr);
+                let stderr = stderr.trim().lines().last().unwrap_or_default().to_owned();
+                format!("`{name} version` failed: {stderr}")
             }
             Ok(Err(error)) => format!("cannot run {name}: {error}"),
-            Err(_) => format!("`{name} version` did not finish within {ANSWER_TIMEOUT:?}"),
+            Err(_) => format!("`{name} version` did not finish within {RESPONSE_TIMEOUT:?}"),
         };
         Err(without_engine(format!(
             "the container engine does not respond: {why}"
@@ -215,8 +215,8 @@ impl Engine {
             .args(arguments)
             .stdin(Stdio::null())
             .kill_on_drop(true);
-        let output = tokio::time::timeout(ANSWER_TIMEOUT, Box::pin(command.output())).await;
-        let output = output.ok()?.ok().filter(|it| it.status.success())?;
+        let output = tokio::time::timeout(RESPONSE_TIMEOUT, Box::pin(command.output())).await;
+        let output = output.ok()?.ok().filter(|output| output.status.success())?;
         let text = String::from_utf8_lossy(&output.stdout).trim().to_owned();
         (!text.is_empty()).then_some(text)
     }
@@ -225,7 +225,7 @@ impl Engine {
     pub(crate) async fn tag(&self, image: &str, name: &str) -> Result<(), Failure> {
         let mut tag = Command::new(&self.program);
         tag.args(["tag", image, name]);
-        program::run(tag, ANSWER_TIMEOUT).await
+        program::run(tag, RESPONSE_TIMEOUT).await
     }
 
     /// Writes an image to a new file, as an archive in Docker's format.

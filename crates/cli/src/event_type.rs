@@ -90,9 +90,9 @@ async fn create(
     EventTypeRecord::parse(options.space.as_str(), None, &body)
         .map_err(|error| Failure::usage(error.to_string()))?;
     let call = paths::event_types(&options.space).post().raw_json(body);
-    let answer = Api::config(options)?.request(call).await?;
+    let response = Api::config(options)?.request(call).await?;
     let message = format!("created {} in space {}", args.name, options.space);
-    confirm(options, &answer, &message, console)
+    confirm(options, &response, &message, console)
 }
 
 async fn list(options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {

@@ -10,7 +10,7 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use url::form_urlencoded;
 
-use crate::api::{Answer, Api, paths};
+use crate::api::{Api, ApiResponse, paths};
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::function::invoke;
@@ -101,7 +101,7 @@ pub struct ListArgs {
     /// Filter by status: accepted, queued, running, waiting, succeeded, failed, cancelled or expired; `running`
     /// includes waiting workflows
     #[arg(long, value_name = "STATUS", value_parser = status)]
-    status: Option<WantedStatus>,
+    status: Option<StatusFilter>,
 
     /// Show executions accepted within this period, such as `1h`
     #[arg(long, value_name = "DURATION", value_parser = options::duration)]
@@ -114,13 +114,13 @@ pub struct ListArgs {
 
 /// What `--status` selects.
 #[derive(Debug, Clone, Copy)]
-struct WantedStatus {
+struct StatusFilter {
     status: Status,
     /// Select only suspended workflows, which the API reports as running.
     is_waiting: bool,
 }
 
-impl From<Status> for WantedStatus {
+impl From<Status> for StatusFilter {
     fn from(status: Status) -> Self {
         let is_waiting = false;
         Self { status, is_waiting }
@@ -129,7 +129,7 @@ impl From<Status> for WantedStatus {
 
 /// The result and the payload of an execution, if it has them.
 #[derive(Deserialize)]
-struct Answered {
+struct ExecutionContent {
     #[serde(default)]
     result: Option<api::ExecutionResult>,
     #[serde(default)]
@@ -151,8 +151,9 @@ pub(crate) async fn run(
     match command {
         ExecutionCommand::List(args) => list(&api, options, args, console).await,
         ExecutionCommand::Get(args) => {
-            let answer = one(&api, options, Method::GET, id_of(args).await?).await?;
-            Ok(console.json(&answer.text())?)
+            let response =
+                request_execution(&api, options, Method::GET, id_of(args).await?).await?;
+            Ok(console.json(&response.text())?)
         }
         ExecutionCommand::Show(args) => {
             timeline::show(&api, options, id_of(args).await?, console).await
@@ -175,11 +176,11 @@ pub(crate) async fn run(
 /// Cancels an execution unless it has already finished.
 pub(crate) async fn stop(api: &Api, options: &Options, id: ExecutionId) -> Result<(), Failure> {
     let path = paths::execution(&options.space, id);
-    let answer = api.call(path.delete()).await?;
-    if answer.status == StatusCode::CONFLICT {
+    let response = api.call(path.delete()).await?;
+    if response.status == StatusCode::CONFLICT {
         return Ok(());
     }
-    answer.accept().map(drop)
+    response.accept().map(drop)
 }
 
 /// Lists up to one page of a function's running executions.
@@ -220,8 +221,11 @@ pub(crate) async fn stop_running(
 ///
 /// # Errors
 /// When the response has another format, or the write fails.
-pub(crate) fn print_result(answer: &Answer, console: &mut Console<'_>) -> Result<(), Failure> {
-    let Some(result) = answer.json::<Answered>()?.result else {
+pub(crate) fn print_result(
+    response: &ApiResponse,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    let Some(result) = response.json::<ExecutionContent>()?.result else {
         return Ok(());
     };
     invoke::print(&result.value, console)?;
@@ -237,7 +241,10 @@ pub(crate) fn print_result(answer: &Answer, console: &mut Console<'_>) -> Result
 
 /// Returns the status to display, which is `waiting` for a suspended workflow.
 pub(crate) fn shown_status(execution: &Execution) -> &'static str {
-    let is_waiting = execution.workflow.as_ref().is_some_and(|it| it.is_waiting);
+    let is_waiting = execution
+        .workflow
+        .as_ref()
+        .is_some_and(|workflow| workflow.is_waiting);
     if is_waiting {
         WAITING
     } else {
@@ -246,23 +253,23 @@ pub(crate) fn shown_status(execution: &Execution) -> &'static str {
 }
 
 /// Sends a request for one execution.
-pub(crate) async fn one(
+pub(crate) async fn request_execution(
     api: &Api,
     options: &Options,
     method: Method,
     id: ExecutionId,
-) -> Result<Answer, Failure> {
+) -> Result<ApiResponse, Failure> {
     let path = paths::execution(&options.space, id);
     accept(api.call(path.method(method)).await?)
 }
 
-/// Like [`Answer::accept`], with a hint if the execution or callback is not known.
-fn accept(answer: Answer) -> Result<Answer, Failure> {
-    if answer.status == StatusCode::NOT_FOUND {
+/// Like [`ApiResponse::accept`], with a hint if the execution or callback is not known.
+fn accept(response: ApiResponse) -> Result<ApiResponse, Failure> {
+    if response.status == StatusCode::NOT_FOUND {
         let hint = "if it is in another space, name that with --space; finished executions are kept for a limited time";
-        return Err(answer.failure().hint(hint));
+        return Err(response.failure().hint(hint));
     }
-    answer.accept()
+    response.accept()
 }
 
 async fn list(
@@ -314,11 +321,11 @@ fn print_list(
         let workflow = execution.workflow;
         // A workflow is invoked again after each wait, and those invocations are not retries.
         let attempts = workflow.is_none().then_some(execution.attempts_made);
-        let kind = workflow.map(|it| {
-            if it.name == id {
+        let kind = workflow.map(|workflow| {
+            if workflow.name == id {
                 "workflow".to_owned()
             } else {
-                format!("workflow {}", it.name)
+                format!("workflow {}", workflow.name)
             }
         });
         let error = execution.error.map(|error| error.code);
@@ -327,7 +334,7 @@ fn print_list(
             execution.function_id.to_string(),
             status.to_owned(),
             format_time(execution.accepted_at_ms),
-            attempts.map(|it| it.to_string()).unwrap_or_default(),
+            attempts.map(|count| count.to_string()).unwrap_or_default(),
             node.unwrap_or_default(),
             error.unwrap_or_default(),
             kind.unwrap_or_default(),
@@ -349,7 +356,7 @@ async fn all(api: &Api, options: &Options, args: &ListArgs) -> Result<Vec<Execut
         wanted.push_str("&group=");
         wanted.extend(form_urlencoded::byte_serialize(group.as_bytes()));
     }
-    if let Some(WantedStatus { status, .. }) = args.status {
+    if let Some(StatusFilter { status, .. }) = args.status {
         wanted.push_str(&format!("&status={status}"));
     }
     if let Some(since) = args.since {
@@ -364,11 +371,13 @@ async fn all(api: &Api, options: &Options, args: &ListArgs) -> Result<Vec<Execut
         let from = after.map_or_else(String::new, |id| format!("&after={id}"));
         let query = format!("limit={limit}{wanted}{from}");
         let page = api.fetch(path.get().query(&query)).await?;
-        let only_waiting = args.status.is_some_and(|it| it.is_waiting);
+        let only_waiting = args.status.is_some_and(|filter| filter.is_waiting);
         // Older nodes ignore the `group` parameter.
-        let is_in_group = |it: &Execution| args.group.is_none() || args.group == it.group;
+        let is_in_group =
+            |execution: &Execution| args.group.is_none() || args.group == execution.group;
         let listed = page.executions.into_iter().filter(is_in_group);
-        found.extend(listed.filter(|it| !only_waiting || shown_status(it) == WAITING));
+        found
+            .extend(listed.filter(|execution| !only_waiting || shown_status(execution) == WAITING));
         match page.next {
             Some(next) => after = Some(next),
             None => break,
@@ -381,11 +390,13 @@ fn group(text: &str) -> Result<String, String> {
     check_group(text).map(|()| text.to_owned())
 }
 
-fn status(text: &str) -> Result<WantedStatus, String> {
+fn status(text: &str) -> Result<StatusFilter, String> {
     let is_waiting = text == WAITING;
-    let found = Status::ALL.into_iter().find(|it| it.as_str() == text);
+    let found = Status::ALL
+        .into_iter()
+        .find(|status| status.as_str() == text);
     let status = found.or_else(|| is_waiting.then_some(Status::Running));
-    let wanted = status.map(|status| WantedStatus { status, is_waiting });
+    let wanted = status.map(|status| StatusFilter { status, is_waiting });
     wanted.ok_or_else(|| {
         let all = Status::ALL.map(Status::as_str).join(", ");
         format!("expected one of: {all}, {WAITING}")
@@ -394,8 +405,9 @@ fn status(text: &str) -> Result<WantedStatus, String> {
 
 pub(crate) fn format_time(since_1970_ms: u64) -> String {
     let moment = UNIX_EPOCH.checked_add(Duration::from_millis(since_1970_ms));
-    let is_told = |moment: &SystemTime| *moment < UNIX_EPOCH + Duration::from_secs(253_402_300_800);
-    match moment.filter(is_told) {
+    let is_representable =
+        |moment: &SystemTime| *moment < UNIX_EPOCH + Duration::from_secs(253_402_300_800);
+    match moment.filter(is_representable) {
         Some(moment) => humantime::format_rfc3339_seconds(moment).to_string(),
         None => since_1970_ms.to_string(),
     }

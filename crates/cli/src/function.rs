@@ -101,7 +101,7 @@ pub(crate) fn function_id(text: &str) -> Result<FunctionId, String> {
 pub(crate) fn has_volumes(record: &serde_json::Value) -> bool {
     record["volumes"]
         .as_object()
-        .is_some_and(|it| !it.is_empty())
+        .is_some_and(|volumes| !volumes.is_empty())
 }
 
 #[cfg(test)]

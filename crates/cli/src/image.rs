@@ -195,7 +195,11 @@ mod tests {
         );
         check_ok(&server.run("image shared"), "a:1\n");
         check_ok(&server.run("image unshare a:1"), "stopped sharing a:1\n");
-        let lines: Vec<_> = server.requests().into_iter().map(|it| it.line).collect();
+        let lines: Vec<_> = server
+            .requests()
+            .into_iter()
+            .map(|request| request.line)
+            .collect();
         let expected = [
             "PUT /v1/images/shared?name=a%3A1",
             "GET /v1/images/shared",
@@ -208,8 +212,8 @@ mod tests {
     fn archive_is_uploaded_with_its_name() {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, "archive").unwrap();
-        let answer = r#"{"node":"n1","images":[{"name":"a/b:1","digest":"sha256:12"}]}"#;
-        let server = Server::new(&[("200 OK", &[], answer)]);
+        let response = r#"{"node":"n1","images":[{"name":"a/b:1","digest":"sha256:12"}]}"#;
+        let server = Server::new(&[("200 OK", &[], response)]);
         let outcome = server.run(&format!(
             "image import {} --name a/b:1",
             file.path().display()

@@ -69,8 +69,8 @@ pub(crate) async fn run(
         KeyCommand::List => list(options, console).await,
         KeyCommand::Revoke(args) => {
             let call = paths::key(&args.id).delete();
-            let answer = Api::functions(options)?.request(call).await?;
-            print_message(options, &answer, console)
+            let response = Api::functions(options)?.request(call).await?;
+            print_message(options, &response, console)
         }
     }
 }
@@ -110,10 +110,10 @@ async fn create(
     }
     console.out.make_private();
     let call = paths::keys().post().json(&body);
-    let answer = Api::functions(options)?.request(call).await?;
+    let response = Api::functions(options)?.request(call).await?;
     if let (None, Some(at_ms)) = (
         args.expires_in,
-        answer.json::<Value>()?["expiresAtMs"].as_u64(),
+        response.json::<Value>()?["expiresAtMs"].as_u64(),
     ) {
         let at = humantime::format_rfc3339_seconds(
             std::time::UNIX_EPOCH + std::time::Duration::from_millis(at_ms),
@@ -124,13 +124,13 @@ async fn create(
         )?;
     }
     if options.json {
-        return Ok(console.json(&answer.text())?);
+        return Ok(console.json(&response.text())?);
     }
     let Created {
         key,
         access_key_id,
         secret_access_key,
-    } = answer.json()?;
+    } = response.json()?;
     // The names of the environment variables that AWS clients read.
     let pair = access_key_id
         .zip(secret_access_key)
@@ -140,12 +140,12 @@ async fn create(
 
 async fn list(options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {
     let call = paths::keys().get();
-    let answer = Api::functions(options)?.request(call).await?;
+    let response = Api::functions(options)?.request(call).await?;
     let space = options.explicit_space();
     if options.json && space.is_none() {
-        return Ok(console.json(&answer.text())?);
+        return Ok(console.json(&response.text())?);
     }
-    let mut keys = answer.list("keys")?;
+    let mut keys = response.list("keys")?;
     if let Some(space) = space {
         keys.retain(|key| {
             key["spaces"]

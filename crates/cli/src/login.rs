@@ -11,7 +11,7 @@ use crate::credentials::{self, Login};
 use crate::failure::Failure;
 use crate::options::Options;
 use crate::password::PasswordArgs;
-use crate::user::Me;
+use crate::user::CurrentUser;
 
 mod browser;
 
@@ -60,7 +60,7 @@ pub(crate) async fn login(
 async fn with_password(options: &Options, email: &str, password: &str) -> Result<Login, Failure> {
     let body = json!({ "email": email, "password": password });
     let call = paths::login().post().json(&body);
-    let answer = Api::functions(options)?
+    let response = Api::functions(options)?
         .call(call)
         .await?
         .accept()
@@ -70,7 +70,7 @@ async fn with_password(options: &Options, email: &str, password: &str) -> Result
             }
             Failure::new(failure.exit, failure.message).hint("run `hearth login` without an email")
         })?;
-    Ok(Login::new(options, email, answer.json()?))
+    Ok(Login::new(options, email, response.json()?))
 }
 
 /// Returns the user's personal space if they cannot access `default`. Errors yield `None`, so that the login still
@@ -89,8 +89,8 @@ async fn own_space_without_default(options: &Options, login: &Login) -> Option<S
     if api.call(call).await.ok()?.status != StatusCode::FORBIDDEN {
         return None;
     }
-    let answer = api.call(paths::me().get()).await;
-    let Me { user_id, .. } = answer.ok()?.json().ok()?;
+    let response = api.call(paths::me().get()).await;
+    let CurrentUser { user_id, .. } = response.ok()?.json().ok()?;
     format!("u-{user_id}").parse().ok()
 }
 
@@ -104,10 +104,10 @@ pub(crate) async fn logout(options: &Options, console: &mut Console<'_>) -> Resu
         return Ok(());
     };
     let call = paths::logout().post();
-    let answer = Api::functions(options)?.call(call).await?;
+    let response = Api::functions(options)?.call(call).await?;
     // The session may have ended already, which is fine.
-    if answer.status != StatusCode::UNAUTHORIZED {
-        answer.accept()?;
+    if response.status != StatusCode::UNAUTHORIZED {
+        response.accept()?;
     }
     credentials::forget(options)?;
     Ok(console.text(&format!("logged out {}", login.email))?)

@@ -146,7 +146,7 @@ pub(crate) struct Process {
 
 /// What a function is registered to run.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Runs<'a> {
+pub(crate) enum Artifact<'a> {
     /// Containers of this image.
     Image(&'a str),
     /// A local command, with an identifier for this build.
@@ -211,17 +211,17 @@ impl Project {
         if let Some(name) = names.find(|name| values.contains_key(*name)) {
             let hint = "replace `functionId = \"ID\"` with the lines `app = \"NAME\"` and `[functions.ID]`";
             let message = format!("{name} is set, but only an application has this field");
-            return Err(locator.wrong(&message).hint(hint));
+            return Err(locator.error(&message).hint(hint));
         }
         let mut file: File = locator.read(values)?;
         file.fill_contract();
         let Some(id) = file.function_id.clone() else {
-            return Err(locator.wrong("missing field `functionId`, or `app` for an application"));
+            return Err(locator.error("missing field `functionId`, or `app` for an application"));
         };
         if environment.is_some() {
             let message =
                 "functionId is set, but --environment needs an application, which has `app`";
-            return Err(locator.wrong(message));
+            return Err(locator.error(message));
         }
         let manifest = Manifest {
             dir: dir.to_owned(),
@@ -292,38 +292,38 @@ impl Manifest {
             && !value.is_boolean()
             && !value.is_object()
         {
-            return Err(self.wrong(&format!(
+            return Err(self.error(&format!(
                 "durable is {value}, expected true, false or a table"
             )));
         }
         self.check_image()?;
         self.check_scaling()?;
-        self.record(&space, Runs::Image(&self.image_name()?))?;
+        self.record(&space, Artifact::Image(&self.image_name()?))?;
         if file.process.is_some() {
-            self.record(&space, Runs::Process("checked"))?;
+            self.record(&space, Artifact::Process("checked"))?;
         }
         if file.release.first().is_some_and(String::is_empty) {
-            return Err(self.wrong("release[0] is empty, expected a program"));
+            return Err(self.error("release[0] is empty, expected a program"));
         }
         if file
             .command
             .as_ref()
             .is_some_and(|words| words.first().is_none_or(String::is_empty))
         {
-            return Err(self.wrong("command is empty, expected a program and its arguments"));
+            return Err(self.error("command is empty, expected a program and its arguments"));
         }
         self.check_callers()?;
         let Some(path) = &file.health else {
             return Ok(());
         };
         if !path.starts_with('/') || !path.bytes().all(|byte| byte.is_ascii_graphic()) {
-            return Err(self.wrong(&format!(
+            return Err(self.error(&format!(
                 "health is {path:?}, expected a path such as /healthz"
             )));
         }
         if !file.is_http() && self.application.is_none() {
             return Err(
-                self.wrong("health is set, expected none: only the contract http has paths")
+                self.error("health is set, expected none: only the contract http has paths")
             );
         }
         Ok(())
@@ -333,7 +333,7 @@ impl Manifest {
     fn check_scaling(&self) -> Result<(), Failure> {
         let bound = |name: &str| self.file.scaling.as_ref()?.get(name)?.as_u64();
         match (bound("min"), bound("max")) {
-            (Some(min), Some(max)) if (1..min).contains(&max) => Err(self.wrong(&format!(
+            (Some(min), Some(max)) if (1..min).contains(&max) => Err(self.error(&format!(
                 "scaling.min is {min}, expected at most scaling.max, which is {max}"
             ))),
             _ => Ok(()),
@@ -369,7 +369,7 @@ impl Manifest {
             }
             _ => return None,
         };
-        Some(self.wrong(&message).message)
+        Some(self.error(&message).message)
     }
 
     /// Returns how to check a new version, or `None` if it is not checked.
@@ -400,8 +400,8 @@ impl Manifest {
     pub(crate) fn process(&self) -> Result<&Process, Failure> {
         self.file.process.as_ref().ok_or_else(|| {
             let mut failure = self
-                .wrong("process is missing, expected process.command, a program and its arguments");
-            if let Some(lacking) = self.lacking_as_process() {
+                .error("process is missing, expected process.command, a program and its arguments");
+            if let Some(lacking) = self.process_limitations() {
                 failure =
                     failure.hint(format!("this function needs a container engine; {lacking}"));
             }
@@ -413,17 +413,21 @@ impl Manifest {
     ///
     /// # Errors
     /// When the API would reject a value, which the message names.
-    pub(crate) fn record(&self, space: &Space, runs: Runs<'_>) -> Result<Vec<u8>, Failure> {
+    pub(crate) fn record(&self, space: &Space, runs: Artifact<'_>) -> Result<Vec<u8>, Failure> {
         let record = self.record_fields(space, runs)?;
         Ok(Value::Object(record).to_string().into_bytes())
     }
 
-    fn record_fields(&self, space: &Space, runs: Runs<'_>) -> Result<Map<String, Value>, Failure> {
+    fn record_fields(
+        &self,
+        space: &Space,
+        runs: Artifact<'_>,
+    ) -> Result<Map<String, Value>, Failure> {
         let file = &self.file;
         let mut env = file.env.clone();
         let mut provider = Map::new();
         let type_name = match runs {
-            Runs::Image(image) => {
+            Artifact::Image(image) => {
                 provider.insert("image".to_owned(), json!(image));
                 if let Some(port) = file.port {
                     provider.insert("port".to_owned(), json!(port));
@@ -433,7 +437,7 @@ impl Manifest {
                 }
                 "container"
             }
-            Runs::Process(build) => {
+            Artifact::Process(build) => {
                 let process = self.process()?;
                 provider.insert("command".to_owned(), json!(self.command(process)?));
                 env.extend(process.env.clone());
@@ -448,7 +452,7 @@ impl Manifest {
         if let Some(secrets) = &file.secrets {
             let items = secrets.as_array();
             if !items.is_some_and(|items| items.iter().all(Value::is_object)) {
-                return Err(self.wrong(
+                return Err(self.error(
                     "secrets is not an array of tables, expected one such as [{ name = \"db\", env = \"DATABASE_URL\" }]",
                 ));
             }
@@ -487,14 +491,14 @@ impl Manifest {
         self.add_volume_fields(&mut record, runs);
         let text = serde_json::to_vec(&record).expect("a JSON object has a JSON form");
         Function::parse(space.as_str(), None, &text)
-            .map_err(|error| self.wrong(&own_names(&error.to_string())))?;
+            .map_err(|error| self.error(&translate_field_names(&error.to_string())))?;
         Ok(record)
     }
 
     fn command(&self, process: &Process) -> Result<Vec<String>, Failure> {
         if process.command.first().is_none_or(String::is_empty) {
             return Err(
-                self.wrong("process.command is empty, expected a program and its arguments")
+                self.error("process.command is empty, expected a program and its arguments")
             );
         }
         self.in_directory(&process.command)
@@ -512,15 +516,15 @@ impl Manifest {
     }
 
     /// Builds an error about this function with its file and line. The message should start with a field name.
-    fn wrong(&self, what: &str) -> Failure {
+    fn error(&self, what: &str) -> Failure {
         if self.application.is_none() {
-            return self.locator.wrong(what);
+            return self.locator.error(what);
         }
         let first = what.split(['.', '[', ':', ' ']).next().unwrap_or_default();
         let is_field = fields::<File>().contains(&first);
         let separator = if is_field { "." } else { ": " };
         self.locator
-            .wrong(&format!("functions.{}{separator}{what}", self.id))
+            .error(&format!("functions.{}{separator}{what}", self.id))
     }
 }
 
@@ -575,7 +579,7 @@ pub(crate) fn is_ours(function: &Value) -> bool {
 }
 
 /// Translates field names in an API error to the manifest's, where provider fields are at the top level.
-fn own_names(message: &str) -> String {
+fn translate_field_names(message: &str) -> String {
     let message = message.trim_start_matches("unable to load function provider config: ");
     let message = message.replace("provider.", "");
     describe_unknown(&message)
@@ -607,7 +611,7 @@ fn describe_unknown(message: &str) -> Option<String> {
 pub(crate) fn image_part(id: &str) -> String {
     let id = id.to_ascii_lowercase();
     let words: Vec<_> = id
-        .split(|it: char| !it.is_ascii_alphanumeric())
+        .split(|c: char| !c.is_ascii_alphanumeric())
         .filter(|word| !word.is_empty())
         .collect();
     if words.is_empty() {
@@ -621,9 +625,11 @@ pub(crate) fn image_part(id: &str) -> String {
 /// Whether the text is an image name without a tag. The first part may be a registry with a port.
 fn is_image_name(name: &str) -> bool {
     let is_part = |part: &str| {
-        let is_within = |it: u8| it.is_ascii_lowercase() || it.is_ascii_digit();
+        let is_within = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
         !part.is_empty()
-            && part.bytes().all(|it| is_within(it) || b"._-".contains(&it))
+            && part
+                .bytes()
+                .all(|byte| is_within(byte) || b"._-".contains(&byte))
             && part.bytes().next().is_some_and(is_within)
             && part.bytes().last().is_some_and(is_within)
     };
@@ -632,7 +638,7 @@ fn is_image_name(name: &str) -> bool {
     let rest: Vec<_> = parts.collect();
     let is_registry = || {
         first.rsplit_once(':').is_some_and(|(host, port)| {
-            is_part(host) && !port.is_empty() && port.bytes().all(|it| it.is_ascii_digit())
+            is_part(host) && !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit())
         })
     };
     rest.iter().all(|part| is_part(part)) && (is_part(first) || (!rest.is_empty() && is_registry()))

@@ -106,14 +106,14 @@ fn make(parent: &Path, args: &NewArgs) -> Result<(), Failure> {
         io::ErrorKind::AlreadyExists => Failure::usage(format!(
             "NAME is {shown}, which exists already; expected a new name"
         )),
-        _ => unwritten(&shown, &error),
+        _ => create_failure(&shown, &error),
     })?;
     let written = files.iter().try_for_each(|file| {
         let path = dir.join(file.path);
         let folder = path.parent().unwrap_or(&dir);
         fs::create_dir_all(folder)
             .and_then(|()| fs::write(&path, file.render(&args.name)))
-            .map_err(|error| unwritten(&path.display().to_string(), &error))
+            .map_err(|error| create_failure(&path.display().to_string(), &error))
     });
     if written.is_err() {
         // An incomplete directory would make the next attempt fail. It is safe to remove, because we have just created it.
@@ -122,7 +122,7 @@ fn make(parent: &Path, args: &NewArgs) -> Result<(), Failure> {
     written
 }
 
-fn unwritten(path: &str, error: &io::Error) -> Failure {
+fn create_failure(path: &str, error: &io::Error) -> Failure {
     Failure::new(Exit::Failed, format!("cannot create {path}: {error}"))
 }
 
@@ -174,7 +174,7 @@ mod tests {
         let failure = workflow(Language::Go, "c").unwrap_err();
         assert_eq!(failure.exit, Exit::Usage);
         assert!(failure.message.contains("--lang python"), "{failure}");
-        let made = ["a/main.py", "b/main.mjs", "c"].map(|it| parent.path().join(it).exists());
+        let made = ["a/main.py", "b/main.mjs", "c"].map(|file| parent.path().join(file).exists());
         assert_eq!(made, [true, true, false]);
     }
 

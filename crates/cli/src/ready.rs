@@ -6,7 +6,7 @@ use clap::Args;
 use reqwest::StatusCode;
 use tokio::time::Instant;
 
-use crate::api::{Answer, Api, paths};
+use crate::api::{Api, ApiResponse, paths};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::options::{self, Options};
@@ -39,7 +39,7 @@ pub(crate) async fn run(
             Some(moment) => match tokio::time::timeout_at(moment, check(&api)).await {
                 Ok(outcome) => outcome,
                 // The previous error is more informative than an attempt cut short by the deadline.
-                Err(_) => Err(last_failure.take().unwrap_or_else(|| api.no_answer())),
+                Err(_) => Err(last_failure.take().unwrap_or_else(|| api.no_response())),
             },
         };
         match (outcome, give_up) {
@@ -51,11 +51,11 @@ pub(crate) async fn run(
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
             (outcome, _) => {
-                let answer = outcome?;
+                let response = outcome?;
                 let shown = if options.json {
-                    console.json(&answer.text())
+                    console.json(&response.text())
                 } else {
-                    console.text(&describe(&answer))
+                    console.text(&describe(&response))
                 };
                 return Ok(shown?);
             }
@@ -63,24 +63,24 @@ pub(crate) async fn run(
     }
 }
 
-fn describe(answer: &Answer) -> String {
-    let body: serde_json::Value = answer.json().unwrap_or_default();
+fn describe(response: &ApiResponse) -> String {
+    let body: serde_json::Value = response.json().unwrap_or_default();
     match body["warning"].as_str() {
         Some(warning) => format!("ready, but {warning}"),
         None => "ready".to_owned(),
     }
 }
 
-async fn check(api: &Api) -> Result<Answer, Failure> {
-    let answer = api.call(paths::ready().get().query("etcd=true")).await?;
-    if answer.status == StatusCode::SERVICE_UNAVAILABLE {
-        let mut failure = answer.failure();
+async fn check(api: &Api) -> Result<ApiResponse, Failure> {
+    let response = api.call(paths::ready().get().query("etcd=true")).await?;
+    if response.status == StatusCode::SERVICE_UNAVAILABLE {
+        let mut failure = response.failure();
         failure.message = format!("not ready: {}", failure.message);
         // The hint of the Retry-After header would only repeat what `--wait` does.
         failure.hints.clear();
         return Err(failure);
     }
-    answer.accept()
+    response.accept()
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::api::{Answer, Api, ApiPath, Call};
+use crate::api::{Api, ApiPath, ApiResponse, Call};
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::options::Options;
@@ -29,11 +29,11 @@ impl<const N: usize> List<N> {
         console: &mut Console<'_>,
     ) -> Result<(), Failure> {
         let call = self.path.get();
-        let answer = Api::config(options)?.request(call).await?;
+        let response = Api::config(options)?.request(call).await?;
         if options.json {
-            return Ok(console.json(&answer.text())?);
+            return Ok(console.json(&response.text())?);
         }
-        self.print_records(&answer.list(self.member)?, console)
+        self.print_records(&response.list(self.member)?, console)
     }
 
     /// Prints the table for records that were read.
@@ -59,23 +59,23 @@ pub(crate) async fn fetch_or_print<T: DeserializeOwned>(
     call: Call<T>,
     console: &mut Console<'_>,
 ) -> Result<Option<T>, Failure> {
-    let answer = Api::config(options)?.request(call).await?;
+    let response = Api::config(options)?.request(call).await?;
     if options.json {
-        console.json(&answer.text())?;
+        console.json(&response.text())?;
         return Ok(None);
     }
-    answer.json().map(Some)
+    response.json().map(Some)
 }
 
 /// Prints the response verbatim with `--json`, and `message` otherwise.
 pub(crate) fn confirm(
     options: &Options,
-    answer: &Answer,
+    response: &ApiResponse,
     message: &str,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     if options.json {
-        return Ok(console.json(&answer.text())?);
+        return Ok(console.json(&response.text())?);
     }
     Ok(console.text(message)?)
 }
@@ -86,8 +86,8 @@ pub(crate) async fn get<T>(
     call: Call<T>,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let answer = Api::config(options)?.request(call).await?;
-    Ok(console.json(&answer.text())?)
+    let response = Api::config(options)?.request(call).await?;
+    Ok(console.json(&response.text())?)
 }
 
 /// Deletes the record with this ID, and prints a confirmation.
@@ -97,11 +97,11 @@ pub(crate) async fn delete(
     id: &str,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let answer = Api::config(options)?.request(call).await?;
+    let response = Api::config(options)?.request(call).await?;
     let confirmation = format!("deleted {id} from space {}", options.space);
     if options.json {
         writeln!(console.err, "{confirmation}")?;
-        return Ok(console.text(&answer.text())?);
+        return Ok(console.text(&response.text())?);
     }
     Ok(console.text(&confirmation)?)
 }

@@ -4,7 +4,7 @@ use std::io;
 
 use serde_json::Value;
 
-use crate::api::{Answer, Api, ApiPath};
+use crate::api::{Api, ApiPath, ApiResponse};
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::options::Options;
@@ -13,7 +13,7 @@ use crate::options::Options;
 const DERIVED: [&str; 5] = ["next", "last", "previous", "revision", "updatedAtMs"];
 
 /// A record before its update; `null` if it does not exist, or the caller may not read it.
-pub(crate) struct Previous(pub(crate) Value);
+pub(crate) struct PreviousRecord(pub(crate) Value);
 
 /// The paths of changed and removed fields, such as `provider.env.MODE`.
 #[derive(Default)]
@@ -22,14 +22,14 @@ pub(crate) struct FieldChanges {
     removed: Vec<String>,
 }
 
-impl Previous {
+impl PreviousRecord {
     /// Reads a record from the config API.
     ///
     /// # Errors
     /// When the node does not respond.
     pub(crate) async fn read(options: &Options, path: &ApiPath) -> Result<Self, Failure> {
-        let answer = Api::config(options)?.call(path.get()).await?;
-        let record = answer.accept().and_then(|answer| answer.json());
+        let response = Api::config(options)?.call(path.get()).await?;
+        let record = response.accept().and_then(|response| response.json());
         Ok(Self(record.unwrap_or_default()))
     }
 
@@ -38,7 +38,7 @@ impl Previous {
         &self,
         options: &Options,
         subject: &str,
-        updated: &Answer,
+        updated: &ApiResponse,
         console: &mut Console<'_>,
     ) -> io::Result<()> {
         let Ok(record) = updated.json::<Value>() else {

@@ -83,7 +83,7 @@ pub(crate) async fn run(
     let call = path.post().body("application/x-ndjson", body);
     let response = match api.open(call).await {
         Ok(response) => response,
-        Err(failure) => return Err(name_earlier_version(options, failure).await),
+        Err(failure) => return Err(hint_at_old_node(options, failure).await),
     };
     let _raw = terminal.map(|_| RawMode::enter()).transpose()?;
     let CommandExit { code, reason } = print_output(&api, response, console).await?;
@@ -95,7 +95,7 @@ pub(crate) async fn run(
 }
 
 /// Adds a hint if any node is too old to run one-off commands.
-async fn name_earlier_version(options: &Options, failure: Failure) -> Failure {
+async fn hint_at_old_node(options: &Options, failure: Failure) -> Failure {
     let wanted = Feature::OneOffInstances.name();
     if failure.exit == Exit::Failed
         && let Ok(capabilities) = capabilities::read(options).await

@@ -127,8 +127,8 @@ async fn set_enabled(
     if let Some(tag) = read.headers.get(ETAG) {
         call = call.header("if-match", tag);
     }
-    let answer = api.request(call).await?;
+    let response = api.request(call).await?;
     let verb = if is_enabled { "enabled" } else { "disabled" };
     let message = format!("{verb} {id} in space {}", options.space);
-    records::confirm(options, &answer, &message, console)
+    records::confirm(options, &response, &message, console)
 }

@@ -12,7 +12,7 @@ use protocol::id::InvalidId;
 use reqwest::StatusCode;
 use serde_json::{Value, json};
 
-use crate::api::{Answer, Api, Call, paths};
+use crate::api::{Api, ApiResponse, Call, paths};
 use crate::console::{Console, shown};
 use crate::failure::Failure;
 use crate::options::Options;
@@ -106,10 +106,10 @@ struct CheckArgs {
 }
 
 impl CheckArgs {
-    async fn send(&self, options: &Options, call: Call) -> Result<Answer, Failure> {
+    async fn send(&self, options: &Options, call: Call) -> Result<ApiResponse, Failure> {
         let call = call.force(self.force).timeout(SET_TIMEOUT);
-        let answer = Api::config(options)?.call(call).await?;
-        let answer = answer.accept().map_err(|failure| {
+        let response = Api::config(options)?.call(call).await?;
+        let response = response.accept().map_err(|failure| {
             if failure.message.contains("no secret was changed") {
                 return failure
                     .hint("`hearth logs FUNCTION` has the output of the trial; --force stores the value without one");
@@ -117,18 +117,18 @@ impl CheckArgs {
             failure
         })?;
         if !self.force {
-            warn_of_untried_workers(options, &answer);
+            warn_of_untested_workers(options, &response);
         }
-        Ok(answer)
+        Ok(response)
     }
 }
 
 /// Warns about each worker in the response, which is either one secret or a list.
-fn warn_of_untried_workers(options: &Options, answer: &Answer) {
-    let said: Value = serde_json::from_str(&answer.text()).unwrap_or_default();
-    let listed = said["secrets"].as_array().into_iter().flatten();
+fn warn_of_untested_workers(options: &Options, response: &ApiResponse) {
+    let body: Value = serde_json::from_str(&response.text()).unwrap_or_default();
+    let listed = body["secrets"].as_array().into_iter().flatten();
     let workers: BTreeSet<&str> = listed
-        .chain([&said])
+        .chain([&body])
         .filter_map(|secret| secret["workers"].as_array())
         .flatten()
         .filter_map(Value::as_str)
@@ -195,7 +195,7 @@ async fn set(options: &Options, args: &SetArgs, console: &mut Console<'_>) -> Re
         Err(error) => json!({ "base64": STANDARD.encode(error.as_bytes()) }),
     };
     let call = paths::secret(&options.space, name).put().json(&body);
-    let answer = args.check.send(options, call).await?;
+    let response = args.check.send(options, call).await?;
     if let Some(encoding) = encoding {
         options.warnings.add(&format!("the value of {name} {encoding}, and functions get it unchanged; if it is text, save it as UTF-8 without a byte order mark"));
     }
@@ -205,20 +205,20 @@ async fn set(options: &Options, args: &SetArgs, console: &mut Console<'_>) -> Re
         ));
     }
     if options.json {
-        return Ok(console.json(&answer.text())?);
+        return Ok(console.json(&response.text())?);
     }
-    let is_new = answer.status == StatusCode::CREATED;
-    let said: Value = answer.json()?;
-    let functions = functions(&said);
+    let is_new = response.status == StatusCode::CREATED;
+    let body: Value = response.json()?;
+    let functions = functions(&body);
     let space = &options.space;
-    let told = match (is_new, functions.as_str()) {
+    let message = match (is_new, functions.as_str()) {
         (true, _) => format!("created {name} in space {space}"),
         (false, "") => format!("updated {name} in space {space}"),
         (false, functions) => {
             format!("updated {name} in space {space}; new instances of {functions} use it")
         }
     };
-    Ok(console.text(&told)?)
+    Ok(console.text(&message)?)
 }
 
 /// Detects Windows text encodings. The value is not converted, because a binary key may start with the same bytes.
@@ -262,9 +262,9 @@ async fn import(
         .map(|(name, value)| (name.as_str(), json!({ "value": value })))
         .collect();
     let call = paths::secrets(&options.space).patch().json(&body);
-    let answer = args.check.send(options, call).await?;
+    let response = args.check.send(options, call).await?;
     if options.json {
-        return Ok(console.json(&answer.text())?);
+        return Ok(console.json(&response.text())?);
     }
     let names: Vec<_> = values.keys().map(SecretName::as_str).collect();
     Ok(console.text(&format!(

@@ -9,7 +9,7 @@ use crate::console::Console;
 use crate::failure::Failure;
 use crate::options::Options;
 use crate::records;
-use crate::replaced::Previous;
+use crate::replaced::PreviousRecord;
 
 #[derive(Debug, Clone, Subcommand)]
 pub enum SpaceCommand {
@@ -161,18 +161,18 @@ async fn set(options: &Options, args: &SetArgs, console: &mut Console<'_>) -> Re
     }
     let path = paths::space(&options.space);
     let call = path.patch().json(&body);
-    let previous = Previous::read(options, &path).await?;
-    let answer = Api::config(options)?.request(call).await?;
+    let previous = PreviousRecord::read(options, &path).await?;
+    let response = Api::config(options)?.request(call).await?;
     previous.report(
         options,
         &format!("space {}", options.space),
-        &answer,
+        &response,
         console,
     )?;
     if options.json {
-        return Ok(console.json(&answer.text())?);
+        return Ok(console.json(&response.text())?);
     }
-    let set: Value = answer.json()?;
+    let set: Value = response.json()?;
     let events = set["events"].as_str().unwrap_or_default();
     let limits = shown(&set["limits"]);
     let lists: String = lists

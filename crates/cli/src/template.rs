@@ -238,7 +238,10 @@ mod tests {
     #[test]
     fn images_do_not_run_as_root() {
         for language in Language::value_variants() {
-            let dockerfile = language.files().iter().find(|it| it.path == "Dockerfile");
+            let dockerfile = language
+                .files()
+                .iter()
+                .find(|file| file.path == "Dockerfile");
             let text = dockerfile.unwrap().text;
             let last = text.rsplit("FROM ").next().unwrap();
             assert!(last.contains("\nUSER 65532:65532\n"), "{language:?}");

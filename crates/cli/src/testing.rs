@@ -169,7 +169,7 @@ impl Server {
                 kept.lock().push(request);
                 match answers[at.min(answers.len() - 1)].as_str() {
                     "" => silent.push(stream),
-                    answer => stream.write_all(answer.as_bytes()).unwrap(),
+                    response => stream.write_all(response.as_bytes()).unwrap(),
                 }
             }
         });

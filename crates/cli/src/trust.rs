@@ -73,12 +73,12 @@ pub(crate) async fn run(
             let rule = args.clone().into_rule(options);
             rule.check().map_err(Failure::usage)?;
             let call = path.post().json(&json!(rule));
-            let answer = Api::config(options)?.request(call).await?;
+            let response = Api::config(options)?.request(call).await?;
             let message = format!(
                 "added {} to space {space}, for tokens with the audience {}",
                 rule.name, rule.audience
             );
-            confirm(options, &answer, &message, console)
+            confirm(options, &response, &message, console)
         }
         TrustCommand::List => {
             let list = List {

@@ -21,7 +21,7 @@ use crate::failure::{Exit, Failure};
 use crate::function::{has_volumes, invoke};
 use crate::image::progress::Progress;
 use crate::image::send;
-use crate::manifest::{Manifest, Project, Runs, is_ours};
+use crate::manifest::{Artifact, Manifest, Project, is_ours};
 use crate::options::Options;
 use crate::replaced::FieldChanges;
 use crate::{placement, program};
@@ -162,7 +162,7 @@ pub(crate) async fn run(
         Trial::Invoke(payload) if manifest.is_durable() => Trial::Workflow {
             payload,
             // Otherwise each change under `hearth dev` would leave another execution.
-            goes_on: before.is_none(),
+            keeps_running: before.is_none(),
         },
         trial => trial,
     });
@@ -170,7 +170,7 @@ pub(crate) async fn run(
         compile(&manifest, args.source.build_timeout, console).await?;
         let build = humantime::format_rfc3339_millis(SystemTime::now()).to_string();
         (
-            manifest.record(&options.space, Runs::Process(&build))?,
+            manifest.record(&options.space, Artifact::Process(&build))?,
             None,
         )
     } else {
@@ -185,7 +185,7 @@ pub(crate) async fn run(
             console,
         ))
         .await?;
-        let record = manifest.record(&options.space, Runs::Image(&image))?;
+        let record = manifest.record(&options.space, Artifact::Image(&image))?;
         (record, args.how.push.is_none().then_some(image))
     };
     // A local node usually shares our engine and already has the image, but a loopback address could also be a tunnel.
@@ -216,12 +216,12 @@ pub(crate) async fn run(
 async fn is_scheduled_job(options: &Options, id: &FunctionId) -> Result<bool, Failure> {
     let api = Api::config(options)?;
     let has = async |path: ApiPath, kind: &'static str| -> Result<bool, Failure> {
-        let answer = api.call(path.get()).await?;
+        let response = api.call(path.get()).await?;
         // A node of an earlier version may not have this kind of record.
-        if answer.status == StatusCode::NOT_FOUND {
+        if response.status == StatusCode::NOT_FOUND {
             return Ok(false);
         }
-        let records = answer.accept()?.list(kind)?;
+        let records = response.accept()?.list(kind)?;
         Ok(records
             .iter()
             .any(|record| record["functionId"] == id.as_str()))
@@ -236,7 +236,7 @@ async fn is_scheduled_job(options: &Options, id: &FunctionId) -> Result<bool, Fa
 #[derive(Clone, Copy)]
 struct Deployment<'a> {
     manifest: &'a Manifest,
-    before: Option<&'a Existing>,
+    before: Option<&'a LiveFunction>,
     record: &'a [u8],
     trial: Option<&'a Trial>,
     is_process: bool,
@@ -302,7 +302,7 @@ async fn deploy(
         return Ok(());
     };
     let invocation = trial.run(options, id).await?;
-    if let Some(failure) = invocation.failure(|answer| invoke::failure(options, id, answer)) {
+    if let Some(failure) = invocation.failure(|response| invoke::failure(options, id, response)) {
         output::print(options, id, id, &failure, console).await;
         return Err(failure);
     }
@@ -310,12 +310,12 @@ async fn deploy(
 }
 
 /// The currently deployed record.
-struct Existing {
+struct LiveFunction {
     revision: HeaderValue,
     record: Value,
 }
 
-impl Existing {
+impl LiveFunction {
     /// Whether the new record is equivalent, in which case the instances keep running.
     fn is_same(&self, space: &Space, record: &[u8]) -> bool {
         let mut existing = self.record.clone();
@@ -342,16 +342,16 @@ async fn existing(
     options: &Options,
     manifest: &Manifest,
     may_replace: bool,
-) -> Result<Option<Existing>, Failure> {
+) -> Result<Option<LiveFunction>, Failure> {
     let space = &options.space;
     let id = manifest.id();
     let path = paths::function(space, id);
-    let answer = Api::config(options)?.call(path.get()).await?;
-    if answer.status == StatusCode::NOT_FOUND {
+    let response = Api::config(options)?.call(path.get()).await?;
+    if response.status == StatusCode::NOT_FOUND {
         return Ok(None);
     }
-    let answer = answer.accept()?;
-    let record = answer.json()?;
+    let response = response.accept()?;
+    let record = response.json()?;
     if has_volumes(&record) {
         let message = format!(
             "function {id} in space {space} has volumes, and this hearth.toml would run it without them"
@@ -365,8 +365,8 @@ async fn existing(
         return Err(Failure::new(Exit::Failed, message)
             .hint("replace it with --replace, or keep it and use another functionId in hearth.toml or another --space"));
     }
-    Ok(Some(Existing {
-        revision: revision(&answer.headers),
+    Ok(Some(LiveFunction {
+        revision: revision(&response.headers),
         record,
     }))
 }
@@ -401,26 +401,26 @@ async fn compile(
 async fn register(
     options: &Options,
     id: &FunctionId,
-    before: Option<&Existing>,
+    before: Option<&LiveFunction>,
     record: Vec<u8>,
 ) -> Result<HeaderValue, Failure> {
     let space = &options.space;
     let function = paths::function(space, id);
     let call = match before {
-        Some(Existing { revision, .. }) => {
+        Some(LiveFunction { revision, .. }) => {
             function.put().raw_json(record).header("if-match", revision)
         }
         None => paths::functions(space).post().raw_json(record),
     };
-    let answer = Api::config(options)?.call(call).await?;
-    if answer.status.is_success() {
-        if let (Some(before), Ok(stored)) = (before, answer.json::<Value>()) {
+    let response = Api::config(options)?.call(call).await?;
+    if response.status.is_success() {
+        if let (Some(before), Ok(stored)) = (before, response.json::<Value>()) {
             FieldChanges::between(&before.record, &stored)
                 .warn_of_removed(options, &format!("function {id} in space {space}"));
         }
-        return Ok(revision(&answer.headers));
+        return Ok(revision(&response.headers));
     }
-    let failure = answer.failure();
+    let failure = response.failure();
     let says = |text: &str| failure.message.contains(text);
     Err(if says("--allow-process") {
         failure.hint("use a node on this machine that allows local commands: `hearth dev`, or `hearth node --allow-process`")

@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 use serde::Deserialize;
 use serde_json::json;
 
-use crate::api::{Answer, Api, Call, paths};
+use crate::api::{Api, ApiResponse, Call, paths};
 use crate::console::Console;
 use crate::credentials;
 use crate::failure::Failure;
@@ -57,15 +57,15 @@ pub(crate) async fn run(
         UserCommand::SignUp(args) => {
             let password = args.password.read_new(console)?;
             let body = json!({ "email": args.email, "password": password });
-            let answer = send(options, paths::accounts().post().json(&body)).await?;
-            print_message(options, &answer, console)
+            let response = send(options, paths::accounts().post().json(&body)).await?;
+            print_message(options, &response, console)
         }
         UserCommand::Me => me(options, console).await,
         UserCommand::Password(args) => change_password(options, args, console).await,
         UserCommand::Delete => {
-            let answer = send(options, paths::me().delete()).await?;
+            let response = send(options, paths::me().delete()).await?;
             credentials::forget(options)?;
-            print_message(options, &answer, console)
+            print_message(options, &response, console)
         }
     }
 }
@@ -73,17 +73,17 @@ pub(crate) async fn run(
 /// The current user.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Me {
+pub(crate) struct CurrentUser {
     pub(crate) user_id: String,
     email: String,
 }
 
 async fn me(options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {
-    let answer = send(options, paths::me().get()).await?;
+    let response = send(options, paths::me().get()).await?;
     if options.json {
-        return Ok(console.json(&answer.text())?);
+        return Ok(console.json(&response.text())?);
     }
-    let Me { user_id, email } = answer.json()?;
+    let CurrentUser { user_id, email } = response.json()?;
     Ok(console.text(&format!("{email} {user_id}"))?)
 }
 
@@ -95,19 +95,19 @@ async fn change_password(
     let password = args.password.read(console)?;
     let new = read_new_password(args.new_password_file.as_deref(), "new password", console)?;
     let body = json!({ "password": password, "newPassword": new });
-    let answer = send(options, paths::password().post().json(&body)).await?;
+    let response = send(options, paths::password().post().json(&body)).await?;
     credentials::forget(options)?;
-    print_message(options, &answer, console)
+    print_message(options, &response, console)
 }
 
-async fn send(options: &Options, call: Call) -> Result<Answer, Failure> {
+async fn send(options: &Options, call: Call) -> Result<ApiResponse, Failure> {
     Api::functions(options)?.request(call).await
 }
 
 /// Prints the message of the API's response.
 pub(crate) fn print_message(
     options: &Options,
-    answer: &Answer,
+    response: &ApiResponse,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     #[derive(Deserialize)]
@@ -115,8 +115,8 @@ pub(crate) fn print_message(
         message: String,
     }
     if options.json {
-        return Ok(console.json(&answer.text())?);
+        return Ok(console.json(&response.text())?);
     }
-    let ApiMessage { message } = answer.json()?;
+    let ApiMessage { message } = response.json()?;
     Ok(console.text(&message)?)
 }

@@ -100,25 +100,25 @@ async fn publish(
         description: args.description.clone(),
     };
     let call = paths::new_version(&options.space, id).post().json(&body);
-    let answer = Api::config(options)?.request(call).await?;
-    let is_new = answer.status == StatusCode::CREATED;
+    let response = Api::config(options)?.request(call).await?;
+    let is_new = response.status == StatusCode::CREATED;
     if !is_new && args.description.is_some() {
         options
             .warnings
             .add("--description was ignored, because no new version was published");
     }
     if options.json {
-        return Ok(console.json(&answer.text())?);
+        return Ok(console.json(&response.text())?);
     }
-    let said: Value = answer.json()?;
-    let version = &said["version"];
+    let published: Value = response.json()?;
+    let version = &published["version"];
     let space = &options.space;
-    let told = if is_new {
+    let message = if is_new {
         format!("published {id}:{version} in space {space}")
     } else {
         format!("{id} in space {space} has not changed since {id}:{version}")
     };
-    Ok(console.text(&told)?)
+    Ok(console.text(&message)?)
 }
 
 async fn list(
@@ -127,11 +127,11 @@ async fn list(
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     let path = paths::versions(&options.space, id);
-    let answer = Api::config(options)?.request(path.get()).await?;
+    let response = Api::config(options)?.request(path.get()).await?;
     if options.json {
-        return Ok(console.json(&answer.text())?);
+        return Ok(console.json(&response.text())?);
     }
-    let versions = answer.list("versions")?;
+    let versions = response.list("versions")?;
     if versions.is_empty() {
         writeln!(
             console.err,
@@ -175,7 +175,7 @@ mod tests {
 
     #[test]
     fn a_version_is_published_once() {
-        for (status, words, sent, told) in [
+        for (status, words, sent, message) in [
             (
                 "201 Created",
                 "version publish hello --description polite",
@@ -190,7 +190,7 @@ mod tests {
             ),
         ] {
             let server = Server::new(&[(status, &[], VERSION)]);
-            check_ok(&server.run(words), told);
+            check_ok(&server.run(words), message);
             let request = server.request();
             let line = "POST /v1/spaces/default/functions/hello/versions";
             assert_eq!(request.line, line);
@@ -215,8 +215,8 @@ mod tests {
                 .contains("`hearth version publish f` publishes one")
         );
         let server = Server::new(&[("204 No Content", &[], "")]);
-        let told = "deleted hello:3 from space default\n";
-        check_ok(&server.run("version delete hello 3"), told);
+        let message = "deleted hello:3 from space default\n";
+        check_ok(&server.run("version delete hello 3"), message);
         let line = "DELETE /v1/spaces/default/functions/hello/versions/3";
         assert_eq!(server.request().line, line);
     }

@@ -18,7 +18,7 @@ use crate::records::fetch_or_print;
 mod list;
 mod operation;
 
-pub(crate) use list::of_cluster;
+pub(crate) use list::list_all;
 pub(crate) use operation::wait_for_backups;
 
 #[derive(Debug, Clone, Subcommand)]
@@ -169,13 +169,13 @@ async fn restore(
         return operation::run(options, space, call, console).await;
     }
     let node = args.node_is_off.as_deref().unwrap_or_default();
-    let mut lost = of_cluster(&Api::config(options)?).await?;
-    lost.retain(|it| {
-        it.node == node
-            && it.state == VolumeState::Away
+    let mut lost = list_all(&Api::config(options)?).await?;
+    lost.retain(|volume| {
+        volume.node == node
+            && volume.state == VolumeState::Away
             && options
                 .explicit_space()
-                .is_none_or(|space| it.space == *space)
+                .is_none_or(|space| volume.space == *space)
     });
     if lost.is_empty() {
         return Err(
@@ -184,12 +184,12 @@ async fn restore(
         );
     }
     // Restore attached volumes first, and only one per function, because that restores its other volumes too.
-    lost.sort_by_key(|it| {
+    lost.sort_by_key(|volume| {
         (
-            it.function_id.is_none(),
-            it.space.clone(),
-            it.function_id.clone(),
-            it.last_backup.is_none(),
+            volume.function_id.is_none(),
+            volume.space.clone(),
+            volume.function_id.clone(),
+            volume.last_backup.is_none(),
         )
     });
     lost.dedup_by(|a, b| {

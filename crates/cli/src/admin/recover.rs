@@ -70,18 +70,18 @@ pub(super) async fn run(
     write_token(&file, &token, &node).map_err(|error| unusable(dir, &error))?;
     let body = json!({ "token": token, "email": args.email, "password": password });
     let call = paths::recover_admin().post().json(&body);
-    let answer = api.call(call).await;
+    let response = api.call(call).await;
     // The node deletes the file if it accepts the token. A leftover token expires.
     let _ = fs::remove_file(file);
-    let answer = answer?;
-    if answer.status == StatusCode::FORBIDDEN {
+    let response = response?;
+    if response.status == StatusCode::FORBIDDEN {
         let url = api.base();
         let dir = dir.display();
         let message = format!("the node at {url} did not find the token in {dir}");
         let hint = "name one node with both --functions-api URL and --data-dir DIR";
         return Err(Failure::new(Exit::Unauthorised, message).hint(hint));
     }
-    print_message(options, &answer.accept()?, console)
+    print_message(options, &response.accept()?, console)
 }
 
 /// Writes the token file with the node's user as its owner, because the node cannot read root's private files.

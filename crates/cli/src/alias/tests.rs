@@ -61,8 +61,8 @@ fn aliases_are_listed_shown_and_deleted() {
     let line = "GET /v1/spaces/default/functions/hello/aliases/prod";
     assert_eq!(server.request().line, line);
     let server = Server::new(&[("204 No Content", &[], "")]);
-    let told = "deleted hello:prod from space default\n";
-    check_ok(&server.run("alias delete hello prod"), told);
+    let text = "deleted hello:prod from space default\n";
+    check_ok(&server.run("alias delete hello prod"), text);
 }
 
 #[test]

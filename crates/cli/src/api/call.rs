@@ -82,7 +82,7 @@ impl<T> ApiPath<T> {
             query: String::new(),
             headers: Vec::new(),
             body: None,
-            timeout: super::ANSWER_TIMEOUT,
+            timeout: super::RESPONSE_TIMEOUT,
         };
         Call(Box::new(request), PhantomData)
     }

@@ -92,15 +92,15 @@ impl CiJob {
             let mut last = self.last.lock().await;
             if let Some(last) = last
                 .as_ref()
-                .filter(|it| it.space == options.space && Instant::now() < it.renew_at)
+                .filter(|last| last.space == options.space && Instant::now() < last.renew_at)
             {
                 return last.authorization.clone();
             }
             let exchanged = self.exchange(options).await;
-            let pause = exchanged.as_ref().map_or(RETRY_INTERVAL, |it| {
-                Duration::from_secs(it.expires_in_seconds.into()) / 2
+            let pause = exchanged.as_ref().map_or(RETRY_INTERVAL, |issued| {
+                Duration::from_secs(issued.expires_in_seconds.into()) / 2
             });
-            let authorization = exchanged.and_then(|it| token::of_login(&it.token));
+            let authorization = exchanged.and_then(|issued| token::of_login(&issued.token));
             *last = Some(Exchange {
                 space: options.space.clone(),
                 authorization: authorization.clone(),
@@ -145,7 +145,7 @@ impl CiJob {
         if options.assumed.contains(&Endpoint::Functions) {
             discover(&mut options).await?;
         }
-        let answer = Api::functions(&options)?
+        let response = Api::functions(&options)?
             .call(call)
             .await?
             .accept()
@@ -159,7 +159,7 @@ impl CiJob {
                     .extend(failure.message.contains("audience").then_some(hint));
                 refusal.hint(RULES_HINT)
             })?;
-        answer.json()
+        response.json()
     }
 }
 
@@ -168,8 +168,8 @@ async fn request_from_github(
     credential: &str,
     audience: &str,
 ) -> reqwest::Result<String> {
-    let client = http_client::build(&UrlSource::Operator, |it| {
-        it.timeout(GITHUB_TIMEOUT).build()
+    let client = http_client::build(&UrlSource::Operator, |builder| {
+        builder.timeout(GITHUB_TIMEOUT).build()
     })?;
     let request = client
         .get(url)

@@ -20,10 +20,12 @@ const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) async fn discover(options: &mut Options) -> Result<(), Failure> {
     let api = Api::new(&options.anonymous(), Endpoint::Config, &options.api)?;
     let call = paths::addresses().get().timeout(DISCOVERY_TIMEOUT);
-    let answer = match api.call(call).await {
+    let response = match api.call(call).await {
         // The port requires TLS.
-        Ok(answer) if answer.status == StatusCode::BAD_REQUEST => return Err(answer.failure()),
-        Ok(answer) => answer,
+        Ok(response) if response.status == StatusCode::BAD_REQUEST => {
+            return Err(response.failure());
+        }
+        Ok(response) => response,
         // A firewall may expose only the other ports to clients.
         Err(failure)
             if failure.exit == Exit::Unreachable && options.api.port() == Some(CONFIG_PORT) =>
@@ -32,11 +34,14 @@ pub(crate) async fn discover(options: &mut Options) -> Result<(), Failure> {
         }
         Err(failure) => return Err(failure),
     };
-    let Ok(reported) = answer.accept().and_then(|answer| answer.json::<Node>()) else {
+    let Ok(reported) = response
+        .accept()
+        .and_then(|response| response.json::<Node>())
+    else {
         return Ok(());
     };
     for endpoint in std::mem::take(&mut options.assumed) {
-        if let Some(url) = beside(&options.api, &reported, endpoint) {
+        if let Some(url) = sibling_url(&options.api, &reported, endpoint) {
             options.set_url(endpoint, url);
         }
     }
@@ -50,7 +55,7 @@ pub(crate) fn with_default_port(api: &Url, endpoint: Endpoint) -> Url {
 
 /// Returns the address of another API on the same host as `api`, so that a response cannot redirect tokens elsewhere.
 /// Returns `None` behind a proxy, whose ports the node does not know.
-fn beside(api: &Url, reported: &Node, endpoint: Endpoint) -> Option<Url> {
+fn sibling_url(api: &Url, reported: &Node, endpoint: Endpoint) -> Option<Url> {
     let is_direct = reported.api.scheme() == api.scheme() && reported.api.port() == api.port();
     if !is_direct {
         return None;
@@ -76,7 +81,7 @@ mod tests {
 
     #[test]
     fn only_port_and_scheme_are_taken_from_the_node() {
-        for (named, api, functions, expected) in [
+        for (configured, api, functions, expected) in [
             ("http://a:1", "http://b:1", "http://b:2", "http://a:2/"),
             ("http://a:1", "http://a:1", "https://a:2", "https://a:2/"),
             ("https://a:1", "https://a:1", "http://a:2", "https://a:2/"),
@@ -87,9 +92,9 @@ mod tests {
                 functions_api: functions.parse().unwrap(),
                 events_api: functions.parse().unwrap(),
             };
-            let found = beside(&named.parse().unwrap(), &reported, Endpoint::Functions);
+            let found = sibling_url(&configured.parse().unwrap(), &reported, Endpoint::Functions);
             let found = found.as_ref().map_or("-", Url::as_str);
-            assert_eq!(found, expected, "{named} {api} {functions}");
+            assert_eq!(found, expected, "{configured} {api} {functions}");
         }
     }
 }

@@ -25,16 +25,16 @@ impl Nodes {
         self.0.lock().first().cloned()
     }
 
-    /// Returns the addresses to try for the API configured as `named`. Never empty.
-    pub(super) fn bases(&self, endpoint: Endpoint, named: &Url) -> Vec<Url> {
+    /// Returns the addresses to try for the API at `configured`. Never empty.
+    pub(super) fn bases(&self, endpoint: Endpoint, configured: &Url) -> Vec<Url> {
         let nodes = self.0.lock();
         let urls = nodes.iter().map(|node| node.url(endpoint));
         let mut urls: Vec<_> = urls
-            .filter(|url| may_replace(named, url))
+            .filter(|url| may_replace(configured, url))
             .cloned()
             .collect();
         if urls.is_empty() {
-            urls.push(named.clone());
+            urls.push(configured.clone());
         }
         urls
     }
@@ -45,11 +45,11 @@ impl Nodes {
     }
 }
 
-/// Whether a request for `named` may fail over to `other`. Failover must not downgrade TLS, or follow a remote node's
+/// Whether a request for `configured` may fail over to `other`. Failover must not downgrade TLS, or follow a remote node's
 /// loopback address.
-pub(crate) fn may_replace(named: &Url, other: &Url) -> bool {
-    (named.scheme() == "http" || other.scheme() == "https")
-        && (is_loopback(named) || !is_loopback(other))
+pub(crate) fn may_replace(configured: &Url, other: &Url) -> bool {
+    (configured.scheme() == "http" || other.scheme() == "https")
+        && (is_loopback(configured) || !is_loopback(other))
 }
 
 impl Api {
@@ -59,7 +59,7 @@ impl Api {
     }
 
     fn bases(&self) -> Vec<Url> {
-        self.nodes.bases(self.endpoint, &self.named)
+        self.nodes.bases(self.endpoint, &self.configured)
     }
 
     pub(super) async fn send(&self, mut call: Box<Request>) -> Result<Response, Failure> {
@@ -143,7 +143,7 @@ mod tests {
 
     #[test]
     fn reported_address_neither_drops_tls_nor_leads_to_loopback() {
-        for (named, other, expected) in [
+        for (configured, other, expected) in [
             ("https://a", "https://b", true),
             ("https://a", "http://b", false),
             ("http://a", "http://b", true),
@@ -152,8 +152,8 @@ mod tests {
             ("https://a", "https://localhost", false),
             ("http://localhost", "http://127.0.0.2", true),
         ] {
-            let found = may_replace(&named.parse().unwrap(), &other.parse().unwrap());
-            assert_eq!(found, expected, "{named} {other}");
+            let found = may_replace(&configured.parse().unwrap(), &other.parse().unwrap());
+            assert_eq!(found, expected, "{configured} {other}");
         }
     }
 }

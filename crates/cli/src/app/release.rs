@@ -31,12 +31,12 @@ pub(crate) async fn begin(
     call: Call<ReleasePlan>,
 ) -> Result<ReleasePlan, Failure> {
     let call = call.timeout(BEGIN_TIMEOUT);
-    let answer = Api::config(options)?.call(call).await?;
-    if answer.status == StatusCode::NOT_FOUND && answer.text().trim_end() == UNKNOWN_PATH {
+    let response = Api::config(options)?.call(call).await?;
+    if response.status == StatusCode::NOT_FOUND && response.text().trim_end() == UNKNOWN_PATH {
         let message = "the node is of an earlier version, which has no applications";
         return Err(Failure::new(Exit::Failed, message).hint("upgrade all nodes of the cluster"));
     }
-    answer.accept()?.json()
+    response.accept()?.json()
 }
 
 /// Prints the changes of a plan, waits for its release if it has one, and prints the result.

@@ -27,8 +27,8 @@ const ARCHIVE_BYTES_MAX: u64 = 2_000 << 20;
 
 /// The archives and blobs that an export references.
 #[derive(Debug)]
-pub(super) struct Code {
-    archives: Vec<Listed>,
+pub(super) struct CodeFiles {
+    archives: Vec<ArchiveRef>,
     blobs: BTreeSet<(Option<Space>, Digest)>,
     images: Vec<StoredImage>,
     /// Maps each image digest to the spaces whose functions or versions use it.
@@ -37,7 +37,7 @@ pub(super) struct Code {
 
 /// An archive or image that could not be downloaded.
 #[derive(Debug)]
-pub(super) struct Missing {
+pub(super) struct MissingCode {
     pub(super) message: String,
     /// Whether a function, a version or a layer needs it.
     pub(super) is_needed: bool,
@@ -45,28 +45,28 @@ pub(super) struct Missing {
 
 /// How many archives and complete images were uploaded.
 #[derive(Debug, Default)]
-pub(super) struct Sent {
+pub(super) struct UploadCounts {
     pub(super) archives: usize,
     pub(super) images: usize,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Document {
-    archives: Vec<Listed>,
+struct Export {
+    archives: Vec<ArchiveRef>,
     records: BTreeMap<String, Box<RawValue>>,
 }
 
 #[derive(Debug, Deserialize)]
-struct Listed {
+struct ArchiveRef {
     space: Space,
     sha256: Digest,
 }
 
-impl Code {
+impl CodeFiles {
     /// Collects the references in an export. An invalid export yields none, and the node reports the error on import.
     pub(super) fn of(document: &[u8]) -> Self {
-        let Document { archives, records } = serde_json::from_slice(document).unwrap_or_default();
+        let Export { archives, records } = serde_json::from_slice(document).unwrap_or_default();
         let mut blobs = BTreeSet::new();
         let mut images = Vec::new();
         let mut users = BTreeMap::<Digest, BTreeSet<Space>>::new();
@@ -95,13 +95,17 @@ impl Code {
     }
 
     /// Downloads everything that is available, and returns what is missing.
-    pub(super) async fn download(&self, api: &Api, dir: &Path) -> Result<Vec<Missing>, Failure> {
+    pub(super) async fn download(
+        &self,
+        api: &Api,
+        dir: &Path,
+    ) -> Result<Vec<MissingCode>, Failure> {
         let failed = |error: io::Error| unwritable(dir, &error);
         DirBuilder::new().mode(0o700).create(dir).map_err(failed)?;
         let zip_file = |sha256: Digest| dir.join(format!("{sha256}.zip"));
         let blob_file = |sha256: Digest| dir.join(format!("{sha256}.blob"));
         let mut errors = BTreeMap::new();
-        for Listed { space, sha256 } in &self.archives {
+        for ArchiveRef { space, sha256 } in &self.archives {
             let file = zip_file(*sha256);
             let path = paths::archive(space, *sha256);
             download(api, &path, file, &mut errors).await?;
@@ -114,9 +118,9 @@ impl Code {
         support::files::sync_parent(dir).map_err(failed)?;
 
         let mut missing = Vec::new();
-        for Listed { space, sha256 } in &self.archives {
+        for ArchiveRef { space, sha256 } in &self.archives {
             if let Some(why) = errors.get(&zip_file(*sha256)) {
-                missing.push(Missing {
+                missing.push(MissingCode {
                     message: format!("the export lacks archive {sha256} of space {space}: {why}"),
                     is_needed: true,
                 });
@@ -127,7 +131,7 @@ impl Code {
             if let Some(why) = blobs.find_map(|blob| errors.get(&blob_file(blob.sha256))) {
                 let digest = format_digest(image.sha256);
                 let space = owner(image.space.as_ref());
-                missing.push(Missing {
+                missing.push(MissingCode {
                     message: format!("the export lacks image {digest} of space {space}: {why}"),
                     is_needed: self.is_used(image),
                 });
@@ -143,8 +147,8 @@ impl Code {
     }
 
     /// Uploads the archives, and any blobs that exist in `dir`.
-    pub(super) async fn upload(&self, api: &Api, dir: &Path) -> Result<Sent, Failure> {
-        for Listed { space, sha256 } in &self.archives {
+    pub(super) async fn upload(&self, api: &Api, dir: &Path) -> Result<UploadCounts, Failure> {
+        for ArchiveRef { space, sha256 } in &self.archives {
             let file = dir.join(format!("{sha256}.zip"));
             let bytes = support::input::read_bytes(&file, ARCHIVE_BYTES_MAX).map_err(|error| {
                 Failure::new(Exit::Failed, format!("cannot read {}: {error}", file.display()))
@@ -181,7 +185,7 @@ impl Code {
             let mut blobs = image.blobs().into_iter();
             blobs.all(|blob| uploaded.contains(&blob.sha256))
         });
-        Ok(Sent {
+        Ok(UploadCounts {
             archives: self.archives.len(),
             images: images.count(),
         })
@@ -274,7 +278,7 @@ mod tests {
         let requests = server.requests();
         let sent = requests[3..5]
             .iter()
-            .map(|it| format!("{} {}", it.line, it.body));
+            .map(|request| format!("{} {}", request.line, request.body));
         let expected = [
             format!("PUT /v1/spaces/team/blobs/{config} conf"),
             format!("PUT /v1/spaces/team/blobs/{layer} code"),

@@ -8,7 +8,7 @@ use protocol::api::{BackupReport, BackupSchedule, BackupStatus};
 use protocol::time::duration_ms;
 use tokio::time::{Instant, sleep};
 
-use crate::api::{Answer, Api, paths};
+use crate::api::{Api, ApiResponse, paths};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::options::{Options, duration};
@@ -60,7 +60,7 @@ pub(super) async fn run(
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     let api = Api::config(options)?;
-    let answer = match &args.command {
+    let response = match &args.command {
         None => api.request(paths::backups().get()).await?,
         Some(BackupCommand::Schedule {
             destination,
@@ -78,7 +78,7 @@ pub(super) async fn run(
                 keep: Some(keep.unwrap_or(keep_default)),
             };
             let call = paths::backup_schedule().put().json(&schedule);
-            let answer = api.request(call).await?;
+            let response = api.request(call).await?;
             if let Some(previous) = &previous {
                 writeln!(
                     console.err,
@@ -86,11 +86,11 @@ pub(super) async fn run(
                     describe_schedule(previous)
                 )?;
             }
-            answer
+            response
         }
         Some(BackupCommand::Unschedule) => {
-            let answer = api.request(paths::backup_schedule().delete()).await?;
-            if answer.is_unchanged() {
+            let response = api.request(paths::backup_schedule().delete()).await?;
+            if response.is_unchanged() {
                 writeln!(console.err, "nothing changed: there was no schedule")?;
             }
             api.request(paths::backups().get()).await?
@@ -98,23 +98,27 @@ pub(super) async fn run(
         Some(BackupCommand::Now { wait }) => Box::pin(back_up(&api, *wait, console)).await?,
     };
     if options.json {
-        return Ok(console.json(&answer.text())?);
+        return Ok(console.json(&response.text())?);
     }
-    let status = answer.json::<BackupReport>()?.status;
+    let status = response.json::<BackupReport>()?.status;
     let text = status.as_ref().map(describe);
     Ok(console.text(text.as_deref().unwrap_or(NOT_SCHEDULED))?)
 }
 
 /// Requests a backup, and returns the status after it has succeeded.
-async fn back_up(api: &Api, wait: Duration, console: &mut Console<'_>) -> Result<Answer, Failure> {
+async fn back_up(
+    api: &Api,
+    wait: Duration,
+    console: &mut Console<'_>,
+) -> Result<ApiResponse, Failure> {
     let deadline = Instant::now() + wait;
     let unscheduled = || Failure::new(Exit::Failed, "the schedule was removed meanwhile");
     let request = paths::backups().post();
     let accepted = api.fetch(request).await?;
     let requested = accepted.status.ok_or_else(unscheduled)?.requested;
     loop {
-        let answer = api.request(paths::backups().get()).await?;
-        let status = answer.json::<BackupReport>()?.status;
+        let response = api.request(paths::backups().get()).await?;
+        let status = response.json::<BackupReport>()?.status;
         let status = status.filter(|status| status.requested >= requested);
         let status = status.ok_or_else(unscheduled)?;
         if status.served >= requested {
@@ -125,7 +129,7 @@ async fn back_up(api: &Api, wait: Duration, console: &mut Console<'_>) -> Result
                 )),
                 None => volume::wait_for_backups(api, requested, deadline, console)
                     .await
-                    .map(|()| answer),
+                    .map(|()| response),
             };
         }
         if Instant::now() >= deadline {

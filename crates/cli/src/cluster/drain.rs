@@ -84,8 +84,8 @@ pub(super) async fn undrain(
 
 /// Returns a node to service, and reports whether it had been drained.
 pub(super) async fn delete_mark(api: &Api, node: &str) -> Result<bool, Failure> {
-    let answer = api.request(paths::drain(node).delete()).await?;
-    Ok(!answer.is_unchanged())
+    let response = api.request(paths::drain(node).delete()).await?;
+    Ok(!response.is_unchanged())
 }
 
 /// Whether a live node reports a drain, finished or not.

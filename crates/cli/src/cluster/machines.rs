@@ -41,11 +41,11 @@ pub(super) struct RemoveArgs {
 /// Prints the machines.
 pub(super) async fn list(options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {
     let api = Api::config(options)?;
-    let answer = api.request(paths::machines().get()).await?;
+    let response = api.request(paths::machines().get()).await?;
     if options.json {
-        return Ok(console.json(&answer.text())?);
+        return Ok(console.json(&response.text())?);
     }
-    let machines: Machines = answer.json()?;
+    let machines: Machines = response.json()?;
     let cluster = api.fetch(paths::cluster().get()).await?;
     let rows = machines.machines.iter().map(|machine| {
         let state = match (machine.is_up, machine.is_healthy) {
@@ -141,8 +141,8 @@ pub(super) async fn remove(
 /// When the cluster was set up by hand, or does not finish in time.
 pub(super) async fn rotate(options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {
     let api = Api::config(options)?;
-    let answer = api.call(paths::rotate_secret().post()).await?;
-    answer
+    let response = api.call(paths::rotate_secret().post()).await?;
+    response
         .accept()
         .map_err(|failure| failure.hint("a cluster that was set up by hand needs --secret-file"))?;
     wait_until(&api, |machines| !machines.is_rotating).await?;
@@ -169,10 +169,10 @@ pub(super) async fn rotate_admin_token(
 }
 
 async fn has_volumes(api: &Api, node: &str) -> Result<bool, Failure> {
-    let volumes = volume::of_cluster(api).await?;
+    let volumes = volume::list_all(api).await?;
     Ok(volumes
         .iter()
-        .any(|it| it.node == node && it.state != VolumeState::Away))
+        .any(|volume| volume.node == node && volume.state != VolumeState::Away))
 }
 
 /// `draining` or `drained`, if the node is in one of these states.
@@ -211,8 +211,8 @@ fn is_settled(machines: &Machines) -> bool {
 async fn wait_until(api: &Api, is_done: impl Fn(&Machines) -> bool) -> Result<Machines, Failure> {
     let deadline = Instant::now() + SETTLE_TIMEOUT;
     while Instant::now() < deadline {
-        let answer = api.fetch(paths::machines().get()).await;
-        if let Some(machines) = answer.ok().filter(&is_done) {
+        let response = api.fetch(paths::machines().get()).await;
+        if let Some(machines) = response.ok().filter(&is_done) {
             return Ok(machines);
         }
         sleep(POLL_INTERVAL).await;

@@ -25,14 +25,14 @@ pub(super) async fn run(
 ) -> Result<(), Failure> {
     let method = if args.yes { Method::POST } else { Method::GET };
     let call = paths::key_rotation().method(method);
-    let answer = Api::config(options)?.request(call).await?;
+    let response = Api::config(options)?.request(call).await?;
     if args.yes {
         credentials::expire(options).await;
     }
     if options.json {
-        return Ok(console.json(&answer.text())?);
+        return Ok(console.json(&response.text())?);
     }
-    Ok(console.text(&describe(&answer.json()?, args.yes))?)
+    Ok(console.text(&describe(&response.json()?, args.yes))?)
 }
 
 fn describe(affected: &KeyRotation, is_done: bool) -> String {

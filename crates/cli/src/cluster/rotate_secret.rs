@@ -22,13 +22,13 @@ use crate::options::{Options, duration};
 mod tests;
 
 /// How often the command checks whether all nodes have read the file.
-const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 const WAIT_DEFAULT: &str = "10s";
 
 /// Rotating a younger secret requires `--again`: two operators, or a script that runs twice, usually intend one
 /// rotation.
-const FRESH: Duration = Duration::from_secs(60 * 60);
+const AGE_MIN: Duration = Duration::from_secs(60 * 60);
 
 pub(super) const AFTER_HELP: &str = "For a cluster created by `hearth cluster init`, no options are needed: the nodes rotate both the secret and \
  the CA. The following applies to manually configured clusters.\n\nFILE contains the secrets from \
@@ -66,7 +66,7 @@ enum Step {
     /// Append a new secret, so that nodes can decrypt with it.
     Add,
     /// Move the new secret to the front, so that nodes encrypt with it.
-    Seal(Vec<String>),
+    Promote(Vec<String>),
     /// Remove the old secrets.
     Drop(Vec<String>),
     /// Nothing: the rotation is complete.
@@ -103,50 +103,50 @@ pub(super) async fn run(
         return Err(Failure::usage(message).hint("leave out --secret-file"));
     }
     let api = Api::config(options)?;
-    let note = Note::beside(file);
+    let marker = RotationMarker::beside(file);
     loop {
         let secrets = read(file)?;
-        let dead = agree(&api, file, args.wait, &secrets).await?;
-        let begun = note.read();
-        let (secrets, said) = match next(&secrets, begun.as_deref(), args.again, SystemTime::now())?
-        {
-            Step::Add => {
-                let mut secrets = secrets;
-                let new = fresh();
-                note.write(&new)?;
-                secrets.push(new);
-                (secrets, "added a new secret; nodes decrypt with it")
-            }
-            Step::Seal(secrets) => (
-                secrets,
-                "moved the new secret to the front; nodes encrypt with it",
-            ),
-            Step::Drop(secrets) => (
-                secrets,
-                "removed the old secret; nodes no longer decrypt with it",
-            ),
-            Step::Done => {
-                let removed = note.remove();
-                console.text("replaced the cluster's secret on all nodes")?;
-                if !dead.is_empty() {
-                    let dead = dead.join(", ");
-                    console.text(&format!(
-                        "these nodes are dead and need the file before they restart: {dead}"
-                    ))?;
+        let dead = wait_for_nodes(&api, file, args.wait, &secrets).await?;
+        let begun = marker.read();
+        let (secrets, message) =
+            match next(&secrets, begun.as_deref(), args.again, SystemTime::now())? {
+                Step::Add => {
+                    let mut secrets = secrets;
+                    let new = fresh();
+                    marker.write(&new)?;
+                    secrets.push(new);
+                    (secrets, "added a new secret; nodes decrypt with it")
                 }
-                return removed;
-            }
-        };
+                Step::Promote(secrets) => (
+                    secrets,
+                    "moved the new secret to the front; nodes encrypt with it",
+                ),
+                Step::Drop(secrets) => (
+                    secrets,
+                    "removed the old secret; nodes no longer decrypt with it",
+                ),
+                Step::Done => {
+                    let removed = marker.remove();
+                    console.text("replaced the cluster's secret on all nodes")?;
+                    if !dead.is_empty() {
+                        let dead = dead.join(", ");
+                        console.text(&format!(
+                            "these nodes are dead and need the file before they restart: {dead}"
+                        ))?;
+                    }
+                    return removed;
+                }
+            };
         write(file, &secrets)?;
-        console.text(&format!("{}: {said}", file.display()))?;
+        console.text(&format!("{}: {message}", file.display()))?;
     }
 }
 
 /// The `FILE.rotating` marker, which identifies the new secret by its creation time until the rotation completes. This
 /// lets a rerun finish the current rotation instead of starting another.
-struct Note(PathBuf);
+struct RotationMarker(PathBuf);
 
-impl Note {
+impl RotationMarker {
     fn beside(file: &Path) -> Self {
         let mut name = file.as_os_str().to_owned();
         name.push(".rotating");
@@ -187,29 +187,29 @@ fn next(
     now: SystemTime,
 ) -> Result<Step, Failure> {
     if let [only] = secrets {
-        let Some(at) = made_at(only) else {
+        let Some(at) = created_at(only) else {
             return Ok(Step::Add);
         };
         // Distributing the file manually may take longer than an hour.
         if begun == Some(name_of(only)) {
             return Ok(Step::Done);
         }
-        let due = at + FRESH;
+        let due = at + AGE_MIN;
         return if due <= now || again {
             Ok(Step::Add)
         } else {
             Err(too_early(at, due))
         };
     }
-    let newest = (0..secrets.len()).max_by_key(|index| made_at(&secrets[*index]));
-    let newest = newest.filter(|index| made_at(&secrets[*index]).is_some());
+    let newest = (0..secrets.len()).max_by_key(|index| created_at(&secrets[*index]));
+    let newest = newest.filter(|index| created_at(&secrets[*index]).is_some());
     match newest {
         Some(0) => Ok(Step::Drop(secrets[..1].to_vec())),
         Some(index) => {
             let mut secrets = secrets.to_vec();
             let newest = secrets.remove(index);
             secrets.insert(0, newest);
-            Ok(Step::Seal(secrets))
+            Ok(Step::Promote(secrets))
         }
         None => Err(Failure::usage(
             "cannot tell which secret is the newest, because none was created by this command: leave only one in the file, on all nodes",
@@ -229,7 +229,7 @@ fn too_early(at: SystemTime, due: SystemTime) -> Failure {
 }
 
 /// Waits until all live nodes have these secrets, in this order, and returns the names of dead nodes.
-async fn agree(
+async fn wait_for_nodes(
     api: &Api,
     file: &Path,
     wait: Duration,
@@ -242,9 +242,9 @@ async fn agree(
             .iter()
             .map(|secret| secret_id(&cluster.cluster, secret.as_bytes()))
             .collect();
-        let (dead, there): (Vec<_>, Vec<_>) =
+        let (dead, live): (Vec<_>, Vec<_>) =
             cluster.nodes.iter().partition(|node| node.state == "dead");
-        let behind: Vec<&str> = there
+        let behind: Vec<&str> = live
             .iter()
             .filter(|node| node.secrets != ids)
             .map(|node| node.name.as_str())
@@ -260,7 +260,7 @@ async fn agree(
                 "copy the file to their cluster.secret_file, and run the same command again",
             ));
         }
-        sleep(LOOK_INTERVAL).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -273,7 +273,7 @@ fn fresh() -> String {
 }
 
 /// When this command created the secret; `None` for other secrets.
-fn made_at(secret: &str) -> Option<SystemTime> {
+fn created_at(secret: &str) -> Option<SystemTime> {
     let (at, random) = secret.rsplit_once('-')?;
     let is_random = random.len() == 64 && random.bytes().all(|byte| byte.is_ascii_hexdigit());
     humantime::parse_rfc3339(at).ok().filter(|_| is_random)

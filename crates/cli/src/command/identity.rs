@@ -56,7 +56,7 @@ pub(super) async fn log_in(options: &Options, command: &Command) -> Result<Optio
 }
 
 /// Tells a rejected user how to find their spaces. The stored login does not record memberships.
-pub(super) fn own_space(options: &Options, failure: Failure) -> Failure {
+pub(super) fn hint_at_spaces(options: &Options, failure: Failure) -> Failure {
     let about = format!("in space {}", options.space);
     match &options.login {
         Some(login) if failure.exit == Exit::Unauthorised && failure.message.contains(&about) => {
@@ -72,7 +72,7 @@ pub(super) fn own_space(options: &Options, failure: Failure) -> Failure {
 }
 
 /// If a node rejected the stored login, says whose login it was and how to use the local node's token instead.
-pub(super) fn name_login(options: &Options, command: &Command, failure: Failure) -> Failure {
+pub(super) fn hint_at_login(options: &Options, command: &Command, failure: Failure) -> Failure {
     // An error without a body did not come from a node. `LOG_IN_HINT` means that no login was sent.
     let is_refused = failure.exit == Exit::Unauthorised
         && failure.body.is_some()

@@ -11,21 +11,21 @@ const ESCAPED: &str = r"a\u001b[2J\u009b\u202eb";
 
 #[test]
 fn result_is_escaped_only_on_a_terminal() {
-    let answer = json!({ "result": FOREIGN });
-    let server = Server::new(&[("200 OK", &[], &answer.to_string())]);
+    let response = json!({ "result": FOREIGN });
+    let server = Server::new(&[("200 OK", &[], &response.to_string())]);
     check_ok(&server.run("invoke f"), &format!("{FOREIGN}\n"));
     let shown = |line| run_against(&server.url, line, "", true).out;
     assert_eq!(shown("invoke f").trim(), ESCAPED);
     let json = shown("invoke f --json");
     let yaml = shown("invoke f -o yaml");
     assert!(json.is_ascii() && yaml.is_ascii(), "{json}{yaml}");
-    assert_eq!(serde_json::from_str::<Value>(&json).unwrap(), answer);
+    assert_eq!(serde_json::from_str::<Value>(&json).unwrap(), response);
 }
 
 #[test]
 fn errors_and_tables_are_always_escaped() {
-    let answer = json!({ "error": FOREIGN }).to_string();
-    let server = Server::new(&[("404 Not Found", &[], &answer)]);
+    let response = json!({ "error": FOREIGN }).to_string();
+    let server = Server::new(&[("404 Not Found", &[], &response)]);
     assert!(server.run("function get f").err.contains(ESCAPED));
     let table = crate::table::table(["A"], [[format!("{FOREIGN}\nrow")]]);
     assert_eq!(table, format!("A\n{ESCAPED}\\u000arow"));

@@ -15,17 +15,17 @@ pub(super) async fn fetch(options: &Options, hash: &str) -> Result<Certificates,
         return Err(Failure::usage(message));
     }
     let api = client(options, Trust::Unverified)?;
-    let answer = api.call(paths::authority().get()).await?;
+    let response = api.call(paths::authority().get()).await?;
     // Older nodes respond to unknown paths with 401.
     if matches!(
-        answer.status,
+        response.status,
         StatusCode::NOT_FOUND | StatusCode::UNAUTHORIZED
     ) {
         let message = format!("the cluster at {url} has no authority of its own");
         return Err(Failure::new(Exit::Failed, message)
             .hint("specify the certificates to trust with --ca-file FILE"));
     }
-    let ClusterCa { certificate } = answer.accept()?.json()?;
+    let ClusterCa { certificate } = response.accept()?.json()?;
     if certificate.hash().as_deref() != Some(hash) {
         // Omit the actual hash, which a user might copy without verifying it.
         let message = format!("the authority at {url} does not have the hash {hash}");

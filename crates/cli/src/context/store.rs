@@ -107,7 +107,7 @@ pub(crate) fn selected(options: &Options) -> Result<Option<SelectedContext>, Fai
 }
 
 /// Adds a hint to a connection error if the failing address came from a context.
-pub(crate) fn name_source(options: &Options, failure: Failure) -> Failure {
+pub(crate) fn hint_at_context(options: &Options, failure: Failure) -> Failure {
     let Some(context) = &options.context else {
         return failure;
     };

@@ -80,12 +80,12 @@ async fn refresh_record(options: &mut Options, record: &mut Context) -> Result<(
         return Ok(());
     }
     let api = Api::config(options)?;
-    let answer = api.call(paths::cluster_addresses().get()).await?;
-    if answer.status == StatusCode::UNAUTHORIZED {
+    let response = api.call(paths::cluster_addresses().get()).await?;
+    if response.status == StatusCode::UNAUTHORIZED {
         // The next command may have a credential.
         record.refreshed_at_ms = None;
     }
-    let NodeList { mut nodes } = answer.accept()?.json()?;
+    let NodeList { mut nodes } = response.accept()?.json()?;
     if !are_usable(record, &nodes) {
         nodes.clear();
         record.last_node = None;

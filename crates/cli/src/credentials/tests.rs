@@ -237,8 +237,8 @@ fn login_of_an_earlier_version_uses_the_default_space() {
 #[test]
 fn keys_and_users_are_seen_to() {
     let home = Home::new();
-    let check = |line: &str, answer: (&str, &str), out: &str, request: &str, body: &str| {
-        let server = Server::new(&[(answer.0, &[], answer.1)]);
+    let check = |line: &str, response: (&str, &str), out: &str, request: &str, body: &str| {
+        let server = Server::new(&[(response.0, &[], response.1)]);
         check_ok(&home.run(&server, line), out);
         let sent = server.last_request();
         assert_eq!((sent.line.as_str(), sent.body.as_str()), (request, body));

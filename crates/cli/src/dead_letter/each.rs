@@ -6,9 +6,9 @@ use indicatif::ProgressBar;
 use protocol::Space;
 use reqwest::StatusCode;
 
-use super::{ChosenArgs, is_forbidden, pages, require_space};
+use super::{SelectionArgs, is_forbidden, pages, require_space};
 use crate::api::{Api, paths};
-use crate::bulk::{self, Tally};
+use crate::bulk::{self, BatchOutcome};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::options::Options;
@@ -33,17 +33,17 @@ pub(super) enum Action {
 /// When a request failed, or the user stopped the command. The number of processed dead letters is printed in any case.
 pub(super) async fn run(
     options: &Options,
-    what: Action,
-    args: &ChosenArgs,
+    action: Action,
+    args: &SelectionArgs,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     let api = Api::config(options)?;
-    let (ids, spaces) = chosen(&api, what, args, args.spaces.only(options)?).await?;
+    let (ids, spaces) = select_ids(&api, action, args, args.spaces.only(options)?).await?;
     for space in &spaces {
-        what.announce(space.as_str(), console)?;
+        action.announce(space.as_str(), console)?;
     }
-    let bar = bulk::progress_bar(what.name(), ids.len(), console.is_watched);
-    let tally = process_all(&api, what, &ids, args.all, &bar, bulk::ctrl_c()).await;
+    let bar = bulk::progress_bar(action.name(), ids.len(), console.is_watched);
+    let tally = process_all(&api, action, &ids, args.all, &bar, bulk::ctrl_c()).await;
     bar.finish_and_clear();
     if let Some(failure) = &tally.failure
         && is_forbidden(failure)
@@ -52,22 +52,22 @@ pub(super) async fn run(
         // The caller retries as a member, and prints the summary then.
         return Err(failure.clone());
     }
-    print_summary(what, ids.len(), tally, console)
+    print_summary(action, ids.len(), tally, console)
 }
 
 /// Returns the selected IDs and, where known, their spaces. The list is complete before the first redrive, because a
 /// redriven delivery may fail and be listed again.
-async fn chosen(
+async fn select_ids(
     api: &Api,
-    what: Action,
-    args: &ChosenArgs,
+    action: Action,
+    args: &SelectionArgs,
     space: Option<&Space>,
 ) -> Result<(Vec<String>, BTreeSet<Space>), Failure> {
     if !args.all {
         for id in &args.ids {
             require_space(api, id, space).await?;
         }
-        let spaces = match (what, space) {
+        let spaces = match (action, space) {
             (Action::Purge, None) => spaces_of(api, &args.ids).await,
             _ => space.into_iter().cloned().collect(),
         };
@@ -102,25 +102,25 @@ async fn spaces_of(api: &Api, ids: &[String]) -> BTreeSet<Space> {
 /// somebody else redrove or purged, after it was listed.
 pub(super) async fn process_all(
     api: &Api,
-    what: Action,
+    action: Action,
     ids: &[String],
     may_be_gone: bool,
     bar: &ProgressBar,
     stop: impl Future<Output = ()>,
-) -> Tally<bool> {
-    bulk::send_all(ids, move |id| what.call(api, id, may_be_gone), bar, stop).await
+) -> BatchOutcome<bool> {
+    bulk::send_all(ids, move |id| action.call(api, id, may_be_gone), bar, stop).await
 }
 
 /// Prints how many dead letters were processed, and returns an error if the run stopped early.
 pub(super) fn print_summary(
-    what: Action,
+    action: Action,
     count: usize,
-    tally: Tally<bool>,
+    tally: BatchOutcome<bool>,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     let done = tally.outcomes.iter().filter(|is_done| **is_done).count();
     let gone = tally.outcomes.len() - done;
-    let name = what.name();
+    let name = action.name();
     console.text(&format!("{name}: {done}"))?;
     if gone > 0 {
         writeln!(console.err, "no longer there: {gone}")?;
@@ -163,14 +163,14 @@ impl Action {
 
     /// Sends the request for one ID. Returns false if the dead letter no longer exists and `may_be_gone` is set.
     async fn call(self, api: &Api, id: &str, may_be_gone: bool) -> Result<bool, Failure> {
-        let answer = match self {
+        let response = match self {
             Self::Redrive => api.call(paths::redrive_dead_letter(id).post()).await?,
             Self::Purge => api.call(paths::dead_letter(id).delete()).await?,
         };
-        if may_be_gone && answer.status == StatusCode::NOT_FOUND {
+        if may_be_gone && response.status == StatusCode::NOT_FOUND {
             return Ok(false);
         }
-        answer.accept()?;
+        response.accept()?;
         Ok(true)
     }
 }

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use url::form_urlencoded::byte_serialize;
 
 use super::each::Action;
-use super::{ChosenArgs, DeadLetterCommand, print_list};
+use super::{DeadLetterCommand, SelectionArgs, print_list};
 use crate::api::types::{DeadLetterSearch, MissingNode};
 use crate::api::{Api, paths};
 use crate::bulk;
@@ -19,7 +19,7 @@ use crate::options::Options;
 const PAGE_LEN: usize = 1_000;
 
 /// The dead letters of the selected space.
-struct SpaceLetters<'a> {
+struct SpaceDeadLetters<'a> {
     api: Api,
     space: &'a Space,
     /// The nodes that a response did not cover, with the reasons.
@@ -37,7 +37,7 @@ pub(super) async fn run(
     command: &DeadLetterCommand,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let mut letters = SpaceLetters {
+    let mut letters = SpaceDeadLetters {
         api: Api::config(options)?,
         space: &options.space,
         missing: BTreeMap::new(),
@@ -57,7 +57,7 @@ pub(super) async fn run(
     outcome
 }
 
-impl SpaceLetters<'_> {
+impl SpaceDeadLetters<'_> {
     async fn list(&mut self, options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {
         let mut letters = BTreeMap::new();
         let mut query = format!("limit={PAGE_LEN}");
@@ -96,16 +96,16 @@ impl SpaceLetters<'_> {
 
     async fn change(
         &mut self,
-        what: Action,
-        args: &ChosenArgs,
+        action: Action,
+        args: &SelectionArgs,
         console: &mut Console<'_>,
     ) -> Result<(), Failure> {
-        what.announce(self.space.as_str(), console)?;
+        action.announce(self.space.as_str(), console)?;
         let work = async {
             if args.all {
-                self.change_all(what).await
+                self.change_all(action).await
             } else {
-                self.change_named(what, &args.ids).await
+                self.change_named(action, &args.ids).await
             }
         };
         let outcome = tokio::select! {
@@ -113,14 +113,14 @@ impl SpaceLetters<'_> {
             () = bulk::ctrl_c() => Err(Failure::new(Exit::Interrupted, "stopped by Ctrl-C")
                 .hint("the last request may have changed more dead letters")),
         };
-        console.text(&format!("{}: {}", what.name(), self.changed))?;
+        console.text(&format!("{}: {}", action.name(), self.changed))?;
         outcome
     }
 
-    async fn change_all(&mut self, what: Action) -> Result<(), Failure> {
+    async fn change_all(&mut self, action: Action) -> Result<(), Failure> {
         // A server-side cutoff excludes deliveries that fail again, regardless of this machine's clock.
         if let Some(newest) = self.search("limit=1").await?.dead_letters.first() {
-            self.change_matching(what, json!({ "untilMs": newest.died_at_ms }))
+            self.change_matching(action, json!({ "untilMs": newest.died_at_ms }))
                 .await?;
         }
         if self.missing.is_empty() {
@@ -129,10 +129,10 @@ impl SpaceLetters<'_> {
         Err(Failure::new(Exit::Failed, "some dead letters may remain").hint("repeat the command"))
     }
 
-    async fn change_named(&mut self, what: Action, ids: &[String]) -> Result<(), Failure> {
+    async fn change_named(&mut self, action: Action, ids: &[String]) -> Result<(), Failure> {
         let ids = Vec::from_iter(BTreeSet::from_iter(ids));
         for ids in ids.chunks(PAGE_LEN) {
-            self.change_matching(what, json!({ "ids": ids })).await?;
+            self.change_matching(action, json!({ "ids": ids })).await?;
         }
         let space = self.space;
         let unknown = ids.len().saturating_sub(self.changed);
@@ -145,22 +145,22 @@ impl SpaceLetters<'_> {
     }
 
     /// Repeats the request while it makes progress, because a node limits the time that it spends on each one.
-    async fn change_matching(&mut self, what: Action, filter: Value) -> Result<(), Failure> {
-        let path = match what {
+    async fn change_matching(&mut self, action: Action, filter: Value) -> Result<(), Failure> {
+        let path = match action {
             Action::Redrive => paths::redrive_dead_letters(self.space),
             Action::Purge => paths::purge_dead_letters(self.space),
         };
         let mut remaining = usize::MAX;
         while remaining > 0 {
             let call = path.post().json(&filter);
-            let answer = self.api.fetch(call).await?;
-            self.changed += answer.changed;
-            self.add_missing(&answer.missing);
-            if answer.remaining >= remaining {
-                let message = format!("{} dead letters remain", answer.remaining);
+            let response = self.api.fetch(call).await?;
+            self.changed += response.changed;
+            self.add_missing(&response.missing);
+            if response.remaining >= remaining {
+                let message = format!("{} dead letters remain", response.remaining);
                 return Err(Failure::new(Exit::Failed, message));
             }
-            remaining = answer.remaining;
+            remaining = response.remaining;
         }
         Ok(())
     }

@@ -136,7 +136,7 @@ async fn send(
     let id = match &args.id {
         Target::Callback(id) => id.clone(),
         Target::Execution(execution) => {
-            only_open(api, options, execution.resolve(api, options).await?).await?
+            pending_callback(api, options, execution.resolve(api, options).await?).await?
         }
     };
     let mut call = path(&options.space, &id).post();
@@ -148,12 +148,16 @@ async fn send(
 }
 
 /// Returns the ID of an execution's only pending callback.
-async fn only_open(api: &Api, options: &Options, id: ExecutionId) -> Result<String, Failure> {
+async fn pending_callback(
+    api: &Api,
+    options: &Options,
+    id: ExecutionId,
+) -> Result<String, Failure> {
     let operations = timeline::read(api, options, id).await?.operations;
     let open = operations
         .into_iter()
-        .filter(|it| !it.status.is_end() && !it.discarded);
-    let mut callbacks: Vec<_> = open.filter_map(|it| it.callback_id).collect();
+        .filter(|operation| !operation.status.is_end() && !operation.discarded);
+    let mut callbacks: Vec<_> = open.filter_map(|operation| operation.callback_id).collect();
     let count = callbacks.len();
     callbacks.pop().filter(|_| count == 1).ok_or_else(|| {
         let message = match count {

@@ -5,9 +5,9 @@ use protocol::execution::Status;
 use protocol::{ExecutionId, Space};
 use reqwest::{Method, StatusCode};
 
-use super::each::{self, Outcome, Terms};
+use super::each::{self, Outcome, ReportLabels};
 use super::filter::{FilterArgs, print_dry_run};
-use super::{Reference, one};
+use super::{Reference, request_execution};
 use crate::api::{Api, paths};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
@@ -15,7 +15,7 @@ use crate::options::Options;
 
 pub(super) const HELP: &str = "You can cancel executions that are accepted, queued, running or waiting. A cancelled execution cannot be retried or resumed.";
 
-const TERMS: Terms = Terms {
+const LABELS: ReportLabels = ReportLabels {
     done: "cancelled",
     skipped: ("alreadyEnded", "already ended"),
 };
@@ -60,15 +60,15 @@ pub(super) async fn run(
             "cancelling execution {id} in space {}",
             options.space
         )?;
-        let answer = one(api, options, Method::DELETE, id).await?;
+        let response = request_execution(api, options, Method::DELETE, id).await?;
         if options.json {
-            return Ok(console.json(&answer.text())?);
+            return Ok(console.json(&response.text())?);
         }
         return Ok(console.text(&format!("cancelled {id}"))?);
     }
     let found = args.filter.find(api, options, &UNFINISHED, true).await?;
     if args.filter.dry_run {
-        return print_dry_run(found, TERMS.done, options, console);
+        return print_dry_run(found, LABELS.done, options, console);
     }
     if !args.yes && !found.is_empty() {
         let count = found.len();
@@ -86,17 +86,24 @@ pub(super) async fn run(
         found.len()
     )?;
     // Newest first: otherwise each cancellation would let the next selected execution start.
-    let ids: Vec<_> = found.into_iter().rev().map(|it| it.id).collect();
+    let ids: Vec<_> = found
+        .into_iter()
+        .rev()
+        .map(|execution| execution.id)
+        .collect();
     let request = move |id| cancel(api, &options.space, id);
-    let report = each::send_all(TERMS, &ids, request, console.is_watched).await;
+    let report = each::send_all(LABELS, &ids, request, console.is_watched).await;
     report.finish(options, console)
 }
 
 async fn cancel(api: &Api, space: &Space, id: ExecutionId) -> Result<Outcome, Failure> {
-    let answer = api.call(paths::execution(space, id).delete()).await?;
-    if matches!(answer.status, StatusCode::NOT_FOUND | StatusCode::CONFLICT) {
+    let response = api.call(paths::execution(space, id).delete()).await?;
+    if matches!(
+        response.status,
+        StatusCode::NOT_FOUND | StatusCode::CONFLICT
+    ) {
         return Ok(Outcome::Skipped);
     }
-    answer.accept()?;
+    response.accept()?;
     Ok(Outcome::done(id))
 }

@@ -5,7 +5,7 @@ use reqwest::StatusCode;
 use serde::Serialize;
 use serde_json::json;
 
-use crate::api::Answer;
+use crate::api::ApiResponse;
 use crate::bulk;
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
@@ -21,7 +21,7 @@ Exit codes:
 
 /// The labels in a command's report.
 #[derive(Clone, Copy)]
-pub(super) struct Terms {
+pub(super) struct ReportLabels {
     /// The action in the past tense, such as `cancelled`.
     pub(super) done: &'static str,
     /// The JSON field and the text label for skipped executions.
@@ -54,7 +54,7 @@ pub(super) struct Refused {
 
 /// What a command did.
 pub(super) struct Report {
-    terms: Terms,
+    labels: ReportLabels,
     /// The number of selected executions.
     count: usize,
     pub(super) done: Vec<Done>,
@@ -74,7 +74,7 @@ pub(super) fn after_help(own: &str) -> String {
 
 /// Sends a request for each execution, in order.
 pub(super) async fn send_all<Request>(
-    terms: Terms,
+    labels: ReportLabels,
     ids: &[ExecutionId],
     request: impl Fn(ExecutionId) -> Request,
     is_watched: bool,
@@ -83,11 +83,11 @@ where
     Request: Future<Output = Result<Outcome, Failure>>,
 {
     let count = ids.len();
-    let bar = bulk::progress_bar(terms.done, count, is_watched);
+    let bar = bulk::progress_bar(labels.done, count, is_watched);
     let tally = bulk::send_all(ids, move |id| request(*id), &bar, bulk::ctrl_c()).await;
     bar.finish_and_clear();
     let mut report = Report {
-        terms,
+        labels,
         count,
         done: Vec::new(),
         refused: Vec::new(),
@@ -115,9 +115,13 @@ impl Outcome {
     }
 
     /// Returns a rejection if the error affects only this execution, and `None` for any other response.
-    pub(super) fn refusal(id: ExecutionId, answer: &Answer) -> Option<Self> {
-        matches!(answer.status, StatusCode::NOT_FOUND | StatusCode::CONFLICT).then(|| {
-            let message = answer.failure().message;
+    pub(super) fn refusal(id: ExecutionId, response: &ApiResponse) -> Option<Self> {
+        matches!(
+            response.status,
+            StatusCode::NOT_FOUND | StatusCode::CONFLICT
+        )
+        .then(|| {
+            let message = response.failure().message;
             Self::Refused(Refused { id, message })
         })
     }
@@ -146,16 +150,16 @@ impl Report {
         }
         let refused = self.refused.len();
         let count = self.count;
-        let done = self.terms.done;
+        let done = self.labels.done;
         let message = format!("{refused} of {count} could not be {done}");
         Err(Failure::new(Exit::Failed, message))
     }
 
     fn to_json(&self) -> String {
         let mut report = json!({});
-        report[self.terms.done] = json!(self.done);
+        report[self.labels.done] = json!(self.done);
         report["refused"] = json!(self.refused);
-        report[self.terms.skipped.0] = json!(self.skipped);
+        report[self.labels.skipped.0] = json!(self.skipped);
         if !self.pending.is_empty() {
             report["pending"] = json!(self.pending);
         }
@@ -166,13 +170,13 @@ impl Report {
         for Refused { id, message } in &self.refused {
             writeln!(console.err, "{id}: {message}")?;
         }
-        console.text(&format!("{}: {}", self.terms.done, self.done.len()))?;
+        console.text(&format!("{}: {}", self.labels.done, self.done.len()))?;
         if !self.pending.is_empty() {
             let count = self.pending.len();
             console.text(&format!("waiting for the trial of the live code: {count}"))?;
         }
         if self.skipped > 0 {
-            writeln!(console.err, "{}: {}", self.terms.skipped.1, self.skipped)?;
+            writeln!(console.err, "{}: {}", self.labels.skipped.1, self.skipped)?;
         }
         if !self.refused.is_empty() {
             writeln!(console.err, "refused: {}", self.refused.len())?;

@@ -6,7 +6,7 @@ use clap::Args;
 use protocol::execution::Status;
 use protocol::{Execution, FunctionId};
 
-use super::{ListArgs, WAITING, WantedStatus, group, print_list, status};
+use super::{ListArgs, StatusFilter, WAITING, group, print_list, status};
 use crate::api::{Api, paths};
 use crate::console::Console;
 use crate::failure::Failure;
@@ -32,7 +32,7 @@ pub(super) struct FilterArgs {
 
     /// Filter by status (requires --all)
     #[arg(long, value_name = "STATUS", value_parser = status, conflicts_with = "named")]
-    status: Option<WantedStatus>,
+    status: Option<StatusFilter>,
 
     /// Select executions accepted within this period, such as `1h` (requires --all)
     #[arg(long, value_name = "DURATION", value_parser = options::duration, conflicts_with = "named")]
@@ -93,9 +93,9 @@ impl FilterArgs {
         &self,
         statuses: &[Status],
         allows_waiting: bool,
-    ) -> Result<Vec<WantedStatus>, Failure> {
+    ) -> Result<Vec<StatusFilter>, Failure> {
         let Some(wanted) = self.status else {
-            return Ok(statuses.iter().copied().map(WantedStatus::from).collect());
+            return Ok(statuses.iter().copied().map(StatusFilter::from).collect());
         };
         let mut names: Vec<_> = statuses.iter().copied().map(Status::as_str).collect();
         names.extend(allows_waiting.then_some(WAITING));

@@ -40,7 +40,12 @@ impl Reference {
         let page = api.fetch(path.get().query(&query)).await?;
         // An older node ignores the name, and lists other executions.
         let mut listed = page.executions.into_iter();
-        let found = listed.find(|it| it.workflow.as_ref().is_some_and(|it| it.name == name));
+        let found = listed.find(|execution| {
+            execution
+                .workflow
+                .as_ref()
+                .is_some_and(|workflow| workflow.name == name)
+        });
         found.map(|execution| execution.id).ok_or_else(|| {
             let message =
                 format!("space {space} has no workflow {function}/{key}");

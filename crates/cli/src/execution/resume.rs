@@ -6,10 +6,10 @@ use protocol::workflow::Resume;
 use protocol::{Execution, ExecutionId};
 use reqwest::{Method, StatusCode};
 
-use super::each::{self, Outcome, Terms};
+use super::each::{self, Outcome, ReportLabels};
 use super::filter::{FAILED, FilterArgs, print_dry_run};
-use super::{Reference, accept, one};
-use crate::api::{Answer, Api, paths};
+use super::{Reference, accept, request_execution};
+use crate::api::{Api, ApiResponse, paths};
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::function::invoke::space_option;
@@ -19,7 +19,7 @@ pub(super) const HELP: &str = "You can resume workflows that failed or timed out
  Completed steps do not run again. The command returns without waiting for the workflow to finish. For jobs, \
  use `hearth execution retry`.";
 
-const TERMS: Terms = Terms {
+const LABELS: ReportLabels = ReportLabels {
     done: "resumed",
     skipped: ("alreadyResumed", "already resumed"),
 };
@@ -54,11 +54,11 @@ pub(super) async fn run(
 ) -> Result<(), Failure> {
     if let Some(named) = &args.named {
         let id = named.resolve(api, options).await?;
-        let answer = accept(send(api, options, args, id).await?)?;
+        let response = accept(send(api, options, args, id).await?)?;
         if options.json {
-            return Ok(console.json(&answer.text())?);
+            return Ok(console.json(&response.text())?);
         }
-        if answer.status == StatusCode::ACCEPTED {
+        if response.status == StatusCode::ACCEPTED {
             let space = space_option(options);
             return Ok(console.text(&format!(
                 "{id} waits for the trial of the live code; follow it with `hearth execution show {id}{space}`"
@@ -67,7 +67,8 @@ pub(super) async fn run(
         return Ok(console.text(&format!("resumed {id}"))?);
     }
     let mut found = args.filter.find(api, options, &FAILED, args.latest).await?;
-    let is_job = |it: &&Execution| it.workflow.is_none() && it.retried_as.is_none();
+    let is_job =
+        |execution: &&Execution| execution.workflow.is_none() && execution.retried_as.is_none();
     let jobs = found.iter().filter(is_job).count();
     if jobs > 0 {
         writeln!(
@@ -75,14 +76,14 @@ pub(super) async fn run(
             "jobs left out: {jobs}; run them again with `hearth execution retry`"
         )?;
     }
-    found.retain(|it| it.workflow.is_some());
+    found.retain(|execution| execution.workflow.is_some());
     if args.filter.dry_run {
-        return print_dry_run(found, TERMS.done, options, console);
+        return print_dry_run(found, LABELS.done, options, console);
     }
-    let had_failed = found.iter().all(|it| it.status.is_end());
-    let ids: Vec<_> = found.into_iter().map(|it| it.id).collect();
+    let had_failed = found.iter().all(|execution| execution.status.is_end());
+    let ids: Vec<_> = found.into_iter().map(|execution| execution.id).collect();
     let request = move |id| resume(api, options, args, id, had_failed);
-    let report = each::send_all(TERMS, &ids, request, console.is_watched).await;
+    let report = each::send_all(LABELS, &ids, request, console.is_watched).await;
     report.finish(options, console)
 }
 
@@ -90,7 +91,10 @@ pub(super) async fn run(
 pub(super) fn hint(execution: &Execution, options: &Options) -> Option<String> {
     let id = execution.id;
     let space = space_option(options);
-    let is_settled = execution.workflow.as_ref().is_some_and(|it| !it.is_moving);
+    let is_settled = execution
+        .workflow
+        .as_ref()
+        .is_some_and(|workflow| !workflow.is_moving);
     (is_settled && FAILED.contains(&execution.status)).then(|| {
         format!(
             "continue it with `hearth execution resume {id}{space}`; add --latest once a fix is deployed"
@@ -105,25 +109,25 @@ async fn resume(
     id: ExecutionId,
     had_failed: bool,
 ) -> Result<Outcome, Failure> {
-    let answer = send(api, options, args, id).await?;
-    if answer.status == StatusCode::ACCEPTED {
+    let response = send(api, options, args, id).await?;
+    if response.status == StatusCode::ACCEPTED {
         return Ok(Outcome::Pending(id));
     }
     // Resuming a parent workflow also resumes its children, and both may be selected.
-    if had_failed && answer.status == StatusCode::CONFLICT && is_resumed(api, options, id).await {
+    if had_failed && response.status == StatusCode::CONFLICT && is_resumed(api, options, id).await {
         return Ok(Outcome::Skipped);
     }
-    if let Some(refusal) = Outcome::refusal(id, &answer) {
+    if let Some(refusal) = Outcome::refusal(id, &response) {
         return Ok(refusal);
     }
-    answer.accept()?;
+    response.accept()?;
     Ok(Outcome::done(id))
 }
 
 async fn is_resumed(api: &Api, options: &Options, id: ExecutionId) -> bool {
-    let answer = one(api, options, Method::GET, id).await;
-    let execution = answer.and_then(|answer| answer.json::<Execution>());
-    execution.is_ok_and(|it| matches!(it.status, Status::Running | Status::Succeeded))
+    let response = request_execution(api, options, Method::GET, id).await;
+    let execution = response.and_then(|response| response.json::<Execution>());
+    execution.is_ok_and(|execution| matches!(execution.status, Status::Running | Status::Succeeded))
 }
 
 async fn send(
@@ -131,7 +135,7 @@ async fn send(
     options: &Options,
     args: &ResumeArgs,
     id: ExecutionId,
-) -> Result<Answer, Failure> {
+) -> Result<ApiResponse, Failure> {
     let path = paths::resume_execution(&options.space, id);
     let force = args.force;
     let latest = args.latest;

@@ -3,7 +3,7 @@
 use clap::Args;
 use protocol::{ExecutionId, Space, api};
 
-use super::each::{self, Done, Outcome, Refused, Terms};
+use super::each::{self, Done, Outcome, Refused, ReportLabels};
 use super::filter::{FAILED, FilterArgs, print_dry_run};
 use crate::api::{Api, paths};
 use crate::console::Console;
@@ -14,7 +14,7 @@ pub(super) const HELP: &str = "You can retry failed and expired executions as lo
  only once, so the command is safe to rerun. An execution that cannot be retried fails the command only if you \
  passed its ID. For workflows, use `hearth execution resume`.";
 
-const TERMS: Terms = Terms {
+const LABELS: ReportLabels = ReportLabels {
     done: "retried",
     skipped: ("alreadyRetried", "already retried"),
 };
@@ -43,22 +43,28 @@ pub(super) async fn run(
     let mut already_retried = 0;
     if ids.is_empty() {
         let mut found = args.filter.find(api, options, &FAILED, false).await?;
-        let workflows = found.iter().filter(|it| it.workflow.is_some()).count();
+        let workflows = found
+            .iter()
+            .filter(|execution| execution.workflow.is_some())
+            .count();
         if workflows > 0 {
             writeln!(
                 console.err,
                 "workflows left out: {workflows}; continue them with `hearth execution resume`"
             )?;
         }
-        already_retried = found.iter().filter(|it| it.retried_as.is_some()).count();
-        found.retain(|it| it.workflow.is_none() && it.retried_as.is_none());
+        already_retried = found
+            .iter()
+            .filter(|execution| execution.retried_as.is_some())
+            .count();
+        found.retain(|job| job.workflow.is_none() && job.retried_as.is_none());
         if args.filter.dry_run {
-            return print_dry_run(found, TERMS.done, options, console);
+            return print_dry_run(found, LABELS.done, options, console);
         }
-        ids = found.into_iter().map(|it| it.id).collect();
+        ids = found.into_iter().map(|job| job.id).collect();
     }
     let request = move |id| retry(api, &options.space, id);
-    let mut report = each::send_all(TERMS, &ids, request, console.is_watched).await;
+    let mut report = each::send_all(LABELS, &ids, request, console.is_watched).await;
     report.skipped = already_retried;
     report.fails_on_refusal = !args.named.is_empty();
     if !args.named.is_empty() && !options.json {
@@ -72,11 +78,11 @@ pub(super) async fn run(
 }
 
 async fn retry(api: &Api, space: &Space, id: ExecutionId) -> Result<Outcome, Failure> {
-    let answer = api.call(paths::retry_execution(space, id).post()).await?;
-    if let Some(refusal) = Outcome::refusal(id, &answer) {
+    let response = api.call(paths::retry_execution(space, id).post()).await?;
+    if let Some(refusal) = Outcome::refusal(id, &response) {
         return Ok(refusal);
     }
-    let api::Accepted { execution, status } = answer.accept()?.json()?;
+    let api::Accepted { execution, status } = response.accept()?.json()?;
     if status.is_some_and(|status| FAILED.contains(&status)) {
         let message =
             format!("it was retried as {execution}, which did not succeed: retry that one");

@@ -7,7 +7,7 @@ use protocol::workflow::{OperationType, Timeline, TimelineOperation, Workflow};
 use protocol::{Execution, ExecutionId, InvocationId};
 use reqwest::Method;
 
-use super::{Answered, accept, format_time, one, resume, shown_status};
+use super::{ExecutionContent, accept, format_time, request_execution, resume, shown_status};
 use crate::api::{Api, paths};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
@@ -54,21 +54,21 @@ pub(super) async fn show(
     id: ExecutionId,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let answer = one(api, options, Method::GET, id).await?;
-    let execution: Execution = answer.json()?;
+    let response = request_execution(api, options, Method::GET, id).await?;
+    let execution: Execution = response.json()?;
     let timeline = match &execution.workflow {
         Some(_) => Some(read(api, options, id).await?),
         None => None,
     };
     if options.json {
         let timeline = serde_json::to_string(&timeline).expect("a timeline has a JSON form");
-        let execution = answer.text();
+        let execution = response.text();
         let execution = execution.trim_end();
         return Ok(console.json(&format!(
             r#"{{"execution":{execution},"timeline":{timeline}}}"#
         ))?);
     }
-    console.text(&summary(&execution, &answer.json()?))?;
+    console.text(&summary(&execution, &response.json()?))?;
     if let Some(at_ms) = paused_at_ms(api, options, &execution).await {
         let function = &execution.function_id;
         let space = space_option(options);
@@ -85,7 +85,9 @@ pub(super) async fn show(
         ))?;
         for resumption in &timeline.resumptions {
             let after = resumption.error.as_deref().map(one_line);
-            let after = after.map(|it| format!(" after {it}")).unwrap_or_default();
+            let after = after
+                .map(|error| format!(" after {error}"))
+                .unwrap_or_default();
             let at = format_time(resumption.at_ms);
             console.text(&format!("resumed: {at}{after}"))?;
         }
@@ -103,7 +105,9 @@ pub(super) async fn print_logs(
     id: ExecutionId,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let execution: Execution = one(api, options, Method::GET, id).await?.json()?;
+    let execution: Execution = request_execution(api, options, Method::GET, id)
+        .await?
+        .json()?;
     if lacks_details(&execution) {
         let function = &execution.function_id;
         let message = format!(
@@ -113,7 +117,11 @@ pub(super) async fn print_logs(
     }
     let invocations: Vec<InvocationId> = if execution.workflow.is_some() {
         let timeline = read_page(api, options, id, "limit=1").await?;
-        timeline.invocations.into_iter().map(|it| it.id).collect()
+        timeline
+            .invocations
+            .into_iter()
+            .map(|invocation| invocation.id)
+            .collect()
     } else {
         vec![id.to_string().parse().expect("a UUID is a valid ID")]
     };
@@ -125,7 +133,10 @@ pub(super) async fn print_logs(
 /// `show`.
 async fn paused_at_ms(api: &Api, options: &Options, execution: &Execution) -> Option<u64> {
     let is_waiting = matches!(execution.status, Status::Accepted | Status::Queued)
-        || execution.workflow.as_ref().is_some_and(|it| it.is_waiting);
+        || execution
+            .workflow
+            .as_ref()
+            .is_some_and(|workflow| workflow.is_waiting);
     if !is_waiting {
         return None;
     }
@@ -141,40 +152,43 @@ async fn read_page(
     query: &str,
 ) -> Result<Timeline, Failure> {
     let path = paths::timeline(&options.space, id);
-    let answer = api.call(path.get().query(query)).await?;
-    accept(answer)?.json()
+    let response = api.call(path.get().query(query)).await?;
+    accept(response)?.json()
 }
 
 /// Whether a workflow's history was removed, leaving only its name and outcome.
 pub(super) fn lacks_details(execution: &Execution) -> bool {
     let workflow = execution.workflow.as_ref();
-    workflow.is_some_and(|it| it.details_removed)
+    workflow.is_some_and(|workflow| workflow.details_removed)
 }
 
-fn summary(execution: &Execution, answered: &Answered) -> String {
+fn summary(execution: &Execution, content: &ExecutionContent) -> String {
     let workflow = execution.workflow.as_ref();
-    let version = workflow.and_then(|it| it.version);
-    let result = answered.result.as_ref();
+    let version = workflow.and_then(|workflow| workflow.version);
+    let result = content.result.as_ref();
     let error = execution.error.as_ref();
-    let input = answered.payload.as_ref();
+    let input = content.payload.as_ref();
     let fields = [
         ("id", Some(execution.id.to_string())),
         ("function", Some(execution.function_id.to_string())),
-        ("version", version.map(|it| it.to_string())),
-        ("name", workflow.map(|it| it.name.clone())),
+        ("version", version.map(|version| version.to_string())),
+        ("name", workflow.map(|workflow| workflow.name.clone())),
         (
             "group",
             execution
                 .group
                 .as_deref()
-                .map(|it| cut(it, ERROR_CHARS_MAX)),
+                .map(|group| cut(group, ERROR_CHARS_MAX)),
         ),
         ("status", Some(shown_status(execution).to_owned())),
         ("accepted", Some(format_time(execution.accepted_at_ms))),
         ("ended", execution.ended_at_ms.map(format_time)),
-        ("input", input.map(|it| one_line(it.value.get()))),
-        ("result", result.map(|it| one_line(it.value.get()))),
-        ("error", error.map(|it| cut(&it.message, ERROR_CHARS_MAX))),
+        ("input", input.map(|input| one_line(input.value.get()))),
+        ("result", result.map(|result| one_line(result.value.get()))),
+        (
+            "error",
+            error.map(|error| cut(&error.message, ERROR_CHARS_MAX)),
+        ),
         ("move", workflow.and_then(describe_move)),
         (
             "details",
@@ -201,12 +215,15 @@ fn operations(timeline: &Timeline) -> String {
     let mut rows = Vec::new();
     let mut depths = HashMap::<&str, usize>::new();
     let operations = timeline.operations.iter();
-    for operation in operations.filter(|it| it.kind != OperationType::Execution) {
+    for operation in operations.filter(|operation| operation.kind != OperationType::Execution) {
         let parent = operation.parent_id.as_deref().and_then(|id| depths.get(id));
         let depth = parent.map_or(0, |depth| depth + 1);
         depths.insert(operation.id.as_str(), depth);
         let indent = "  ".repeat(depth);
-        let attempts = operation.attempts.last().map(|it| it.number.to_string());
+        let attempts = operation
+            .attempts
+            .last()
+            .map(|attempt| attempt.number.to_string());
         rows.push([
             format!("{indent}{}", name(operation)),
             operation.kind.to_string(),
@@ -266,12 +283,16 @@ fn details(operation: &TimelineOperation) -> String {
 }
 
 fn invocations(timeline: &Timeline) -> String {
-    let rows = timeline.invocations.iter().map(|it| {
+    let rows = timeline.invocations.iter().map(|invocation| {
         [
-            it.id.to_string(),
-            format_time(it.started_at_ms),
-            it.ended_at_ms.map(format_time).unwrap_or_default(),
-            it.error.as_deref().map(one_line).unwrap_or_default(),
+            invocation.id.to_string(),
+            format_time(invocation.started_at_ms),
+            invocation.ended_at_ms.map(format_time).unwrap_or_default(),
+            invocation
+                .error
+                .as_deref()
+                .map(one_line)
+                .unwrap_or_default(),
         ]
     });
     table(["INVOCATION", "STARTED", "ENDED", "ERROR"], rows)
@@ -283,9 +304,7 @@ fn one_line(text: &str) -> String {
 
 /// Truncates text from a function, and replaces line breaks and other control characters with spaces.
 fn cut(text: &str, chars_max: usize) -> String {
-    let mut chars = text
-        .chars()
-        .map(|it| if it.is_control() { ' ' } else { it });
+    let mut chars = text.chars().map(|c| if c.is_control() { ' ' } else { c });
     let mut line: String = chars.by_ref().take(chars_max).collect();
     if chars.next().is_some() {
         line.push_str("...");

@@ -10,8 +10,8 @@ use support::Backoff;
 use tokio::time::Instant;
 
 use super::timeline::lacks_details;
-use super::{Answered, Reference, accept, print_result, resume, shown_status};
-use crate::api::{Answer, Api, paths};
+use super::{ExecutionContent, Reference, accept, print_result, resume, shown_status};
+use crate::api::{Api, ApiResponse, paths};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::options::{self, Options};
@@ -49,14 +49,17 @@ pub(super) async fn run(
     let mut read_at = None::<Instant>;
     let id = args.execution.resolve(api, options).await?;
     loop {
-        let answer = api.call(paths::execution(&options.space, id).get()).await;
-        let may_retry = is_outage(&answer) && read_at.is_some_and(|at| at.elapsed() < OUTAGE_MAX);
-        let unfinished = match answer.and_then(accept) {
-            Ok(answer) => {
-                let execution: Execution = answer.json()?;
-                let is_moving = execution.workflow.as_ref().is_some_and(|it| it.is_moving);
+        let response = api.call(paths::execution(&options.space, id).get()).await;
+        let may_retry = is_outage(&response) && read_at.is_some_and(|at| at.elapsed() < OUTAGE_MAX);
+        let unfinished = match response.and_then(accept) {
+            Ok(response) => {
+                let execution: Execution = response.json()?;
+                let is_moving = execution
+                    .workflow
+                    .as_ref()
+                    .is_some_and(|workflow| workflow.is_moving);
                 if execution.status.is_end() && !is_moving {
-                    return ended(&execution, &answer, options, console);
+                    return ended(&execution, &response, options, console);
                 }
                 read_at = Some(Instant::now());
                 let status = shown_status(&execution);
@@ -74,10 +77,10 @@ pub(super) async fn run(
 }
 
 /// Whether the node or its store is unavailable. A proxy in front of the node reports this as 502 or 504.
-fn is_outage(answer: &Result<Answer, Failure>) -> bool {
-    match answer {
-        Ok(answer) => matches!(
-            answer.status,
+fn is_outage(response: &Result<ApiResponse, Failure>) -> bool {
+    match response {
+        Ok(response) => matches!(
+            response.status,
             StatusCode::BAD_GATEWAY | StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT
         ),
         Err(failure) => failure.exit == Exit::Unreachable,
@@ -86,17 +89,17 @@ fn is_outage(answer: &Result<Answer, Failure>) -> bool {
 
 fn ended(
     execution: &Execution,
-    answer: &Answer,
+    response: &ApiResponse,
     options: &Options,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     if options.json {
-        console.json(&answer.text())?;
+        console.json(&response.text())?;
     } else {
-        print_result(answer, console)?;
+        print_result(response, console)?;
     }
     if execution.status == Status::Succeeded {
-        if lacks_details(execution) && answer.json::<Answered>()?.result.is_none() {
+        if lacks_details(execution) && response.json::<ExecutionContent>()?.result.is_none() {
             writeln!(
                 console.err,
                 "the result was removed with the details of the workflow"

@@ -10,7 +10,7 @@ use reqwest::header::HeaderValue;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-use crate::api::{Answer, Api, paths};
+use crate::api::{Api, ApiResponse, paths};
 use crate::console::{Console, shown};
 use crate::failure::Failure;
 use crate::options::{self, Options};
@@ -65,8 +65,8 @@ Exit codes:
 #[command(after_help = EXAMPLES)]
 pub struct InvokeArgs {
     /// ID of the function, or `ID:QUALIFIER` with a version number or an alias
-    #[arg(value_name = "ID", value_parser = named)]
-    function: Named,
+    #[arg(value_name = "ID", value_parser = parse_target)]
+    function: InvokeTarget,
 
     /// Payload, as JSON
     #[arg(
@@ -119,14 +119,14 @@ pub struct InvokeArgs {
 
 /// A function and optionally a version or alias, and the text that the user typed.
 #[derive(Debug, Clone)]
-struct Named {
+struct InvokeTarget {
     id: FunctionId,
     text: String,
 }
 
-fn named(text: &str) -> Result<Named, String> {
+fn parse_target(text: &str) -> Result<InvokeTarget, String> {
     let (id, _) = Qualifier::split(text).map_err(|error| error.to_string())?;
-    Ok(Named {
+    Ok(InvokeTarget {
         id: super::function_id(id.as_str())?,
         text: text.to_owned(),
     })
@@ -150,7 +150,7 @@ struct Body<'a> {
 
 /// The success body of `POST /invoke`.
 #[derive(Deserialize)]
-pub(crate) struct Invoked {
+pub(crate) struct InvokeResult {
     /// The function's result.
     pub(crate) result: Box<RawValue>,
 }
@@ -182,27 +182,27 @@ pub(crate) async fn run(
         call = call.header("idempotency-key", key);
     }
     let api = Api::functions(options)?;
-    let answer = tokio::select! {
-        answer = Box::pin(api.call(call)) => answer?,
+    let response = tokio::select! {
+        response = Box::pin(api.call(call)) => response?,
         never = Box::pin(notice_workflow(options, &args.function.id, console)), if !args.is_async => match never {},
     };
     if args.payload.is_none() && args.payload_file.is_none() {
         options.warn_of_piped_input("--payload-file");
     }
     if args.verbose {
-        show_details(&answer, console)?;
+        show_details(&response, console)?;
     }
-    if !answer.status.is_success() {
-        return Err(failure(options, &args.function.id, &answer));
+    if !response.status.is_success() {
+        return Err(failure(options, &args.function.id, &response));
     }
     if options.json {
-        return Ok(console.json(&answer.text())?);
+        return Ok(console.json(&response.text())?);
     }
     if args.is_async {
-        let accepted: api::Accepted = answer.json()?;
+        let accepted: api::Accepted = response.json()?;
         return Ok(console.text(&accepted.execution.to_string())?);
     }
-    let Invoked { result } = answer.json()?;
+    let InvokeResult { result } = response.json()?;
     print(&result, console)
 }
 
@@ -244,7 +244,7 @@ pub(crate) async fn once(
     options: &Options,
     id: &FunctionId,
     payload: &RawValue,
-) -> Result<Answer, Failure> {
+) -> Result<ApiResponse, Failure> {
     post(options, id, payload, false).await
 }
 
@@ -256,7 +256,7 @@ pub(crate) async fn start(
     options: &Options,
     id: &FunctionId,
     payload: &RawValue,
-) -> Result<Answer, Failure> {
+) -> Result<ApiResponse, Failure> {
     post(options, id, payload, true).await
 }
 
@@ -265,7 +265,7 @@ async fn post(
     id: &FunctionId,
     payload: &RawValue,
     is_async: bool,
-) -> Result<Answer, Failure> {
+) -> Result<ApiResponse, Failure> {
     let body = Body {
         function_name: id.as_str(),
         payload,
@@ -320,9 +320,9 @@ pub(crate) fn json(text: &str, origin: &str) -> Result<Box<RawValue>, Failure> {
     })
 }
 
-fn show_details(answer: &Answer, console: &mut Console<'_>) -> Result<(), Failure> {
+fn show_details(response: &ApiResponse, console: &mut Console<'_>) -> Result<(), Failure> {
     for (name, header) in DETAILS {
-        if let Some(value) = answer.headers.get(header) {
+        if let Some(value) = response.headers.get(header) {
             writeln!(
                 console.err,
                 "{name}: {}",
@@ -334,9 +334,9 @@ fn show_details(answer: &Answer, console: &mut Console<'_>) -> Result<(), Failur
 }
 
 /// The failure for a response that is not a success, with hints.
-pub(crate) fn failure(options: &Options, id: &FunctionId, answer: &Answer) -> Failure {
-    let failure = answer.failure();
-    let code = answer.code();
+pub(crate) fn failure(options: &Options, id: &FunctionId, response: &ApiResponse) -> Failure {
+    let failure = response.failure();
+    let code = response.code();
     if code == ErrorCode::FunctionNotFound.as_str() {
         let space = &options.space;
         return failure.hint(format!(

@@ -29,8 +29,8 @@ pub(crate) async fn run(options: &Options, console: &mut Console<'_>) -> Result<
         return list.print(options, console).await;
     }
     let api = Api::config(options)?;
-    let answer = api.request(list.path.get()).await?;
-    let mut records = answer.list(list.member)?;
+    let response = api.request(list.path.get()).await?;
+    let mut records = response.list(list.member)?;
     if !records.is_empty() {
         Box::pin(use_live_scaling(&api, &options.space, &mut records)).await;
     }
@@ -47,7 +47,7 @@ async fn use_live_scaling(api: &Api, space: &Space, records: &mut [Value]) {
         let id = text(&record["functionId"]);
         let version = applications
             .iter()
-            .find_map(|it| it["functions"][id.as_str()].as_u64());
+            .find_map(|app| app["functions"][id.as_str()].as_u64());
         let Some((version, id)) = version.zip(id.parse().ok()) else {
             continue;
         };
@@ -61,8 +61,8 @@ async fn use_live_scaling(api: &Api, space: &Space, records: &mut [Value]) {
 
 /// Returns null on failure: the node may not support applications, or a release may have just removed the version.
 async fn read<T>(api: &Api, path: &ApiPath<T>) -> Value {
-    let answer = api.request(path.get()).await;
-    let value = answer.and_then(|answer| answer.json::<Value>());
+    let response = api.request(path.get()).await;
+    let value = response.and_then(|response| response.json::<Value>());
     value.unwrap_or_default()
 }
 

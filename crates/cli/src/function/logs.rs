@@ -147,7 +147,7 @@ pub(crate) async fn run(
     // A node closes the stream when the caller loses access. A new request reveals whether that was the cause.
     let refusal = LineReader::open(&api, options, args, "").await.err();
     Err(refusal
-        .filter(|it| it.exit == Exit::Unauthorised)
+        .filter(|failure| failure.exit == Exit::Unauthorised)
         .unwrap_or(broken))
 }
 
@@ -328,7 +328,7 @@ impl LogsArgs {
             return true;
         };
         let period = self.since.unwrap_or(0)..=self.until.unwrap_or(u64::MAX);
-        let has_id = |id: &InvocationId| line.invocations.iter().any(|it| it == id.as_str());
+        let has_id = |id: &InvocationId| line.invocations.iter().any(|other| other == id.as_str());
         let has_text = |text: &str| {
             let lowercase = line.text.to_ascii_lowercase();
             lowercase.contains(&text.to_ascii_lowercase())
@@ -438,7 +438,7 @@ fn without_colours(text: &str) -> String {
     let mut parts = text.split("\x1b[");
     let mut plain = parts.next().unwrap_or_default().to_owned();
     for part in parts {
-        let rest = part.trim_start_matches(|it: char| it.is_ascii_digit() || it == ';');
+        let rest = part.trim_start_matches(|c: char| c.is_ascii_digit() || c == ';');
         match rest.strip_prefix('m') {
             Some(rest) => plain.push_str(rest),
             None => plain.extend(["\x1b[", part]),

@@ -22,8 +22,8 @@ pub(super) async fn run(
     } else {
         ("resume", paths::resume_function(space, id))
     };
-    let answer = Api::config(options)?.request(path.post()).await?;
-    if is_paused && answer.json::<Value>()?["durable"].is_object() {
+    let response = Api::config(options)?.request(path.post()).await?;
+    if is_paused && response.json::<Value>()?["durable"].is_object() {
         writeln!(
             console.err,
             "warning: the timeouts of its workflows and their callbacks keep running, and synchronous calls of {id} wait for `hearth function resume`"
@@ -34,7 +34,7 @@ pub(super) async fn run(
         )?;
     }
     let message = format!("{action}d {id} in space {space}");
-    confirm(options, &answer, &message, console)
+    confirm(options, &response, &message, console)
 }
 
 #[cfg(test)]

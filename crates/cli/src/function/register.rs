@@ -14,7 +14,7 @@ use crate::console::Console;
 use crate::failure::Failure;
 use crate::options::{Options, function_and_alias, pair};
 use crate::placement;
-use crate::replaced::Previous;
+use crate::replaced::PreviousRecord;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -285,7 +285,7 @@ pub(super) async fn run(
     warn_of_ignored_options(options, args);
     let mut previous = None;
     if args.update {
-        let stored = previous.insert(Previous::read(options, &function).await?);
+        let stored = previous.insert(PreviousRecord::read(options, &function).await?);
         if args.file.is_none() && super::has_volumes(&stored.0) {
             let id = &record.id;
             let message = format!(
@@ -301,10 +301,10 @@ pub(super) async fn run(
     } else {
         paths::functions(space).post().raw_json(record.body.clone())
     };
-    let answer = Api::config(options)?.call(call).await?;
-    if !answer.status.is_success() {
-        let failure = answer.failure();
-        return Err(match answer.status {
+    let response = Api::config(options)?.call(call).await?;
+    if !response.status.is_success() {
+        let failure = response.failure();
+        return Err(match response.status {
             StatusCode::NOT_FOUND if args.update && is_about(&failure, &record.id, "not found") => {
                 failure.hint("to register a new function, leave out --update")
             }
@@ -318,14 +318,14 @@ pub(super) async fn run(
     }
     if let Some(previous) = previous {
         let subject = format!("function {} in space {space}", record.id);
-        previous.report(options, &subject, &answer, console)?;
+        previous.report(options, &subject, &response, console)?;
     }
     placement::warn_if_unsatisfied(options, &record.body).await;
     if options.json {
-        return Ok(console.json(&answer.text())?);
+        return Ok(console.json(&response.text())?);
     }
     let verb = if args.update { "updated" } else { "registered" };
-    let digest = match answer.json::<Function>() {
+    let digest = match response.json::<Function>() {
         Ok(function) => function
             .image_digest()
             .map(|digest| format!(", image {digest}"))

@@ -45,17 +45,20 @@ pub(super) async fn run(
     let QualifiedId { id, qualifier } = &args.function;
     let api = Api::config(options)?;
     let space = &options.space;
-    let answer = api.request(paths::scaling(space, id).get()).await?;
+    let response = api.request(paths::scaling(space, id).get()).await?;
     if options.json && qualifier.is_none() {
-        return Ok(console.json(&answer.text())?);
+        return Ok(console.json(&response.text())?);
     }
-    let mut report: FunctionScaling = answer.json()?;
+    let mut report: FunctionScaling = response.json()?;
     if let Some(qualifier) = qualifier {
         let versions = resolve(&api, space, id, qualifier).await?;
         for node in &mut report.nodes {
-            node.expected.retain(|it| versions.contains(&it.version));
-            node.instances.retain(|it| versions.contains(&it.version));
-            node.decisions.retain(|it| versions.contains(&it.version));
+            node.expected
+                .retain(|forecast| versions.contains(&forecast.version));
+            node.instances
+                .retain(|instance| versions.contains(&instance.version));
+            node.decisions
+                .retain(|decision| versions.contains(&decision.version));
         }
     }
     if options.json {

@@ -22,18 +22,18 @@ const COMPRESSED_BYTES_MIN: u64 = 1024;
 pub(super) struct Part {
     /// Digest of the uncompressed content.
     pub(super) sha256: Digest,
-    place: Place,
+    range: ByteRange,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Place {
+struct ByteRange {
     offset: u64,
     size: u64,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Listed {
+struct ManifestEntry {
     config: String,
     layers: Vec<String>,
 }
@@ -50,7 +50,7 @@ struct RootFs {
 
 /// Returns the image config, followed by each distinct layer.
 pub(super) fn read(archive: &File) -> io::Result<Vec<Part>> {
-    let mut places = HashMap::new();
+    let mut ranges = HashMap::new();
     let mut tar = tar::Archive::new(archive);
     for entry in tar.entries_with_seek()? {
         let entry = entry?;
@@ -58,28 +58,29 @@ pub(super) fn read(archive: &File) -> io::Result<Vec<Part>> {
             let name = entry.path()?.to_string_lossy().into_owned();
             let offset = entry.raw_file_position();
             let size = entry.size();
-            places.insert(name, Place { offset, size });
+            ranges.insert(name, ByteRange { offset, size });
         }
     }
     let find = |name: &str| {
         let missing = || io::Error::other(format!("it has no file {name:?}"));
-        places.get(name).copied().ok_or_else(missing)
+        ranges.get(name).copied().ok_or_else(missing)
     };
-    let listed: Vec<Listed> = serde_json::from_slice(&find("manifest.json")?.document(archive)?)?;
+    let listed: Vec<ManifestEntry> =
+        serde_json::from_slice(&find("manifest.json")?.document(archive)?)?;
     let listed = listed.first();
     let listed = listed.ok_or_else(|| io::Error::other("it has no image"))?;
-    let place = find(&listed.config)?;
-    let config = place.document(archive)?;
+    let range = find(&listed.config)?;
+    let config = range.document(archive)?;
     let sha256 = Digest(Sha256::digest(&config).into());
-    let mut parts = vec![Part { sha256, place }];
+    let mut parts = vec![Part { sha256, range }];
     let Configuration { rootfs } = serde_json::from_slice(&config)?;
     for (diff_id, name) in rootfs.diff_ids.iter().zip(&listed.layers) {
         let invalid = || io::Error::other(format!("a diff ID is {diff_id:?}, expected a SHA-256"));
         let sha256 = parse_digest(diff_id).ok_or_else(invalid)?;
         // The file of a repeated layer is a link to the first.
         if parts.iter().all(|part| part.sha256 != sha256) {
-            let place = find(name)?;
-            parts.push(Part { sha256, place });
+            let range = find(name)?;
+            parts.push(Part { sha256, range });
         }
     }
     Ok(parts)
@@ -88,12 +89,12 @@ pub(super) fn read(archive: &File) -> io::Result<Vec<Part>> {
 impl Part {
     /// The part's size in the archive.
     pub(super) fn size(&self) -> u64 {
-        self.place.size
+        self.range.size
     }
 
     /// Copies the part to a temporary file, gzipped unless it is small. Nodes accept no other compression.
     pub(super) fn extract(&self, archive: &File, bar: &ProgressBar) -> io::Result<File> {
-        let mut content = BufReader::new(bar.wrap_read(self.place.open(archive)?));
+        let mut content = BufReader::new(bar.wrap_read(self.range.open(archive)?));
         let head = content.fill_buf()?;
         let is_gzip = head.starts_with(&[0x1f, 0x8b]);
         // The magic number of a regular or skippable zstd frame.
@@ -104,7 +105,7 @@ impl Part {
         let mut file = tempfile::tempfile()?;
         if is_zstd {
             compress(zstd::Decoder::with_buffer(content)?, &file)?;
-        } else if is_gzip || self.place.size < COMPRESSED_BYTES_MIN {
+        } else if is_gzip || self.range.size < COMPRESSED_BYTES_MIN {
             io::copy(&mut content, &mut file)?;
         } else {
             compress(content, &file)?;
@@ -114,7 +115,7 @@ impl Part {
     }
 }
 
-impl Place {
+impl ByteRange {
     fn open(self, mut archive: &File) -> io::Result<io::Take<&File>> {
         archive.seek(SeekFrom::Start(self.offset))?;
         Ok(archive.take(self.size))
@@ -193,7 +194,7 @@ pub(crate) mod tests {
             let size = io::copy(&mut &bytes[..], &mut archive).unwrap();
             let part = Part {
                 sha256: Digest(Sha256::digest("one two").into()),
-                place: Place { offset: 0, size },
+                range: ByteRange { offset: 0, size },
             };
             let sent = GzDecoder::new(part.extract(&archive, &ProgressBar::hidden()).unwrap());
             assert_eq!(io::read_to_string(sent).unwrap(), "one two");

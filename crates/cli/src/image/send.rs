@@ -55,21 +55,21 @@ pub(crate) async fn send(
     let digests: Vec<Digest> = parts.iter().map(|part| part.sha256).collect();
     let body = json!({ "blobs": digests });
     let path = paths::missing_blobs(space);
-    let answer = api.call(path.post().json(&body)).await?;
-    let is_not_found = answer.status == StatusCode::NOT_FOUND;
-    if is_not_found && answer.text().trim_end() != UNKNOWN_PATH {
+    let response = api.call(path.post().json(&body)).await?;
+    let is_not_found = response.status == StatusCode::NOT_FOUND;
+    if is_not_found && response.text().trim_end() != UNKNOWN_PATH {
         let hint =
             "check that this is Hearth's config API; set its address with --api URL or HEARTH_API";
-        return Err(answer.failure().hint(hint));
+        return Err(response.failure().hint(hint));
     }
-    if is_not_found || answer.status == StatusCode::CONFLICT {
+    if is_not_found || response.status == StatusCode::CONFLICT {
         writeln!(
             console.err,
             "{image} is not sent: a node is of an earlier version"
         )?;
         return Ok(false);
     }
-    let MissingBlobs { blobs } = answer.accept()?.json()?;
+    let MissingBlobs { blobs } = response.accept()?.json()?;
 
     let lacked = parts.iter().filter(|part| blobs.contains(&part.sha256));
     let missing: Vec<Part> = lacked.copied().collect();
@@ -103,10 +103,10 @@ pub(crate) async fn send(
     let call = paths::images(space).put().json(&body);
     let call = call.query(&query).timeout(BLOB_TIMEOUT);
     let progress = Progress::new("waiting for the cluster to store the image");
-    let answer = progress
+    let response = progress
         .track(Box::pin(api.call(call)), console.err)
         .await?;
-    answer.accept()?;
+    response.accept()?;
     writeln!(
         console.err,
         "sent {image} to space {space}: {sent} of {all} layers, {size}"

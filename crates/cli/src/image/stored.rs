@@ -56,20 +56,20 @@ pub(super) async fn delete(
     let path = path(options, args.imported)?;
     let query = name_query(&args.image);
     let call = path.delete().query(&query);
-    let answer = Api::config(options)?.call(call).await?;
-    if [StatusCode::NOT_FOUND, StatusCode::BAD_REQUEST].contains(&answer.status) {
+    let response = Api::config(options)?.call(call).await?;
+    if [StatusCode::NOT_FOUND, StatusCode::BAD_REQUEST].contains(&response.status) {
         let option = if args.imported { " --imported" } else { "" };
-        let mut failure = answer.failure().hint(format!(
+        let mut failure = response.failure().hint(format!(
             "expected a full name with its tag, or a full digest, as `hearth image list{option}` shows them"
         ));
         let last_part = args.image.rsplit('/').next().unwrap_or_default();
-        let is_full = answer.status == StatusCode::NOT_FOUND && last_part.contains(':');
+        let is_full = response.status == StatusCode::NOT_FOUND && last_part.contains(':');
         if is_full && !args.imported {
             failure = failure.hint("an admin deletes an imported image with --imported");
         }
         return Err(failure);
     }
-    answer.accept()?;
+    response.accept()?;
     if !args.imported {
         writeln!(
             console.err,
@@ -126,7 +126,11 @@ mod tests {
             server.run("--space team image delete a:1 --imported").code,
             64
         );
-        let lines: Vec<_> = server.requests().into_iter().map(|it| it.line).collect();
+        let lines: Vec<_> = server
+            .requests()
+            .into_iter()
+            .map(|request| request.line)
+            .collect();
         let expected = [
             "GET /v1/spaces/team/images",
             "DELETE /v1/spaces/default/images?name=a%3A1",

@@ -89,9 +89,9 @@ pub(super) async fn sign_in(
 }
 
 async fn fetch<T: DeserializeOwned>(api: &Api, call: Call<T>) -> Result<T, Failure> {
-    let answer = api.call(call).await?;
+    let response = api.call(call).await?;
     // Drop the usual hints, which would suggest logging in.
-    answer
+    response
         .accept()
         .map_err(|failure| Failure::new(failure.exit, failure.message))?
         .json()
@@ -123,7 +123,7 @@ async fn wait_for_return(
         console.err.flush()?;
         tokio::select! {
             accepted = listener.accept(), if requests.len() < CONNECTIONS_MAX => {
-                requests.push(timeout(REQUEST_TIMEOUT, answer(accepted?.0, state)));
+                requests.push(timeout(REQUEST_TIMEOUT, serve_callback(accepted?.0, state)));
             }
             Some(answered) = requests.next() => if let Ok(Some(parameters)) = answered {
                 return Ok(parameters);
@@ -136,7 +136,7 @@ async fn wait_for_return(
     }
 }
 
-async fn answer(mut stream: TcpStream, state: &str) -> Option<Parameters> {
+async fn serve_callback(mut stream: TcpStream, state: &str) -> Option<Parameters> {
     let mut head = BufReader::new((&mut stream).take(HEAD_BYTES_MAX)).lines();
     let parameters = parameters(head.next_line().await.ok()??.split(' ').nth(1)?, state);
     // Unread headers would reset the connection.

@@ -9,7 +9,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use super::document::{Locator, merge, unknown_field};
-use super::{File, Manifest, Runs, volumes};
+use super::{Artifact, File, Manifest, volumes};
 use crate::failure::Failure;
 use crate::options::Options;
 
@@ -84,7 +84,7 @@ impl Application {
             let mut values = values.clone();
             let locator = locator.in_environment(name);
             if changes.contains_key("environments") {
-                return Err(locator.wrong("environments: an environment cannot have its own"));
+                return Err(locator.error("environments: an environment cannot have its own"));
             }
             merge(&mut values, changes.clone());
             let similar_ids = SimilarIds::find(&base, changes);
@@ -106,7 +106,7 @@ impl Application {
             } else {
                 names.join(", ")
             };
-            locator.wrong(&format!(
+            locator.error(&format!(
                 "environments.{name} is missing, but --environment names it; the file has {known}"
             ))
         })
@@ -119,7 +119,7 @@ impl Application {
     ) -> Result<(Self, Environments), Failure> {
         let root: Root = locator.read(values)?;
         if root.functions.is_empty() {
-            return Err(locator.wrong("functions is empty, expected at least one function"));
+            return Err(locator.error("functions is empty, expected at least one function"));
         }
         let mut functions = Vec::new();
         for (id, file) in root.functions {
@@ -134,7 +134,7 @@ impl Application {
             };
             if function.file.function_id.is_some() {
                 return Err(function
-                    .wrong("functionId is set, expected none: the name of the table is the ID"));
+                    .error("functionId is set, expected none: the name of the table is the ID"));
             }
             function.file.fill_contract();
             function.file.fill_domain_defaults();
@@ -164,7 +164,7 @@ impl Application {
         let space = self.space.as_ref().unwrap_or(&options.space);
         if let Some(named) = options.explicit_space().filter(|named| *named != space) {
             let message = format!("space is \"{space}\", but --space is {named}");
-            return Err(self.locator.wrong(&message).hint("leave out --space"));
+            return Err(self.locator.error(&message).hint("leave out --space"));
         }
         if let Some((name, base_space)) = &self.base
             && *name == self.name
@@ -175,7 +175,7 @@ impl Application {
                 "space is \"{space}\", as without --environment, so this would overwrite the application {name} there; expected another space"
             );
             let hint = "give the environment a `space` of its own; a `space` beside `app` selects the one without --environment";
-            return Err(self.locator.wrong(&message).hint(hint));
+            return Err(self.locator.error(&message).hint(hint));
         }
         if self.base.is_none()
             && let Some(chosen) = options.chosen_space().filter(|chosen| *chosen != space)
@@ -216,7 +216,11 @@ impl Application {
             failure = failure.hint(hint);
         }
         if let Some((function, rest)) = self.subject(&failure.message) {
-            let message = format!("functions.{}{}", function.id, function.own_field(rest));
+            let message = format!(
+                "functions.{}{}",
+                function.id,
+                function.translate_field(rest)
+            );
             failure.message = self.locator.locate(&message);
         }
         self.similar_ids.suggest(failure)
@@ -248,7 +252,11 @@ fn local_domain_hint(message: &str) -> Option<String> {
 
 impl SimilarIds {
     fn find(base: &Application, changes: &Map<String, Value>) -> Self {
-        let known: Vec<&str> = base.functions.iter().map(|it| it.id.as_str()).collect();
+        let known: Vec<&str> = base
+            .functions
+            .iter()
+            .map(|function| function.id.as_str())
+            .collect();
         let changed = changes.get("functions").and_then(Value::as_object);
         let ids = changed.into_iter().flat_map(Map::keys);
         let added = ids.filter(|id| !known.contains(&id.as_str()));
@@ -295,11 +303,11 @@ impl Manifest {
     ///
     /// # Errors
     /// When the API would reject a value, which the message names.
-    pub(crate) fn spec(&self, space: &Space, runs: Runs<'_>) -> Result<FunctionSpec, Failure> {
+    pub(crate) fn spec(&self, space: &Space, runs: Artifact<'_>) -> Result<FunctionSpec, Failure> {
         let file = &self.file;
         let release = match runs {
-            Runs::Process(_) if !file.release.is_empty() => self.in_directory(&file.release)?,
-            Runs::Process(_) | Runs::Image(_) => file.release.clone(),
+            Artifact::Process(_) if !file.release.is_empty() => self.in_directory(&file.release)?,
+            Artifact::Process(_) | Artifact::Image(_) => file.release.clone(),
         };
         Ok(FunctionSpec {
             function: self.record_fields(space, runs)?,
@@ -320,7 +328,7 @@ impl Manifest {
     pub(crate) fn check_buildable(&self, is_process: bool) -> Result<(), Failure> {
         if !self.dir.is_dir() {
             let dir = self.dir.display();
-            return Err(self.wrong(&format!("dir is {dir}, expected a directory that exists")));
+            return Err(self.error(&format!("dir is {dir}, expected a directory that exists")));
         }
         if is_process {
             return self.process().map(drop);
@@ -332,7 +340,7 @@ impl Manifest {
         let dockerfile = dockerfile.display();
         let message = format!("image.dockerfile is {dockerfile}, expected a file that exists");
         Err(self
-            .wrong(&message)
+            .error(&message)
             .hint("name a ready image with `image.from`")
             .hint("without a container, run `process.command` with `hearth up --process`"))
     }
@@ -341,13 +349,13 @@ impl Manifest {
     fn subscriptions(&self) -> Result<Vec<Map<String, Value>>, Failure> {
         let file = &self.file;
         if file.authorizer.is_some() && file.domains.is_empty() && file.routes.is_empty() {
-            return Err(self.wrong("authorizer is set, expected domains or routes that it guards"));
+            return Err(self.error("authorizer is set, expected domains or routes that it guards"));
         }
         if let Some(jwt) = &file.jwt {
             jwt.check()
-                .map_err(|why| self.wrong(&format!("jwt.{why}")))?;
+                .map_err(|why| self.error(&format!("jwt.{why}")))?;
             if file.domains.is_empty() && file.routes.is_empty() {
-                return Err(self.wrong("jwt is set, expected domains or routes that it guards"));
+                return Err(self.error("jwt is set, expected domains or routes that it guards"));
             }
         }
         let mut subscriptions = Vec::new();
@@ -361,7 +369,7 @@ impl Manifest {
             }
             route.extend(file.jwt.as_ref().map(|jwt| ("jwt".to_owned(), json!(jwt))));
             self.parse_subscription(&route).map_err(|why| {
-                self.wrong(&if why.contains("'Path'") {
+                self.error(&if why.contains("'Path'") {
                     format!("routes[{index}].path is too long")
                 } else {
                     format!("routes[{index}].method is \"{method}\", expected GET, POST, PUT, PATCH, DELETE, HEAD or OPTIONS")
@@ -372,7 +380,7 @@ impl Manifest {
         for (index, name) in file.events.iter().enumerate() {
             let event = Map::from_iter([("event".to_owned(), json!(name))]);
             self.parse_subscription(&event).map_err(|_| {
-                self.wrong(&format!(
+                self.error(&format!(
                     "events[{index}] is \"{name}\", expected the name of an event; requests go to routes and domains"
                 ))
             })?;
@@ -391,11 +399,11 @@ impl Manifest {
             let mut names = schedule.keys().map(String::as_str);
             if let Some(name) = names.find(|name| !SCHEDULE_FIELDS.contains(name)) {
                 let path = format!("schedules[{index}].{name}");
-                return Err(self.wrong(&unknown_field(&path, name, &SCHEDULE_FIELDS)));
+                return Err(self.error(&unknown_field(&path, name, &SCHEDULE_FIELDS)));
             }
             let id = (!schedule.contains_key("scheduleId")).then_some("checked");
             ScheduleRecord::parse("default", id, &self.with_function_id(schedule))
-                .map_err(|error| self.wrong(&format!("schedules[{index}].{error}")))?;
+                .map_err(|error| self.error(&format!("schedules[{index}].{error}")))?;
         }
         Ok(())
     }
@@ -407,7 +415,7 @@ impl Manifest {
     }
 
     /// Translates the leading `.field` in an error from its [`FunctionSpec`] name to its manifest name.
-    fn own_field(&self, text: &str) -> String {
+    fn translate_field(&self, text: &str) -> String {
         let routes = self.file.routes.len();
         if let Some((index, rest)) = text
             .strip_prefix(".subscriptions[")

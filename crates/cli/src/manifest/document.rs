@@ -93,7 +93,7 @@ impl Locator {
             let why = error.inner().to_string();
             // serde quotes the unknown name, and then the known ones.
             let quoted: Vec<_> = why.split('`').skip(1).step_by(2).collect();
-            self.wrong(&match quoted.split_first() {
+            self.error(&match quoted.split_first() {
                 Some((name, known)) if why.starts_with("unknown field") => {
                     unknown_field(&path, name, known)
                 }
@@ -107,7 +107,7 @@ impl Locator {
     }
 
     /// The failure for a message that begins with the path of a field.
-    pub(super) fn wrong(&self, message: &str) -> Failure {
+    pub(super) fn error(&self, message: &str) -> Failure {
         Failure::usage(self.locate(message))
     }
 
@@ -189,7 +189,7 @@ impl Locator {
             }
         };
         converted.map_err(|shown| {
-            self.wrong(&format!(
+            self.error(&format!(
                 "{path} is {shown}, expected a JSON type: a string, a finite number of 64 bits, true, false, an array or a table"
             ))
         })

@@ -58,7 +58,7 @@ impl Manifest {
         if is_image_name(name) {
             return Ok(name.clone());
         }
-        Err(self.wrong(&format!(
+        Err(self.error(&format!(
             "image.name is \"{name}\", expected a name such as hearth/hello: lower case letters, digits, '.', '-' and \
              '_' between slashes, without a tag"
         )))
@@ -71,7 +71,8 @@ impl Manifest {
             return Origin::Ready(reference.clone());
         }
         let secrets = image.secrets.iter();
-        let secrets = secrets.filter_map(|it| Some((it.name.clone(), it.source(&self.dir)?)));
+        let secrets =
+            secrets.filter_map(|secret| Some((secret.name.clone(), secret.source(&self.dir)?)));
         Origin::Built(Build {
             dir: self.dir.canonicalize().unwrap_or_else(|_| self.dir.clone()),
             dockerfile: self.dockerfile().to_owned(),
@@ -100,7 +101,7 @@ impl Manifest {
             let field = format!("image.secrets[{index}]");
             match secret.source(&self.dir) {
                 Some(SecretSource::Variable(name)) if std::env::var_os(&name).is_none() => {
-                    return Err(self.wrong(&format!(
+                    return Err(self.error(&format!(
                         "{field}.env is \"{name}\", expected a variable that is set"
                     )));
                 }
@@ -115,13 +116,13 @@ impl Manifest {
     pub(super) fn check_image(&self) -> Result<(), Failure> {
         let image = &self.file.image;
         let checked = image.check_from().and_then(|()| image.check_build());
-        checked.map_err(|why| self.wrong(&why))
+        checked.map_err(|why| self.error(&why))
     }
 
     fn check_secret_file(&self, field: &str, path: &Path) -> Result<(), Failure> {
         let shown = path.display();
         let Some(file) = path.canonicalize().ok().filter(|file| file.is_file()) else {
-            return Err(self.wrong(&format!(
+            return Err(self.error(&format!(
                 "{field}.file is {shown}, expected a file that exists"
             )));
         };
@@ -131,7 +132,7 @@ impl Manifest {
                 let message = format!(
                     "{field}.file is {shown}, expected a file that COPY cannot put into the image"
                 );
-                Err(self.wrong(&message).hint(format!(
+                Err(self.error(&message).hint(format!(
                     "add the line {} to .dockerignore, or move the file out of the function's directory",
                     relative.display()
                 )))
@@ -180,7 +181,10 @@ impl Image {
             let field = format!("image.secrets[{index}]");
             secret.check(&field)?;
             let name = &secret.name;
-            if self.secrets[..index].iter().any(|it| it.name == *name) {
+            if self.secrets[..index]
+                .iter()
+                .any(|earlier| earlier.name == *name)
+            {
                 return Err(format!("{field}.name is {name:?}, expected each name once"));
             }
         }

@@ -26,11 +26,11 @@ impl Manifest {
         {
             let message = format!("{field} is set, expected none: a worker takes no calls");
             return Err(self
-                .wrong(&message)
+                .error(&message)
                 .hint("a second function with the same `dir` shares the image"));
         }
         if file.affinity.is_some() && file.domains.is_empty() {
-            return Err(self.wrong("affinity is set, expected domains whose visitors it keeps"));
+            return Err(self.error("affinity is set, expected domains whose visitors it keeps"));
         }
         Ok(())
     }

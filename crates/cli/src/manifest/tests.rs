@@ -23,7 +23,7 @@ fn space() -> Space {
 }
 
 /// The record that is sent for a file.
-fn record(text: &str, runs: Runs<'_>) -> Value {
+fn record(text: &str, runs: Artifact<'_>) -> Value {
     let manifest = parse(text).unwrap();
     serde_json::from_slice(&manifest.record(&space(), runs).unwrap()).unwrap()
 }
@@ -47,7 +47,7 @@ fn check_bad(text: &str, expected: &[&str]) {
 #[test]
 fn the_shortest_file_is_an_id() {
     assert_eq!(
-        record(SHORT, Runs::Image("hearth/shop-orders:1")),
+        record(SHORT, Artifact::Image("hearth/shop-orders:1")),
         json!({
             "space": "team", "functionId": "Shop.Orders", "type": "container",
             "provider": {"image": "hearth/shop-orders:1", "env": {}}, "metadata": {"madeBy": "hearth up"},
@@ -113,7 +113,7 @@ fn manifest_covers_every_record_field() {
         "image": "i", "contract": "http", "port": 9000, "env": {"LEVEL": "info"}, "secrets": [{"name": "db", "env": "DB"}],
     });
     assert_eq!(
-        record(LONG, Runs::Image("i")),
+        record(LONG, Artifact::Image("i")),
         expected("container", container)
     );
     // The command runs in the function's directory, not in the node's.
@@ -122,7 +122,7 @@ fn manifest_covers_every_record_field() {
         "contract": "http", "env": {"LEVEL": "debug", "HOST": "127.0.0.1", "FUNCTION_BUILD": "now"},
         "secrets": [{"name": "db", "env": "DB"}],
     });
-    let sent = record(LONG, Runs::Process("now"));
+    let sent = record(LONG, Artifact::Process("now"));
     assert_eq!(sent, expected("process", process));
     assert!(is_ours(&sent));
     let manifest = parse(LONG).unwrap();
@@ -159,7 +159,7 @@ fn template_manifests_run_as_image_or_process() {
 #[test]
 fn durable_is_a_flag_or_a_table_and_selects_the_contract() {
     let sent = |line: &str| {
-        let record = record(&format!("{SHORT}{line}"), Runs::Image("a:1"));
+        let record = record(&format!("{SHORT}{line}"), Artifact::Image("a:1"));
         json!([record["durable"], record["provider"]["contract"]])
     };
     assert_eq!(sent("durable = true"), json!([true, "lambda"]));
@@ -189,7 +189,10 @@ fn durable_is_a_flag_or_a_table_and_selects_the_contract() {
 fn workflow_templates_are_durable() {
     for language in [Language::Python, Language::Node] {
         let files = language.workflow_files().unwrap();
-        let file = files.iter().find(|it| it.path == "hearth.toml").unwrap();
+        let file = files
+            .iter()
+            .find(|file| file.path == "hearth.toml")
+            .unwrap();
         let manifest = parse(&file.render(&"hello".parse().unwrap())).unwrap();
         assert!(manifest.is_durable(), "{language:?}");
         assert!(!manifest.process().unwrap().build.is_empty());

@@ -6,7 +6,7 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-use super::{Manifest, Runs};
+use super::{Artifact, Manifest};
 use crate::failure::Failure;
 
 /// A table below `volumes`.
@@ -30,7 +30,7 @@ impl Manifest {
             .file
             .volumes
             .values()
-            .any(|it| path.starts_with(&it.path))
+            .any(|volume| path.starts_with(&volume.path))
         {
             return None;
         }
@@ -48,12 +48,12 @@ impl Manifest {
     }
 
     /// Describes the settings that have no effect without a container, if any.
-    pub(crate) fn lacking_as_process(&self) -> Option<String> {
+    pub(crate) fn process_limitations(&self) -> Option<String> {
         let id = &self.id;
         let file = &self.file;
         let volumes = file.volumes.iter();
         let mut lacking: Vec<_> = volumes
-            .map(|(name, it)| format!("has no volume {name} at {}", it.path))
+            .map(|(name, volume)| format!("has no volume {name} at {}", volume.path))
             .collect();
         if file.worker && file.port.is_some() {
             lacking.push(format!("is not reachable as {id}.internal"));
@@ -65,10 +65,10 @@ impl Manifest {
             .then(|| format!("as a local command, {id} {}", lacking.join(", and ")))
     }
 
-    pub(super) fn add_volume_fields(&self, record: &mut Map<String, Value>, runs: Runs<'_>) {
+    pub(super) fn add_volume_fields(&self, record: &mut Map<String, Value>, runs: Artifact<'_>) {
         let volumes = &self.file.volumes;
         let needs = &self.file.needs;
-        if matches!(runs, Runs::Image(_)) {
+        if matches!(runs, Artifact::Image(_)) {
             record.extend((!volumes.is_empty()).then(|| ("volumes".to_owned(), json!(volumes))));
             record.extend((!needs.is_empty()).then(|| ("needs".to_owned(), json!(needs))));
         } else if !volumes.is_empty() {
@@ -88,7 +88,7 @@ pub(super) fn check_names(functions: &[Manifest]) -> Result<(), Failure> {
                     "volumes.{name} is also a volume of function {other}, expected one function for each name"
                 );
                 let hint = "functions cannot share a volume, and its name counts in the whole space: rename the one that has no data yet";
-                return Err(function.wrong(&message).hint(hint));
+                return Err(function.error(&message).hint(hint));
             }
         }
     }

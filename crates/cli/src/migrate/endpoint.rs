@@ -13,7 +13,7 @@ use support::Backoff;
 use super::location::Location;
 use super::{AccountError, LambdaAccount, items, text};
 use crate::api::paths::lambda;
-use crate::api::{Answer, Api};
+use crate::api::{Api, ApiResponse};
 use crate::failure::{Exit, Failure};
 
 /// The pauses before retries. AWS throttles most of these operations at 15 requests a second.
@@ -116,10 +116,10 @@ impl Endpoint for Target {
     const NAME: &str = "the cluster";
 
     async fn get(&self, path: &str) -> Result<Option<Value>, Failure> {
-        let answer = self.call(Method::GET, path, None).await?;
-        match answer.status {
+        let response = self.call(Method::GET, path, None).await?;
+        match response.status {
             StatusCode::NOT_FOUND => Ok(None),
-            _ => parse(&answer).map(Some),
+            _ => parse(&response).map(Some),
         }
     }
 }
@@ -147,7 +147,7 @@ impl Target {
         method: Method,
         path: &str,
         body: Option<Vec<u8>>,
-    ) -> Result<Answer, Failure> {
+    ) -> Result<ApiResponse, Failure> {
         let (path, query) = path.split_once('?').unwrap_or((path, ""));
         let mut call = lambda::in_cluster(path).method(method).query(query);
         if let Some(body) = body {
@@ -168,13 +168,13 @@ pub(super) fn failed(message: String) -> Failure {
     Failure::new(Exit::Failed, message)
 }
 
-fn parse(answer: &Answer) -> Result<Value, Failure> {
-    match answer.status {
+fn parse(response: &ApiResponse) -> Result<Value, Failure> {
+    match response.status {
         StatusCode::NO_CONTENT => Ok(Value::Null),
-        status if status.is_success() => answer.json(),
+        status if status.is_success() => response.json(),
         _ => {
-            let failure = answer.failure();
-            let body = answer.json::<Value>().unwrap_or_default();
+            let failure = response.failure();
+            let body = response.json::<Value>().unwrap_or_default();
             match body["message"]
                 .as_str()
                 .or_else(|| body["Message"].as_str())

@@ -9,7 +9,7 @@ use crate::api::{Api, paths};
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::options::{Options, function_and_alias, pair};
-use crate::replaced::Previous;
+use crate::replaced::PreviousRecord;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -100,7 +100,7 @@ pub(super) async fn run(
         .warnings
         .add_repeated_keys("--metadata", &args.metadata);
     let previous = if args.update {
-        Some(Previous::read(options, &path).await?)
+        Some(PreviousRecord::read(options, &path).await?)
     } else {
         None
     };
@@ -109,15 +109,15 @@ pub(super) async fn run(
     } else {
         paths::schedules(&options.space).post().raw_json(body)
     };
-    let answer = Api::config(options)?.call(call).await?;
-    if !answer.status.is_success() {
-        let failure = answer.failure();
+    let response = Api::config(options)?.call(call).await?;
+    if !response.status.is_success() {
+        let failure = response.failure();
         let is_about = |what: &str| {
             failure
                 .message
                 .starts_with(&format!("Schedule \"{id}\" {what}"))
         };
-        return Err(match answer.status {
+        return Err(match response.status {
             StatusCode::NOT_FOUND if args.update && is_about("not found") => {
                 failure.hint("to create a new schedule, leave out --update")
             }
@@ -129,13 +129,13 @@ pub(super) async fn run(
     }
     if let Some(previous) = previous {
         let subject = format!("schedule {id} in space {}", options.space);
-        previous.report(options, &subject, &answer, console)?;
+        previous.report(options, &subject, &response, console)?;
     }
     if options.json {
-        return Ok(console.json(&answer.text())?);
+        return Ok(console.json(&response.text())?);
     }
     let verb = if args.update { "updated" } else { "created" };
-    let stored = answer.json::<Value>()?;
+    let stored = response.json::<Value>()?;
     let next = match stored["next"].as_str() {
         Some(next) => format!(", next at {next}"),
         None => String::new(),

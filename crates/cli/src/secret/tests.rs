@@ -56,12 +56,12 @@ fn untried_workers_are_named_unless_forced() {
     let one = r#"{"name":"db","functions":["api","job"],"workers":["job"]}"#;
     let several = format!(r#"{{"secrets":[{one},{one}]}}"#);
     let warning = "warning: worker job restarts with the new value, which was not tried on it; check it with `hearth logs job --space default`\n";
-    for (words, answer, expected) in [
+    for (words, response, expected) in [
         ("secret set db --file -", one, warning),
         ("secret import -", several.as_str(), warning),
         ("secret set db --force --file -", one, ""),
     ] {
-        let server = Server::new(&[("200 OK", &[], answer)]);
+        let server = Server::new(&[("200 OK", &[], response)]);
         let outcome = run_against(&server.url, words, "db=1", false);
         assert_eq!(
             (outcome.code, outcome.err.as_str()),

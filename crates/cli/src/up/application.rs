@@ -17,7 +17,7 @@ use crate::app::release;
 use crate::build::{self, Images};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
-use crate::manifest::{self, Application, Manifest, Runs};
+use crate::manifest::{self, Application, Artifact, Manifest};
 use crate::options::Options;
 use crate::{capabilities, placement, sources};
 
@@ -82,7 +82,7 @@ pub(super) async fn run(
         for lacking in application
             .functions
             .iter()
-            .filter_map(Manifest::lacking_as_process)
+            .filter_map(Manifest::process_limitations)
         {
             writeln!(console.err, "warning: {lacking}")?;
         }
@@ -125,9 +125,9 @@ impl Deploy<'_> {
         for function in &self.application.functions {
             let build = builds[function.id()].as_str();
             let runs = if self.args.process {
-                Runs::Process(build)
+                Artifact::Process(build)
             } else {
-                Runs::Image(build)
+                Artifact::Image(build)
             };
             let mut spec = function.spec(&self.options.space, runs)?;
             if self.args.no_invoke {
@@ -281,9 +281,13 @@ impl Deploy<'_> {
         let domains = self.list(paths::domains, "domains").await;
         let certificates = self.list(paths::certificates, "certificates").await;
         for (id, name) in names {
-            let domain = domains.iter().find(|it| it["name"] == name.as_str());
+            let domain = domains
+                .iter()
+                .find(|domain| domain["name"] == name.as_str());
             let urls = domain.and_then(|domain| domain["urls"].as_array());
-            let certificate = certificates.iter().find(|it| it["host"] == name.host());
+            let certificate = certificates
+                .iter()
+                .find(|status| status["host"] == name.host());
             for url in urls.into_iter().flatten().filter_map(Value::as_str) {
                 let certificate = certificate.filter(|_| url.starts_with("https:"));
                 let note = certificate.and_then(certificate_note).unwrap_or_default();
@@ -299,21 +303,23 @@ impl Deploy<'_> {
         let Ok(api) = Api::config(self.options) else {
             return Vec::new();
         };
-        let answer = api.call(path.get().timeout(LOOKUP_TIMEOUT)).await;
-        let listed = answer.and_then(|answer| answer.accept()?.list(name));
+        let response = api.call(path.get().timeout(LOOKUP_TIMEOUT)).await;
+        let listed = response.and_then(|response| response.accept()?.list(name));
         listed.unwrap_or_default()
     }
 }
 
 /// Whether one of the listed images has this name, with or without a registry before it.
 fn is_stored(images: &[Value], image: &str) -> bool {
-    let names = images.iter().filter_map(|it| it["names"].as_array());
+    let names = images.iter().filter_map(|image| image["names"].as_array());
     let mut names = names.flatten().filter_map(Value::as_str);
     names.any(|name| name.strip_prefix("docker.io/").unwrap_or(name) == image)
 }
 
 fn certificate_note(certificate: &Value) -> Option<String> {
-    let state = certificate["state"].as_str().filter(|it| *it != "valid")?;
+    let state = certificate["state"]
+        .as_str()
+        .filter(|state| *state != "valid")?;
     Some(match certificate["error"].as_str() {
         Some(error) => format!(" (certificate: {state}: {error})"),
         None => format!(" (certificate: {state})"),
@@ -333,9 +339,9 @@ fn local_name(name: &DomainName) -> Option<DomainName> {
 /// Preserves the `.localhost` domains added by `hearth dev`, which these changes would otherwise delete.
 fn keep_local_names(spec: &mut ApplicationSpec, changes: &[RecordChange]) {
     let is_deleted = |name: &DomainName| {
-        changes
-            .iter()
-            .any(|it| it.action == "delete" && it.kind == "domain" && it.name == name.as_str())
+        changes.iter().any(|change| {
+            change.action == "delete" && change.kind == "domain" && change.name == name.as_str()
+        })
     };
     for function in spec.functions.values_mut() {
         let local = function.domains.iter().filter_map(local_name);
@@ -369,6 +375,6 @@ async fn git(dir: &Path, arguments: &[&str]) -> Option<String> {
         .stdin(Stdio::null())
         .kill_on_drop(true);
     let output = tokio::time::timeout(LOOKUP_TIMEOUT, command.output()).await;
-    let output = output.ok()?.ok().filter(|it| it.status.success())?;
+    let output = output.ok()?.ok().filter(|output| output.status.success())?;
     Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }

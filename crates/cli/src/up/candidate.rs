@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::trial::{Invocation, Trial};
 use super::{output, register, revision};
-use crate::api::{Answer, Api, paths};
+use crate::api::{Api, ApiResponse, paths};
 use crate::bulk::ctrl_c;
 use crate::console::Console;
 use crate::execution;
@@ -101,7 +101,7 @@ impl Candidate<'_> {
         self.revision = Some(self.register(&self.changed(record)).await?);
         let invocation = trial.run(self.options, &self.id).await;
         let invocation = invocation.map_err(|failure| self.renamed(failure).hint(OLD_STAYS))?;
-        let Some(failure) = invocation.failure(Answer::failure) else {
+        let Some(failure) = invocation.failure(ApiResponse::failure) else {
             return Ok(invocation);
         };
         output::print(self.options, &self.id, self.target, &failure, console).await;
@@ -150,12 +150,12 @@ impl Candidate<'_> {
     async fn leftover(&self) -> Result<Option<HeaderValue>, Failure> {
         let path = paths::function(&self.options.space, &self.id);
         let call = path.get().timeout(DELETE_TIMEOUT);
-        let answer = Api::config(self.options)?.call(call).await?;
-        if answer.status == StatusCode::NOT_FOUND {
+        let response = Api::config(self.options)?.call(call).await?;
+        if response.status == StatusCode::NOT_FOUND {
             return Ok(None);
         }
-        let answer = answer.accept()?;
-        if answer.json::<Value>()?["metadata"][CANDIDATE_OF] != self.target.as_str() {
+        let response = response.accept()?;
+        if response.json::<Value>()?["metadata"][CANDIDATE_OF] != self.target.as_str() {
             let id = &self.id;
             let target = self.target;
             let message = format!(
@@ -165,7 +165,7 @@ impl Candidate<'_> {
                 "delete that function, or replace the old version without a trial with --no-invoke",
             ));
         }
-        Ok(Some(revision(&answer.headers)))
+        Ok(Some(revision(&response.headers)))
     }
 
     /// Deletes the candidate. Returns false if it is known not to be the one that this run registered.
@@ -198,15 +198,15 @@ impl Candidate<'_> {
             let call = path.delete().header("if-match", revision);
             call.timeout(DELETE_TIMEOUT)
         };
-        let mut answer = api.call(delete()).await?;
-        if answer.status == StatusCode::CONFLICT {
+        let mut response = api.call(delete()).await?;
+        if response.status == StatusCode::CONFLICT {
             // An interrupted trial has left its workflow running.
             Box::pin(execution::stop_running(&api, self.options, &self.id)).await?;
-            answer = api.call(delete()).await?;
+            response = api.call(delete()).await?;
         }
-        match answer.status {
+        match response.status {
             StatusCode::NOT_FOUND | StatusCode::PRECONDITION_FAILED => Ok(false),
-            _ => answer.accept().map(|_| true),
+            _ => response.accept().map(|_| true),
         }
     }
 

@@ -39,14 +39,14 @@ pub(super) async fn publish(
     )?;
 
     let VersionList { mut versions } = api.fetch(paths::versions(space, id).get()).await?;
-    versions.sort_unstable_by_key(|it| std::cmp::Reverse(it.version));
+    versions.sort_unstable_by_key(|summary| std::cmp::Reverse(summary.version));
     let older = versions.iter().skip(KEPT);
-    for old in older.filter(|it| it.description.as_deref() == Some(DESCRIPTION)) {
+    for old in older.filter(|old| old.description.as_deref() == Some(DESCRIPTION)) {
         let path = paths::version(space, id, old.version);
-        let answer = api.call(path.delete()).await?;
+        let response = api.call(path.delete()).await?;
         // An alias or a running execution uses the version, or another deploy already deleted it.
-        if ![StatusCode::CONFLICT, StatusCode::NOT_FOUND].contains(&answer.status) {
-            answer.accept()?;
+        if ![StatusCode::CONFLICT, StatusCode::NOT_FOUND].contains(&response.status) {
+            response.accept()?;
         }
     }
     Ok(())

@@ -51,8 +51,9 @@ impl Work {
 
     /// The arguments of all calls of the engine's program, without the paths of temporary files.
     fn engine_calls(&self) -> Vec<String> {
-        let said = fs::read_to_string(self.path("said")).unwrap_or_default();
-        said.lines()
+        let message = fs::read_to_string(self.path("said")).unwrap_or_default();
+        message
+            .lines()
             .map(|line| {
                 let words = line.split(' ').filter(|word| !word.starts_with('/'));
                 words.collect::<Vec<_>>().join(" ")
@@ -266,8 +267,8 @@ fn wrong_listener_is_not_taken_for_an_earlier_version() {
             (status, &[], body),
         ]);
         let Outcome { code, err, .. } = work.with_engine(&server, "up", "--no-invoke");
-        let said = (err.contains("earlier version"), err.contains("--api URL"));
-        assert_eq!((code, said), (1, (is_earlier, !is_earlier)), "{err}");
+        let message = (err.contains("earlier version"), err.contains("--api URL"));
+        assert_eq!((code, message), (1, (is_earlier, !is_earlier)), "{err}");
     }
 }
 

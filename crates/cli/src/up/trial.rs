@@ -11,7 +11,7 @@ use serde_json::value::{RawValue, to_raw_value};
 use tokio::time::{Instant, sleep};
 
 use super::workflow::{self, Progress};
-use crate::api::{Answer, Api, paths};
+use crate::api::{Api, ApiResponse, paths};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::function::invoke;
@@ -28,7 +28,7 @@ pub(super) enum Trial {
     /// An execution with this payload succeeds or reaches a wait. It is then cancelled, unless `keeps_running` is set.
     Workflow {
         payload: Box<RawValue>,
-        goes_on: bool,
+        keeps_running: bool,
     },
     /// A `GET` request for the path returns a status below the bound.
     Get { path: String, status_below: u16 },
@@ -36,7 +36,7 @@ pub(super) enum Trial {
 
 /// The response to a trial, and its latency.
 pub(super) struct Invocation {
-    answer: Answer,
+    response: ApiResponse,
     took: Duration,
     /// The outcome of a `GET` trial.
     verdict: Option<Result<String, String>>,
@@ -66,30 +66,31 @@ impl Trial {
     ) -> Result<Invocation, Failure> {
         let began = Instant::now();
         loop {
-            let (answer, verdict) = match self {
+            let (response, verdict) = match self {
                 Self::Invoke(payload) => (invoke::once(options, id, payload).await?, None),
                 Self::Workflow { payload, .. } => {
                     (invoke::start(options, id, payload).await?, None)
                 }
                 Self::Get { path, status_below } => get(options, id, path, *status_below).await?,
             };
-            if let Self::Workflow { goes_on, .. } = self
-                && answer.status.is_success()
+            if let Self::Workflow { keeps_running, .. } = self
+                && response.status.is_success()
             {
-                let id = answer.json::<Accepted>()?.execution;
-                let (answer, progress) = Box::pin(workflow::observe(options, id, *goes_on)).await?;
+                let id = response.json::<Accepted>()?.execution;
+                let (response, progress) =
+                    Box::pin(workflow::observe(options, id, *keeps_running)).await?;
                 return Ok(Invocation {
-                    answer,
+                    response,
                     took: began.elapsed(),
                     verdict: None,
                     progress: Some(progress),
                 });
             }
-            let is_unknown = answer.code() == ErrorCode::FunctionNotFound.as_str();
+            let is_unknown = response.code() == ErrorCode::FunctionNotFound.as_str();
             let took = began.elapsed();
             if !is_unknown || took >= KNOWN_WITHIN {
                 return Ok(Invocation {
-                    answer,
+                    response,
                     took,
                     verdict,
                     progress: None,
@@ -105,21 +106,21 @@ async fn get(
     id: &FunctionId,
     path: &str,
     status_below: u16,
-) -> Result<(Answer, Option<Result<String, String>>), Failure> {
+) -> Result<(ApiResponse, Option<Result<String, String>>), Failure> {
     let route = paths::check_function(&options.space, id);
     let body = CheckFunction {
         path: path.to_owned(),
     };
     let call = route.post().json(&body).timeout(invoke::INVOKE_TIMEOUT);
-    let answer = Api::config(options)?.call(call).await?;
-    if answer.status == StatusCode::NOT_FOUND && answer.text().trim_end() == UNKNOWN_PATH {
+    let response = Api::config(options)?.call(call).await?;
+    if response.status == StatusCode::NOT_FOUND && response.text().trim_end() == UNKNOWN_PATH {
         // Older nodes have no check endpoint, so fall back to an invocation.
         return Ok((invoke::once(options, id, RawValue::NULL).await?, None));
     }
-    if !answer.status.is_success() {
-        return Ok((answer, None));
+    if !response.status.is_success() {
+        return Ok((response, None));
     }
-    let FunctionChecked { status, error } = answer.json()?;
+    let FunctionChecked { status, error } = response.json()?;
     let verdict = match status {
         Some(status) if status < status_below => Ok(format!("GET {path} returned {status}")),
         Some(status) => Err(format!(
@@ -127,19 +128,22 @@ async fn get(
         )),
         None => Err(error.unwrap_or_default()),
     };
-    Ok((answer, Some(verdict)))
+    Ok((response, Some(verdict)))
 }
 
 impl Invocation {
     /// Returns the trial's failure, if any. `on_api_error` converts an error response.
-    pub(super) fn failure(&self, of_answer: impl FnOnce(&Answer) -> Failure) -> Option<Failure> {
+    pub(super) fn failure(
+        &self,
+        on_api_error: impl FnOnce(&ApiResponse) -> Failure,
+    ) -> Option<Failure> {
         if let Some(Progress::Failed(why)) = &self.progress {
             return Some(Failure::new(Exit::Failed, why.as_str()));
         }
         match &self.verdict {
             Some(Err(why)) => Some(Failure::new(Exit::Failed, why.as_str())),
-            _ if self.answer.status.is_success() => None,
-            _ => Some(of_answer(&self.answer)),
+            _ if self.response.status.is_success() => None,
+            _ => Some(on_api_error(&self.response)),
         }
     }
 
@@ -149,22 +153,22 @@ impl Invocation {
         options: &Options,
         console: &mut Console<'_>,
     ) -> Result<(), Failure> {
-        let answer = &self.answer;
+        let response = &self.response;
         let took = humantime::format_duration(Duration::from_millis(duration_ms(self.took)));
         if options.json {
-            console.json(&answer.text())?;
+            console.json(&response.text())?;
         }
         if let Some(progress) = &self.progress {
-            return workflow::print(options, answer, progress, console);
+            return workflow::print(options, response, progress, console);
         }
-        if let Some(Ok(said) | Err(said)) = &self.verdict {
-            return Ok(writeln!(console.err, "{said} in {took}")?);
+        if let Some(Ok(message) | Err(message)) = &self.verdict {
+            return Ok(writeln!(console.err, "{message} in {took}")?);
         }
         if !options.json {
-            invoke::print(&answer.json::<invoke::Invoked>()?.result, console)?;
+            invoke::print(&response.json::<invoke::InvokeResult>()?.result, console)?;
         }
         let header = |name: &str| {
-            answer
+            response
                 .headers
                 .get(name)
                 .and_then(|value| value.to_str().ok())

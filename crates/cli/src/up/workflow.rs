@@ -10,7 +10,7 @@ use support::Backoff;
 use tokio::time::{Instant, sleep};
 
 use super::candidate;
-use crate::api::{Answer, Api};
+use crate::api::{Api, ApiResponse};
 use crate::console::Console;
 use crate::execution::{self, timeline};
 use crate::failure::Failure;
@@ -29,7 +29,7 @@ const STARTS_WITHIN: Duration = Duration::from_secs(120);
 pub(super) enum Progress {
     Succeeded,
     /// The execution passed, and is still waiting or running.
-    GoesOn,
+    StillRunning,
     /// The execution passed, and was cancelled.
     Stopped,
     /// The execution failed for this reason, and is no longer running.
@@ -41,8 +41,8 @@ pub(super) enum Progress {
 pub(super) async fn observe(
     options: &Options,
     id: ExecutionId,
-    goes_on: bool,
-) -> Result<(Answer, Progress), Failure> {
+    keeps_running: bool,
+) -> Result<(ApiResponse, Progress), Failure> {
     let api = Api::config(options)?;
     let began = Instant::now();
     let mut pauses = PAUSES;
@@ -50,9 +50,9 @@ pub(super) async fn observe(
         // Read the timeline first, so that the execution reflects every invocation that the timeline shows as
         // finished.
         let timeline = timeline::read(&api, options, id).await?;
-        let answer = execution::one(&api, options, Method::GET, id).await?;
-        let progress = match classify(&answer.json()?, &timeline, began.elapsed()) {
-            Some(Progress::GoesOn) if !goes_on => Progress::Stopped,
+        let response = execution::request_execution(&api, options, Method::GET, id).await?;
+        let progress = match classify(&response.json()?, &timeline, began.elapsed()) {
+            Some(Progress::StillRunning) if !keeps_running => Progress::Stopped,
             Some(progress) => progress,
             None => {
                 sleep(pauses.next_pause()).await;
@@ -62,20 +62,20 @@ pub(super) async fn observe(
         if matches!(progress, Progress::Stopped | Progress::Failed(_)) {
             execution::stop(&api, options, id).await?;
         }
-        return Ok((answer, progress));
+        return Ok((response, progress));
     }
 }
 
 /// Prints the result of a successful trial, or the next step.
 pub(super) fn print(
     options: &Options,
-    answer: &Answer,
+    response: &ApiResponse,
     progress: &Progress,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let execution: Execution = answer.json()?;
+    let execution: Execution = response.json()?;
     if !options.json {
-        execution::print_result(answer, console)?;
+        execution::print_result(response, console)?;
     }
     let id = execution.id;
     let space = space_option(options);
@@ -83,7 +83,7 @@ pub(super) fn print(
     let function = function.strip_suffix(candidate::SUFFIX).unwrap_or(function);
     let status = execution::shown_status(&execution);
     let state = match progress {
-        Progress::GoesOn => {
+        Progress::StillRunning => {
             format!("is {status}; follow it with `hearth execution show {id}{space}`")
         }
         Progress::Stopped => format!(
@@ -119,10 +119,11 @@ fn classify(execution: &Execution, timeline: &Timeline, elapsed: Duration) -> Op
     }
     let mut invocations = timeline.invocations.iter();
     let mut operations = timeline.operations.iter();
-    let has_answered = invocations.any(|it| it.ended_at_ms.is_some() && it.error.is_none());
-    let has_checkpoint = operations.any(|it| it.kind != OperationType::Execution);
+    let has_answered = invocations
+        .any(|invocation| invocation.ended_at_ms.is_some() && invocation.error.is_none());
+    let has_checkpoint = operations.any(|operation| operation.kind != OperationType::Execution);
     if has_answered || (has_checkpoint && elapsed >= RUNS_FOR) {
-        return Some(Progress::GoesOn);
+        return Some(Progress::StillRunning);
     }
     (elapsed >= STARTS_WITHIN).then(|| {
         Progress::Failed(format!(

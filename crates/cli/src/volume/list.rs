@@ -15,12 +15,12 @@ use crate::records::fetch_or_print;
 use crate::table::table;
 
 /// Lists the volumes in all spaces. Returns none if the node is too old to support volumes.
-pub(crate) async fn of_cluster(api: &Api) -> Result<Vec<VolumeView>, Failure> {
-    let answer = api.call(paths::cluster_volumes().get()).await?;
-    if answer.status == StatusCode::NOT_FOUND {
+pub(crate) async fn list_all(api: &Api) -> Result<Vec<VolumeView>, Failure> {
+    let response = api.call(paths::cluster_volumes().get()).await?;
+    if response.status == StatusCode::NOT_FOUND {
         return Ok(Vec::new());
     }
-    Ok(answer.accept()?.json::<VolumeList>()?.volumes)
+    Ok(response.accept()?.json::<VolumeList>()?.volumes)
 }
 
 pub(super) async fn volumes(
@@ -65,7 +65,7 @@ pub(super) async fn volumes(
             volume
                 .last_backup
                 .as_ref()
-                .map_or_else(|| "none".to_owned(), |it| age(it.taken_at)),
+                .map_or_else(|| "none".to_owned(), |backup| age(backup.taken_at)),
         ]
     });
     console.text(&table(
@@ -84,13 +84,13 @@ pub(super) async fn volumes(
         if let Some(operation) = &volume.operation {
             writeln!(console.err, "volume {}: {}", volume.name, operation.step)?;
         }
-        for it in &volume.problems {
+        for finding in &volume.problems {
             writeln!(
                 console.err,
                 "{}: {}; {}",
-                it.severity.as_str(),
-                it.problem,
-                it.remedy
+                finding.severity.as_str(),
+                finding.problem,
+                finding.remedy
             )?;
         }
     }

@@ -10,8 +10,8 @@ use reqwest::StatusCode;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use super::list::of_cluster;
-use crate::api::{Answer, Api, Call, paths};
+use super::list::list_all;
+use crate::api::{Api, ApiResponse, Call, paths};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::options::Options;
@@ -40,14 +40,14 @@ pub(super) async fn run(
     while !operation.has_ended {
         progress.show(&operation, console)?;
         sleep(POLL_INTERVAL).await;
-        let answer = api
+        let response = api
             .call(paths::volume_operation(space, &operation.id).get())
             .await;
-        let is_refused = answer.as_ref().is_ok_and(|it| {
-            it.status.is_client_error() && it.status != StatusCode::TOO_MANY_REQUESTS
+        let is_refused = response.as_ref().is_ok_and(|response| {
+            response.status.is_client_error() && response.status != StatusCode::TOO_MANY_REQUESTS
         });
-        match answer.and_then(Answer::accept) {
-            Ok(answer) => (operation, answered_at) = (answer.json()?, Instant::now()),
+        match response.and_then(ApiResponse::accept) {
+            Ok(response) => (operation, answered_at) = (response.json()?, Instant::now()),
             Err(failure) if is_refused || answered_at.elapsed() >= OUTAGE_MAX => {
                 // Build a new failure, so that renewing the login does not restart the operation.
                 return Err(Failure::new(failure.exit, failure.message).hint("`hearth volume list` shows whether the operation goes on, and where the volume is"));
@@ -77,7 +77,7 @@ pub(crate) async fn wait_for_backups(
 ) -> Result<(), Failure> {
     let mut progress = Progress::default();
     loop {
-        let volumes = of_cluster(api).await?;
+        let volumes = list_all(api).await?;
         let mut failures = Vec::new();
         let mut is_waiting = false;
         for volume in &volumes {
@@ -106,7 +106,7 @@ pub(crate) async fn wait_for_backups(
                 format!("the store is backed up, but not {}", failures.join("; ")),
             ));
         }
-        if let Some(operation) = volumes.iter().find_map(|it| it.operation.as_ref()) {
+        if let Some(operation) = volumes.iter().find_map(|volume| volume.operation.as_ref()) {
             progress.show(operation, console)?;
         }
         sleep(POLL_INTERVAL).await;

@@ -27,12 +27,12 @@ fn the_new_secret_opens_then_seals_then_stays() {
     let owned = |secrets: &[&str]| secrets.iter().map(|&secret| secret.into()).collect();
     check(&[OLD], false, &Step::Add);
     check(&[older], false, &Step::Add);
-    check(&[OLD, new], false, &Step::Seal(owned(&[new, OLD])));
-    check(&[older, new], false, &Step::Seal(owned(&[new, older])));
+    check(&[OLD, new], false, &Step::Promote(owned(&[new, OLD])));
+    check(&[older, new], false, &Step::Promote(owned(&[new, older])));
     check(
         &[OLD, older, new],
         true,
-        &Step::Seal(owned(&[new, OLD, older])),
+        &Step::Promote(owned(&[new, OLD, older])),
     );
     check(&[new, OLD], false, &Step::Drop(owned(&[new])));
     check(&[new, older], false, &Step::Drop(owned(&[new])));
@@ -78,10 +78,10 @@ fn a_secret_says_when_it_was_made_and_nobody_can_guess_it() {
     let one = fresh();
     let other = fresh();
     assert_ne!(one, other);
-    let age = SystemTime::now().duration_since(made_at(&one).unwrap());
+    let age = SystemTime::now().duration_since(created_at(&one).unwrap());
     assert!(age.unwrap() < Duration::from_secs(60), "{one}");
-    assert_eq!(made_at(OLD), None);
-    assert_eq!(made_at("2026-01-31T12:00:00Z-abc"), None);
+    assert_eq!(created_at(OLD), None);
+    assert_eq!(created_at("2026-01-31T12:00:00Z-abc"), None);
 }
 
 #[test]

@@ -19,7 +19,11 @@ fn page(operations: &[Value], next: Option<usize>) -> String {
 }
 
 fn lines(server: &Server) -> Vec<String> {
-    server.requests().into_iter().map(|it| it.line).collect()
+    server
+        .requests()
+        .into_iter()
+        .map(|request| request.line)
+        .collect()
 }
 
 #[test]
@@ -75,14 +79,14 @@ fn show_prints_the_group() {
 #[test]
 fn show_says_that_the_function_of_waiting_work_is_paused() {
     let paused = r#"{"pausedAtMs":1000}"#;
-    for (status, answer, record, expected) in [
+    for (status, response, record, expected) in [
         ("queued", "200 OK", paused, true),
         ("queued", "200 OK", "{}", false),
         ("queued", "403 Forbidden", "{}", false),
         ("succeeded", "200 OK", paused, false),
     ] {
         let job = execution(status, "");
-        let server = Server::new(&[("200 OK", &[], &job), (answer, &[], record)]);
+        let server = Server::new(&[("200 OK", &[], &job), (response, &[], record)]);
         let outcome = server.run(&format!("execution show {ID}"));
         let text = "paused since 1970-01-01T00:00:01Z; it waits for `hearth function resume f`";
         let found = (outcome.code, outcome.out.contains(text));

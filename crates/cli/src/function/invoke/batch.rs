@@ -4,7 +4,7 @@ use std::path::Path;
 
 use protocol::api::{BATCH_ITEMS_MAX, BatchItem, BatchRequest, BatchResults};
 
-use super::{Named, failure};
+use super::{InvokeTarget, failure};
 use crate::api::{Api, paths};
 use crate::console::{Console, shown};
 use crate::failure::{Exit, Failure};
@@ -16,7 +16,7 @@ use crate::options::Options;
 /// When the file is invalid, no response came, or an invocation was not accepted.
 pub(super) async fn run(
     options: &Options,
-    function: &Named,
+    function: &InvokeTarget,
     path: &Path,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
@@ -29,15 +29,15 @@ pub(super) async fn run(
     };
     let call = paths::invoke_batch().post().json(&body);
     let api = Api::functions(options)?;
-    let answer = Box::pin(api.call(call)).await?;
-    if !answer.status.is_success() {
-        let mut refusal = failure(options, &function.id, &answer);
+    let response = Box::pin(api.call(call)).await?;
+    if !response.status.is_success() {
+        let mut refusal = failure(options, &function.id, &response);
         refusal.message = with_line(&refusal.message, &lines);
         return Err(refusal);
     }
-    let BatchResults { results } = answer.json()?;
+    let BatchResults { results } = response.json()?;
     if options.json {
-        console.json(&answer.text())?;
+        console.json(&response.text())?;
     }
     let mut refused = 0;
     for (line, result) in lines.iter().zip(&results) {
@@ -122,8 +122,8 @@ mod tests {
 
     #[test]
     fn file_from_windows_is_sent_as_one_batch() {
-        let answer = format!(r#"{{"results":[{{"execution":"{ID}"}},{{"execution":"{ID}"}}]}}"#);
-        let server = Server::new(&[("202 Accepted", &[], &answer)]);
+        let response = format!(r#"{{"results":[{{"execution":"{ID}"}},{{"execution":"{ID}"}}]}}"#);
+        let server = Server::new(&[("202 Accepted", &[], &response)]);
         let input = "\u{feff}{\"payload\":1.50}\r\n\r\n\u{feff}{\"group\":\"a\"}\r\n";
         let outcome = run_against(&server.url, COMMAND, input, false);
         check_ok(&outcome, &format!("{ID}\n{ID}\n"));
@@ -138,8 +138,8 @@ mod tests {
     #[test]
     fn refused_item_is_reported_with_its_line() {
         let error = r#"{"error":{"status":503,"code":"overloaded","message":"full"}}"#;
-        let answer = format!(r#"{{"results":[{{"execution":"{ID}"}},{error}]}}"#);
-        let server = Server::new(&[("207 Multi-Status", &[], &answer)]);
+        let response = format!(r#"{{"results":[{{"execution":"{ID}"}},{error}]}}"#);
+        let server = Server::new(&[("207 Multi-Status", &[], &response)]);
         let outcome = run_against(&server.url, COMMAND, "{}\n\n{}\n", false);
         assert_eq!((outcome.code, outcome.out.trim()), (1, ID));
         assert!(outcome.err.contains("line 3: full"), "{}", outcome.err);

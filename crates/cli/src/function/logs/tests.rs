@@ -29,12 +29,12 @@ fn each_line_comes_with_its_time_node_instance_and_stream() {
 fn follow_asks_for_it_and_prints_until_the_end_whatever_the_pieces() {
     let (first, rest) = LINES.split_at(30);
     let chunk = |text: &str| format!("{:x}\r\n{text}\r\n", text.len());
-    let answer = format!(
+    let response = format!(
         "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n{}{}0\r\n\r\n",
         chunk(first),
         chunk(rest)
     );
-    let server = Server::raw(vec![answer]);
+    let server = Server::raw(vec![response]);
     check_ok(&server.run("function logs hello --follow --json"), LINES);
     assert_eq!(
         server.request().line,
@@ -44,8 +44,8 @@ fn follow_asks_for_it_and_prints_until_the_end_whatever_the_pieces() {
 
 #[test]
 fn lines_before_a_broken_connection_are_printed() {
-    let answer = format!("HTTP/1.1 200 OK\r\ncontent-length: 10000\r\n\r\n{LINES}{{\"at");
-    let outcome = Server::raw(vec![answer]).run("function logs hello --json");
+    let response = format!("HTTP/1.1 200 OK\r\ncontent-length: 10000\r\n\r\n{LINES}{{\"at");
+    let outcome = Server::raw(vec![response]).run("function logs hello --json");
     assert_eq!(
         (outcome.code, outcome.out.as_str()),
         (69, LINES),

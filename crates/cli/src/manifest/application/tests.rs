@@ -30,7 +30,7 @@ fn parse(text: &str, environment: Option<&str>) -> Result<Application, Failure> 
 }
 
 /// The last function, by ID.
-fn spec(text: &str, environment: Option<&str>, runs: Runs<'_>) -> FunctionSpec {
+fn spec(text: &str, environment: Option<&str>, runs: Artifact<'_>) -> FunctionSpec {
     let application = parse(text, environment).unwrap();
     let function = application.functions.last().unwrap();
     function.spec(&Space::default_space(), runs).unwrap()
@@ -46,14 +46,14 @@ fn function_becomes_a_part_of_the_release() {
         "domains": ["shop.example.com"], "authorizerId": "guard", "check": {"responds": "/"}, "release": ["python3", "migrate.py"],
         "subscriptions": [{"event": "http", "method": "POST", "path": "/hook", "authorizerId": "guard"}, {"event": "order.paid"}],
     });
-    assert_eq!(json!(spec(SHOP, None, Runs::Image("i"))), expected);
-    let release = spec(SHOP, None, Runs::Process("hash")).release;
+    assert_eq!(json!(spec(SHOP, None, Artifact::Image("i"))), expected);
+    let release = spec(SHOP, None, Artifact::Process("hash")).release;
     assert_eq!(release[3..], ["/shop/web", "python3", "migrate.py"]);
 }
 
 #[test]
 fn environment_merges_tables_and_replaces_other_values() {
-    let web = spec(SHOP, Some("staging"), Runs::Image("i"));
+    let web = spec(SHOP, Some("staging"), Artifact::Image("i"));
     assert_eq!(json!(web.domains), json!(["staging.example.com"]));
     assert_eq!(web.function["scaling"], json!({"min": 0, "max": 5}));
     let failure = parse(SHOP, Some("stage")).unwrap_err();
@@ -67,7 +67,7 @@ fn environment_merges_tables_and_replaces_other_values() {
 fn fields_decide_about_check_and_defaults() {
     let of = |fields: &str| {
         let text = format!("app = 'a'\n[functions.f]\n{fields}");
-        spec(&text, None, Runs::Image("i"))
+        spec(&text, None, Artifact::Image("i"))
     };
     let responds = || Some(VersionCheck::Responds("/".to_owned()));
     let invoke = |payload: Value| Some(VersionCheck::Invoke(payload));
@@ -223,22 +223,22 @@ fn release_checks_a_durable_function_only_with_a_payload() {
 
 #[test]
 fn fields_of_servers_and_workers_reach_the_record() {
-    let of = |fields: &str, runs: Runs<'_>| {
+    let of = |fields: &str, runs: Artifact<'_>| {
         let text = format!("app = 'a'\n[functions.f]\n{fields}");
         Value::Object(spec(&text, None, runs).function)
     };
     let fields = "domains = ['a.example']\naffinity = 'cookie'\nhealth = '/h'\n\
                   limits = { startTimeoutSeconds = 120, stopTimeoutSeconds = 60 }";
-    let web = of(fields, Runs::Image("i"));
+    let web = of(fields, Artifact::Image("i"));
     assert_eq!(web["affinity"], "cookie");
     assert_eq!(web["health"], "/h");
     assert_eq!(web["limits"]["startTimeoutSeconds"], 120);
     assert_eq!(web["limits"]["stopTimeoutSeconds"], 60);
     let fields = "worker = true\ncommand = ['celery', 'worker']\nprocess.command = ['./work']";
-    let worker = of(fields, Runs::Image("i"));
+    let worker = of(fields, Artifact::Image("i"));
     assert_eq!(worker["worker"], true);
     assert_eq!(worker["provider"]["command"], json!(["celery", "worker"]));
-    let process = of(fields, Runs::Process("hash"));
+    let process = of(fields, Artifact::Process("hash"));
     assert_eq!(process["provider"]["command"][4], "./work");
 }
 
@@ -322,7 +322,7 @@ functions.db.volumes.data.sizeMb = 128
 
 #[test]
 fn environment_changes_the_size_of_a_volume() {
-    let db = spec(DATABASE, Some("staging"), Runs::Image("i")).function;
+    let db = spec(DATABASE, Some("staging"), Artifact::Image("i")).function;
     assert_eq!(
         db["volumes"],
         json!({"data": {"path": "/db", "sizeMb": 128}})

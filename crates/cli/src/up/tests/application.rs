@@ -204,7 +204,7 @@ fn functions_of_one_directory_share_one_build_and_push() {
     assert_eq!(outcome.code, 0, "{outcome:?}");
     let calls = work.engine_calls();
     for verb in ["build ", "push "] {
-        let count = calls.iter().filter(|it| it.starts_with(verb)).count();
+        let count = calls.iter().filter(|call| call.starts_with(verb)).count();
         assert_eq!(count, 1, "{calls:?}");
     }
     let requests = server.requests();

@@ -246,7 +246,7 @@ fn failed_new_function_stays_registered_with_a_hint_at_its_logs() {
 #[test]
 fn web_application_is_tried_with_get() {
     let check = "POST /v1/spaces/default/functions/greet.candidate/check";
-    for (field, path, answer, code) in [
+    for (field, path, response, code) in [
         ("eventFormat = \"raw\"", "/", r#"{"status":404}"#, 0),
         ("eventFormat = \"raw\"", "/", r#"{"status":500}"#, 1),
         ("eventFormat = \"raw\"", "/", r#"{"error":"it ended"}"#, 1),
@@ -261,9 +261,9 @@ fn web_application_is_tried_with_get() {
         } else {
             [EXISTING, NO_SCHEDULES]
         };
-        let server = Server::new(&[first, second, REGISTERED, ("200 OK", &[], answer), empty]);
+        let server = Server::new(&[first, second, REGISTERED, ("200 OK", &[], response), empty]);
         let outcome = work.run(&server, "up", "--process");
-        assert_eq!(outcome.code, code, "{field}, {answer}: {}", outcome.err);
+        assert_eq!(outcome.code, code, "{field}, {response}: {}", outcome.err);
         let requests = server.requests();
         assert_eq!(requests[3].line, check);
         assert_eq!(body(&requests[3]), json!({ "path": path }));

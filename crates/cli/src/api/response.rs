@@ -22,19 +22,19 @@ pub(crate) const LOG_IN_HINT: &str = "log in with `hearth login EMAIL` (without 
 
 /// The complete response to a [`Call`](super::Call).
 #[derive(Debug)]
-pub(crate) struct Answer {
+pub(crate) struct ApiResponse {
     pub(crate) status: StatusCode,
     pub(crate) headers: HeaderMap,
     pub(super) body: Vec<u8>,
     /// Method and URL of the request.
-    pub(super) asked: String,
+    pub(super) request_line: String,
     /// The API that responded.
     pub(super) endpoint: Endpoint,
     /// Whether a token was sent.
     pub(super) has_token: bool,
 }
 
-impl Answer {
+impl ApiResponse {
     /// The body as text, with U+FFFD for invalid UTF-8.
     pub(crate) fn text(&self) -> String {
         String::from_utf8_lossy(&self.body).into_owned()
@@ -101,7 +101,7 @@ impl Answer {
     /// Parses an array field as untyped records, so that one record of an unknown type does not hide the others.
     ///
     /// # Errors
-    /// Like [`Answer::json`].
+    /// Like [`ApiResponse::json`].
     pub(crate) fn list(&self, member: &'static str) -> Result<Vec<Value>, Failure> {
         let mut members: BTreeMap<String, Value> = self.json()?;
         let listed = members.remove(member);
@@ -113,9 +113,11 @@ impl Answer {
 
     fn unreadable(&self, error: &serde_json::Error) -> Failure {
         let Self {
-            asked, endpoint, ..
+            request_line,
+            endpoint,
+            ..
         } = self;
-        Failure::new(Exit::Failed, format!("cannot parse the response to {asked}: {error}")).hint(format!(
+        Failure::new(Exit::Failed, format!("cannot parse the response to {request_line}: {error}")).hint(format!(
         "check that this is Hearth's {} and that its version matches this command's; --json prints the response unchanged",
             endpoint.name()
         ))
@@ -129,7 +131,7 @@ impl Answer {
         };
         let mut failure = match self.api_message() {
             Some(message) => Failure::new(exit, message),
-            None => self.foreign(exit),
+            None => self.unrecognized(exit),
         };
         if serde_json::from_slice::<serde::de::IgnoredAny>(&self.body).is_ok() {
             failure.body = Some(self.text());
@@ -193,16 +195,20 @@ impl Answer {
             .map(|Short { error }| error)
     }
 
-    fn foreign(&self, exit: Exit) -> Failure {
+    fn unrecognized(&self, exit: Exit) -> Failure {
         let Self {
-            asked,
+            request_line,
             status,
             endpoint,
             ..
         } = self;
         let text: String = self.text().trim().chars().take(FOREIGN_CHARS_MAX).collect();
         let separator = if text.is_empty() { "" } else { ": " };
-        Failure::new(exit, format!("{asked} returned {status}{separator}{text}")).hint(format!(
+        Failure::new(
+            exit,
+            format!("{request_line} returned {status}{separator}{text}"),
+        )
+        .hint(format!(
             "check that this is Hearth's {}; set its address with {}; its default port is {}",
             endpoint.name(),
             endpoint.option(),

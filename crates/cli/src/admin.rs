@@ -222,10 +222,10 @@ async fn leave(options: &Options, name: &str, console: &mut Console<'_>) -> Resu
         let message = format!("nobody was removed: {name} is not in space {space}");
         let spaces = [spaces_of(&user, "spaces"), spaces_of(&user, "viewerSpaces")].concat();
         let hint = if spaces.is_empty() {
-            "the user has joined no space".to_owned()
+            "the user is not a member or viewer of any space".to_owned()
         } else {
             format!(
-                "name one of the user's spaces with --space: {}",
+                "select one of the user's spaces with --space: {}",
                 spaces.join(", ")
             )
         };
@@ -278,7 +278,7 @@ async fn user_id(options: &Options, user: &str) -> Result<String, Failure> {
         [id] => return Ok(id.clone()),
         [] => format!("no user has the email address {user}"),
         // Accounts from an identity provider can share an email address.
-        _ => format!("several users have the email address {user}, expected one of their IDs"),
+        _ => format!("several users have the email address {user}; pass a user ID instead"),
     };
     Err(Failure::new(Exit::Failed, message).hint("`hearth admin users` lists the users"))
 }

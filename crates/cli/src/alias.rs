@@ -150,7 +150,7 @@ fn set_request(args: &SetArgs) -> Result<Value, Failure> {
     let Qualifier::Version(version) = args.version else {
         if !args.weights.is_empty() || args.canary_header.is_some() {
             return Err(Failure::usage(
-                "--version is $LATEST, expected a number with --weight or --canary-header",
+                "--version is $LATEST, but --weight and --canary-header require a version number",
             ));
         }
         return Ok(json!({"version": LATEST, "description": args.description}));

@@ -150,7 +150,7 @@ pub(crate) async fn run(
         for name in volumes {
             writeln!(
                 console.err,
-                "volume {name} stays with its data; `hearth volume delete {name} --space {space}` deletes it"
+                "volume {name} was kept; to delete its data, run `hearth volume delete {name} --space {space}`"
             )?;
         }
         return Ok(());
@@ -259,7 +259,7 @@ pub(crate) fn select_environment(
     match select(options, None, environment, console) {
         Ok((options, _)) => Ok(options),
         Err(failure) => Err(Failure::usage(failure.message)
-            .hint("--environment reads ./hearth.toml; or name the space with --space alone")),
+            .hint("--environment requires ./hearth.toml; use --space to select a space directly")),
     }
 }
 
@@ -284,7 +284,7 @@ fn select_from_manifest(
     environment: Option<&str>,
     console: &mut Console<'_>,
 ) -> Result<(Options, ApplicationName), Failure> {
-    let hint = "name an application: `hearth releases APP`, `hearth rollback --app APP`; or an alias: `hearth rollback FUNCTION ALIAS`";
+    let hint = "specify an application with `hearth releases APP` or `hearth rollback --app APP`, or an alias with `hearth rollback FUNCTION ALIAS`";
     match Project::read(dir, environment, console) {
         Ok(Project::Application(application)) => {
             let options = application.select_space(options)?;
@@ -476,7 +476,10 @@ mod tests {
         assert_eq!(row("app list"), "shop 3 - web a.example");
         let deleted = server.run("app delete shop");
         check_ok(&deleted, "deleted shop from space default\n");
-        assert!(deleted.err.starts_with("volume own stays"), "{deleted:?}");
+        assert!(
+            deleted.err.starts_with("volume own was kept"),
+            "{deleted:?}"
+        );
         assert_eq!(deleted.err.lines().count(), 1);
         assert_eq!(server.requests()[4].line, format!("DELETE {SHOP}"));
     }

@@ -52,7 +52,7 @@ pub(crate) async fn export(
         if !code.is_empty() {
             writeln!(
                 console.err,
-                "warning: this export lacks the zip archives of functions and layers, and the files of images: use --out FILE"
+                "warning: this export does not include zip archives or images; to include them, use --out FILE"
             )?;
         }
         return Ok(console.json(&response.text())?);
@@ -84,7 +84,7 @@ pub(crate) async fn export(
         needed.join("\n")
     );
     Err(Failure::new(Exit::Failed, message)
-        .hint("start a node that has it, or deploy it again; then repeat the export"))
+        .hint("start a node that stores the code, or redeploy it, then export again"))
 }
 
 /// Imports a configuration into a cluster that has none.

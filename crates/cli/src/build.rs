@@ -232,7 +232,8 @@ pub(crate) fn names_for_nodes(built: &Images, how: &ImageOptions) -> Images {
 fn hint_at_emulation(failure: Failure, platform: Option<&str>) -> Failure {
     match platform {
         Some(platform) => failure.hint(format!(
-            "the image is for the cluster's platform, {platform}; after \"exec format error\", install QEMU for the engine"
+            "the image is built for the cluster's platform, {platform}; if you see \"exec format error\", \
+             install QEMU for your container engine"
         )),
         None => failure,
     }

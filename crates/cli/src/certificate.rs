@@ -111,8 +111,8 @@ pub(crate) async fn run(
         }
         CertificateCommand::Retry(HostArgs { host }) => {
             let describe = |status: &Value| match time(&status["nextAttemptAtMs"]).as_str() {
-                "" => format!("the order for {host} is repeated"),
-                next => format!("the order for {host} is repeated at {next}"),
+                "" => format!("retrying the certificate order for {host}"),
+                next => format!("the certificate order for {host} will be retried at {next}"),
             };
             let call = paths::retry_certificate(space, host).post();
             send(options, call, describe, console).await
@@ -163,9 +163,8 @@ async fn acme(
             "certificates are ordered from {} for {}",
             acme.directory, acme.email
         ),
-        None => {
-            "no certificates are ordered; `hearth certificate acme enable` starts that".to_owned()
-        }
+        None => "no certificates are ordered; to enable ACME, run `hearth certificate acme enable`"
+            .to_owned(),
     };
     Ok(console.text(&state)?)
 }

@@ -73,7 +73,7 @@ async fn request(options: &Options) -> Result<ApiResponse, Failure> {
     let call = paths::findings().get().timeout(TIMEOUT);
     let response = Api::config(options)?.call(call).await?;
     if response.status == StatusCode::NOT_FOUND {
-        let hint = "a node of an earlier version has no checks; select another one with --api";
+        let hint = "the node may run an earlier version that does not support `doctor`; select another one with --api";
         return Err(response.failure().hint(hint));
     }
     response.accept()

@@ -305,8 +305,8 @@ fn no_engine() -> Failure {
 
 fn without_engine(message: String) -> Failure {
     Failure::new(Exit::Unreachable, message)
-        .hint("run the function as a local command, without an image, with `hearth up --process`")
-        .hint("specify the engine's program with --engine PROGRAM, and docker's engine with DOCKER_HOST")
+        .hint("to run the function without a container, use `hearth up --process`")
+        .hint("select another engine with --engine PROGRAM, or another Docker daemon with DOCKER_HOST")
 }
 
 #[cfg(test)]

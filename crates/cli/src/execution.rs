@@ -266,7 +266,7 @@ pub(crate) async fn request_execution(
 /// Like [`ApiResponse::accept`], with a hint if the execution or callback is not known.
 fn accept(response: ApiResponse) -> Result<ApiResponse, Failure> {
     if response.status == StatusCode::NOT_FOUND {
-        let hint = "if it is in another space, name that with --space; finished executions are kept for a limited time";
+        let hint = "if it is in another space, add --space; finished executions are kept for a limited time";
         return Err(response.failure().hint(hint));
     }
     response.accept()

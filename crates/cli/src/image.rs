@@ -143,7 +143,7 @@ async fn import(
     };
     for ImportedImage { name, digest } in images {
         console.text(&if name.starts_with("sha256:") {
-            format!("imported {name} on node {node}; it has no name, which --name would give it")
+            format!("imported {name} on node {node}; it has no name, so use --name to set one")
         } else {
             format!("imported {name} ({digest}) on node {node}")
         })?;
@@ -169,7 +169,7 @@ fn copy_within(pipe: impl Read, bytes_max: u64) -> io::Result<File> {
     let mut copy = tempfile::tempfile()?;
     if io::copy(&mut pipe.take(bytes_max + 1), &mut copy)? > bytes_max {
         return Err(io::Error::other(format!(
-            "it is larger than the {bytes_max} bytes that a temporary copy may take; import it from a file"
+            "it is larger than the {bytes_max} bytes available for a temporary copy; import it from a file"
         )));
     }
     copy.rewind()?;

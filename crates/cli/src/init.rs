@@ -164,9 +164,7 @@ fn exposed(dockerfile: &str) -> Option<&str> {
 fn create(path: &Path, text: &str) -> Result<(), Failure> {
     let shown = path.display();
     let failed = |error: io::Error| match error.kind() {
-        io::ErrorKind::AlreadyExists => {
-            Failure::usage(format!("{shown} exists already, and is left as it is"))
-        }
+        io::ErrorKind::AlreadyExists => Failure::usage(format!("{shown} already exists")),
         _ => Failure::new(Exit::Failed, format!("cannot create {shown}: {error}")),
     };
     let mut file = File::create_new(path).map_err(failed)?;

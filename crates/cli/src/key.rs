@@ -92,7 +92,7 @@ async fn create(
     body.insert("scopes".to_owned(), json!(args.scopes));
     let spaces = match options.explicit_space() {
         Some(space) if args.spaces.iter().any(|other| other != space) => {
-            let message = format!("--only-space names other spaces than --space {space}");
+            let message = format!("--only-space conflicts with --space {space}");
             return Err(Failure::usage(message).hint("remove --space"));
         }
         Some(space) => std::slice::from_ref(space),

@@ -67,7 +67,7 @@ impl LocalSettings {
     pub(crate) fn explain(&self, failure: Failure) -> Failure {
         match self {
             Self::Unreadable(file) if failure.message.contains(WANTS_TLS) => failure.hint(format!(
-                "you may not read the node's settings in {}: run the command with sudo, or use a context (`hearth context add`)",
+                "permission denied for the node's settings in {}: run the command with sudo, or use a context (`hearth context add`)",
                 file.display()
             )),
             _ => failure,

@@ -177,10 +177,8 @@ impl Project {
                 ));
             }
             failure
-                .hint("write a hearth.toml for a directory with a Dockerfile with `hearth init`")
-                .hint(
-                    "create a directory with a hearth.toml with `hearth new --lang LANGUAGE NAME`",
-                )
+                .hint("if the directory has a Dockerfile, create a hearth.toml with `hearth init`")
+                .hint("to start a new project, run `hearth new --lang LANGUAGE NAME`")
         })?;
         let dir = dir
             .canonicalize()
@@ -323,7 +321,7 @@ impl Manifest {
         }
         if !file.is_http() && self.application.is_none() {
             return Err(
-                self.error("health is set, expected none: only the contract http has paths")
+                self.error("health is set, but only the http contract supports health checks")
             );
         }
         Ok(())
@@ -363,7 +361,7 @@ impl Manifest {
             Some(VersionCheck::Health(path) | VersionCheck::Responds(path)) if file.payload.is_some() => {
                 format!("payload is ignored, because the function is checked with GET {path}")
             }
-            None if file.trial == Some(true) => "trial is ignored, because a workflow is only tried with a `payload`".to_owned(),
+            None if file.trial == Some(true) => "trial is ignored, because testing a workflow requires a `payload`".to_owned(),
             None if file.trial.is_none() && file.health.is_some() => {
                 "health is ignored, because the check would run this scheduled job; `trial = true` allows that".to_owned()
             }
@@ -507,7 +505,7 @@ impl Manifest {
     fn in_directory(&self, command: &[String]) -> Result<Vec<String>, Failure> {
         let dir = self.dir.to_str().ok_or_else(|| {
             Failure::usage(format!(
-                "the path {} is not UTF-8, so a record cannot contain it",
+                "the path {} is not valid UTF-8",
                 self.dir.display()
             ))
         })?;

@@ -82,7 +82,7 @@ pub(crate) async fn run(
     check_space(options)?;
     let connect = options
         .connect_account
-        .ok_or_else(|| Failure::usage("this program was built without the feature aws"))?;
+        .ok_or_else(|| Failure::usage("this binary was built without the `aws` feature"))?;
     let mut migration = Migration {
         args,
         source: Source(connect(&args.account).map_err(Failure::usage)?),
@@ -143,11 +143,11 @@ fn check_space(options: &Options) -> Result<(), Failure> {
         return Ok(());
     }
     let message = format!(
-        "the space is {}, expected none: functions are copied to the space of the credential",
+        "cannot select space {}: functions are copied to the space of the credential",
         options.space
     );
     Err(Failure::usage(message).hint(
-        "use a key of `hearth key create --only-space SPACE` with --token-file, without --space",
+        "create a key with `hearth key create --only-space SPACE`, and pass it with --token-file instead of --space",
     ))
 }
 

@@ -35,7 +35,7 @@ impl OutputFormat {
                     _ => "table",
                 };
                 let message = format!("--json and --output {name} select different formats");
-                Err(Failure::usage(message).hint("leave out one of them"))
+                Err(Failure::usage(message).hint("remove one of them"))
             }
             (true, _) => Ok(Self::Json),
             (false, format) => Ok(format.unwrap_or(Self::Table)),

@@ -54,7 +54,7 @@ fn prompt_twice(
 ) -> Result<String, Failure> {
     let password = prompt(what)?;
     if prompt(&format!("{what} again"))? != password {
-        let message = format!("the {what} and its repetition are different");
+        let message = format!("the {what} and its confirmation do not match");
         return Err(Failure::usage(message));
     }
     Ok(password)
@@ -121,7 +121,7 @@ mod tests {
             assert_eq!(prompts, ["new password", "new password again"]);
         };
         check("hunter22", Ok("hunter22"));
-        let different = "the new password and its repetition are different";
+        let different = "the new password and its confirmation do not match";
         check("hunter2", Err(different));
         check("", Err(different));
     }

@@ -102,7 +102,7 @@ async fn hint_at_old_node(options: &Options, failure: Failure) -> Failure {
         && !capabilities.features.iter().any(|name| name == wanted)
     {
         return failure
-            .hint("a node is of an earlier version, which runs no commands; see `hearth cluster`");
+            .hint("a node runs an earlier version that does not support `hearth run`; see `hearth cluster`");
     }
     failure
 }
@@ -115,9 +115,9 @@ async fn print_output(
     let lost = |why: &str| {
         Failure::new(
             Exit::Unreachable,
-            format!("the command's output broke off: {why}"),
+            format!("the command's output was interrupted: {why}"),
         )
-        .hint("the command may have run in part; it is not repeated")
+        .hint("the command may have partially run; it will not be retried")
     };
     let mut lines = JsonLines::default();
     loop {

@@ -112,7 +112,7 @@ impl CheckArgs {
         let response = response.accept().map_err(|failure| {
             if failure.message.contains("no secret was changed") {
                 return failure
-                    .hint("`hearth logs FUNCTION` has the output of the trial; --force stores the value without one");
+                    .hint("run `hearth logs FUNCTION` to see why the check failed, or skip it with --force");
             }
             failure
         })?;
@@ -135,7 +135,7 @@ fn warn_of_untested_workers(options: &Options, response: &ApiResponse) {
         .collect();
     for worker in workers {
         options.warnings.add(&format!(
-            "worker {worker} restarts with the new value, which was not tried on it; check it with `hearth logs {worker} --space {}`",
+            "worker {worker} restarts with the new value without testing it first; check it with `hearth logs {worker} --space {}`",
             options.space
         ));
     }

@@ -115,7 +115,7 @@ fn subscription_id(text: &str) -> Result<String, String> {
     if is_id {
         Ok(text.to_owned())
     } else {
-        Err("expected an id as `hearth subscription list` prints it".to_owned())
+        Err("expected an ID as shown by `hearth subscription list`".to_owned())
     }
 }
 

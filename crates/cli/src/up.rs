@@ -357,7 +357,7 @@ async fn existing(
             "function {id} in space {space} has volumes, and this hearth.toml would run it without them"
         );
         return Err(Failure::new(Exit::Failed, message)
-            .hint("only the file of an application has `volumes`"));
+            .hint("`volumes` can only be declared in an application's hearth.toml"));
     }
     if !may_replace && !is_ours(&record) {
         let message =

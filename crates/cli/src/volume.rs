@@ -178,10 +178,11 @@ async fn restore(
                 .is_none_or(|space| volume.space == *space)
     });
     if lost.is_empty() {
-        return Err(
-            Failure::new(Exit::Failed, format!("no volume is away on node {node}"))
-                .hint("`hearth volume list --all` shows the nodes of volumes"),
-        );
+        return Err(Failure::new(
+            Exit::Failed,
+            format!("no volumes are unavailable on node {node}"),
+        )
+        .hint("run `hearth volume list --all` to see which node stores each volume"));
     }
     // Restore attached volumes first, and only one per function, because that restores its other volumes too.
     lost.sort_by_key(|volume| {
@@ -226,7 +227,7 @@ async fn show_password(options: &Options, console: &mut Console<'_>) -> Result<(
     };
     writeln!(
         console.err,
-        "keep it away from the cluster and its backups: without it, no backup of a volume can be read"
+        "store this password outside the cluster and its backups: volume backups cannot be restored without it"
     )?;
     Ok(console.text(&password)?)
 }
@@ -240,5 +241,8 @@ async fn set_password(
     let body = json!({ "password": read_secret(Some(file), "password", console)?.trim() });
     let call = paths::volume_password().put().json(&body);
     Api::config(options)?.request(call.force(force)).await?;
-    Ok(writeln!(console.err, "the cluster has the password")?)
+    Ok(writeln!(
+        console.err,
+        "set the password for volume backups"
+    )?)
 }

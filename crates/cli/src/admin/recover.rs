@@ -78,7 +78,7 @@ pub(super) async fn run(
         let url = api.base();
         let dir = dir.display();
         let message = format!("the node at {url} did not find the token in {dir}");
-        let hint = "name one node with both --functions-api URL and --data-dir DIR";
+        let hint = "point --functions-api URL and --data-dir DIR at the same node";
         return Err(Failure::new(Exit::Unauthorised, message).hint(hint));
     }
     print_message(options, &response.accept()?, console)

@@ -84,7 +84,10 @@ fn invalid_arguments_are_refused_without_a_request() {
     }
     for (words, expected) in [
         ("a --version 1 --weight 1=0.5", "weights has version 1"),
-        ("a --version $LATEST --weight 1=0.5", "expected a number"),
+        (
+            "a --version $LATEST --weight 1=0.5",
+            "require a version number",
+        ),
         (
             "a --version 1 --canary-header =1:2",
             "canary.header is \"\"",

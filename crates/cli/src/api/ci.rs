@@ -115,7 +115,7 @@ impl CiJob {
         let (token, hint) = match &self.source {
             Source::Variable(token) => (
                 token.clone(),
-                "the token is that of HEARTH_ID_TOKEN".to_owned(),
+                "the token was read from HEARTH_ID_TOKEN".to_owned(),
             ),
             Source::GitHub { url, credential } => {
                 let token = request_from_github(url, credential, &audience)
@@ -124,7 +124,7 @@ impl CiJob {
                         Failure::new(
                             Exit::Unauthorised,
                             format!(
-                                "GitHub gives this job no OIDC token: {}",
+                                "cannot get an OIDC token from GitHub: {}",
                                 support::root_cause(&error.without_url())
                             ),
                         )
@@ -132,7 +132,7 @@ impl CiJob {
                 (
                     token,
                     format!(
-                        "the token has the audience {audience}; HEARTH_OIDC_AUDIENCE sets another"
+                        "the token has the audience {audience}; set HEARTH_OIDC_AUDIENCE to change it"
                     ),
                 )
             }
@@ -152,7 +152,7 @@ impl CiJob {
             .map_err(|failure| {
                 let mut refusal = Failure::new(
                     failure.exit,
-                    format!("the job's OIDC token is refused: {}", failure.message),
+                    format!("the job's OIDC token was rejected: {}", failure.message),
                 );
                 refusal
                     .hints

@@ -18,7 +18,8 @@ use crate::failure::{Exit, Failure};
 const FOREIGN_CHARS_MAX: usize = 200;
 
 /// The hint for a request that was rejected because it had no token.
-pub(crate) const LOG_IN_HINT: &str = "log in with `hearth login EMAIL` (without EMAIL for an identity provider), or specify a file with an API key or the node's admin token with --token-file FILE or HEARTH_TOKEN_FILE";
+pub(crate) const LOG_IN_HINT: &str = "log in with `hearth login EMAIL` (omit EMAIL for single sign-on), or pass an API key or the admin token with \
+ --token-file FILE or HEARTH_TOKEN_FILE";
 
 /// The complete response to a [`Call`](super::Call).
 #[derive(Debug)]

@@ -33,7 +33,7 @@ pub(crate) async fn begin(
     let call = call.timeout(BEGIN_TIMEOUT);
     let response = Api::config(options)?.call(call).await?;
     if response.status == StatusCode::NOT_FOUND && response.text().trim_end() == UNKNOWN_PATH {
-        let message = "the node is of an earlier version, which has no applications";
+        let message = "the node runs an earlier version that does not support applications";
         return Err(Failure::new(Exit::Failed, message).hint("upgrade all nodes of the cluster"));
     }
     response.accept()?.json()
@@ -62,7 +62,7 @@ pub(crate) async fn finish(
         {
             writeln!(
                 console.err,
-                "warning: {} {} loses its {guard}, so it admits requests that it refused before",
+                "warning: {} {} loses its {guard}, so it will accept requests that it used to reject",
                 change.kind, change.name
             )?;
         }
@@ -131,7 +131,7 @@ async fn follow(
     let path = paths::release(space, name, number);
     let unknown_end = |failure: Failure| {
         failure.hint(format!(
-            "release {number} does not need this command; `hearth releases {app} --space {space}` shows how it ends"
+            "release {number} continues in the cluster; check its status with `hearth releases {app} --space {space}`"
         ))
     };
     let api = Api::config(options)?;
@@ -145,7 +145,7 @@ async fn follow(
         }
         if began.elapsed() >= WAIT_MAX {
             let limit = humantime::format_duration(WAIT_MAX);
-            let message = format!("release {number} of {app} has not ended within {limit}");
+            let message = format!("release {number} of {app} did not finish within {limit}");
             return Err(unknown_end(Failure::new(Exit::Failed, message)));
         }
         sleep(POLL_INTERVAL).await;
@@ -183,7 +183,7 @@ fn output_lines<'a>(output: &'a str, error: &str) -> Vec<&'a str> {
     });
     if error.contains(".check: ") && lines.len() > CHECK_LINES_MAX {
         lines = lines.split_off(lines.len() - CHECK_LINES_MAX);
-        lines.insert(0, "(`hearth logs FUNCTION` has the earlier lines)");
+        lines.insert(0, "(run `hearth logs FUNCTION` to see earlier lines)");
     }
     lines
 }
@@ -203,7 +203,7 @@ fn without_printed_output<'a>(error: &'a str, output: &str) -> &'a str {
 
 fn failure_of(name: &ApplicationName, release: &ReleaseView) -> Failure {
     let number = release.number;
-    let why = release.error.as_deref().unwrap_or("no reason is stored");
+    let why = release.error.as_deref().unwrap_or("unknown error");
     let why = without_printed_output(why, release.output.as_deref().unwrap_or_default());
     // The API nests the record in `function`; hearth.toml does not.
     let why = why.replacen(".function.worker: ", ".worker: ", 1);

@@ -152,7 +152,7 @@ impl CodeFiles {
             let file = dir.join(format!("{sha256}.zip"));
             let bytes = support::input::read_bytes(&file, ARCHIVE_BYTES_MAX).map_err(|error| {
                 Failure::new(Exit::Failed, format!("cannot read {}: {error}", file.display()))
-                    .hint("keep the directory FILE.code that `hearth export --out FILE` wrote beside FILE")
+                    .hint("`hearth export --out FILE` also creates the directory FILE.code, which must be next to FILE")
             })?;
             let path = paths::archive(space, *sha256);
             let call = path.put().body("application/octet-stream", bytes.into());

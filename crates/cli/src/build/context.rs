@@ -67,7 +67,7 @@ pub(crate) fn exclude(
             let pattern = literal_pattern(data);
             append(&file, &pattern).map_err(|error| {
                 Failure::usage(format!("cannot add {pattern} to {shown}: {error}"))
-                    .hint("add the line yourself: the directory has a node's secrets, which COPY could put into the image")
+                    .hint("add the line manually: the directory contains a node's secrets, which COPY could put into the image")
             })?;
             writeln!(
                 console.err,
@@ -113,7 +113,7 @@ fn read_rules(file: &Path) -> io::Result<String> {
     };
     if bytes.contains(&0) {
         return Err(io::Error::other(
-            "it is UTF-16, with which the engine excludes nothing; save it as UTF-8",
+            "it is UTF-16, which container engines cannot read; save it as UTF-8",
         ));
     }
     let text = String::from_utf8_lossy(&bytes);

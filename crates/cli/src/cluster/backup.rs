@@ -112,7 +112,12 @@ async fn back_up(
     console: &mut Console<'_>,
 ) -> Result<ApiResponse, Failure> {
     let deadline = Instant::now() + wait;
-    let unscheduled = || Failure::new(Exit::Failed, "the schedule was removed meanwhile");
+    let unscheduled = || {
+        Failure::new(
+            Exit::Failed,
+            "the schedule was removed while waiting for the backup",
+        )
+    };
     let request = paths::backups().post();
     let accepted = api.fetch(request).await?;
     let requested = accepted.status.ok_or_else(unscheduled)?.requested;
@@ -134,9 +139,9 @@ async fn back_up(
         }
         if Instant::now() >= deadline {
             let wait = humantime::format_duration(wait);
-            let message = format!("the backup has not ended within {wait}");
+            let message = format!("the backup did not finish within {wait}");
             return Err(Failure::new(Exit::Failed, message)
-                .hint("it continues, and `hearth cluster backup` shows its result"));
+                .hint("the backup continues; check its status with `hearth cluster backup`"));
         }
         sleep(POLL_INTERVAL).await;
     }
@@ -219,7 +224,7 @@ mod tests {
             (taken, 0, "1970-01-01T00:00:01Z by node n1"),
             (failed, 1, "the backup failed: disk full"),
             (r#"{"status":null}"#, 1, "the schedule was removed"),
-            (WAITING, 1, "has not ended within 1ms"),
+            (WAITING, 1, "did not finish within 1ms"),
         ] {
             let answers = [
                 ("202 Accepted", &[][..], WAITING),

@@ -112,7 +112,7 @@ pub(crate) async fn drain_and_wait(
     for volume in &requested.volumes {
         writeln!(
             console.err,
-            "volume {volume} is down until the node is undrained, or `hearth volume move` takes it to another"
+            "volume {volume} is down until you undrain the node or run `hearth volume move`"
         )?;
     }
     let until = Instant::now() + wait;
@@ -126,7 +126,7 @@ pub(crate) async fn drain_and_wait(
             let wait = humantime::format_duration(wait);
             let message = format!("node {node} is not empty after {wait}: it waits for {work}");
             return Err(Failure::new(Exit::Failed, message).hint(format!(
-                "the drain goes on: run this command again, or end it with `hearth cluster undrain {node}`"
+                "the drain continues; rerun this command to keep waiting, or cancel it with `hearth cluster undrain {node}`"
             )));
         }
         if work != shown {

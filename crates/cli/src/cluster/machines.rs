@@ -20,9 +20,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Allows time to rotate credentials (about ten seconds), and for a new etcd voter to catch up.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(300);
 
-const NEW_AUTHORITY: &str = "Join tokens have ended. Give clients the new ca.pem of any node; contexts fetch it themselves. The old one still works \
-                             for a client, but then whoever has the old key can pose as a node to it. Backups from before have the \
-                             old authority, so take one with `hearth cluster backup now`.";
+const NEW_AUTHORITY: &str = "All join tokens were revoked. Give clients the new ca.pem from any node; contexts update automatically. The \
+ old CA certificate still works, but anyone with the old key can impersonate a node to clients that trust it. \
+ Existing backups contain the old CA, so take a new one with `hearth cluster backup now`.";
 
 #[derive(Debug, Clone, Args)]
 pub(super) struct RemoveArgs {
@@ -64,7 +64,7 @@ pub(super) async fn list(options: &Options, console: &mut Console<'_>) -> Result
     console.text(&table(["NODE", "HOST", "ETCD", "STATE"], rows))?;
     let rotation = machines
         .is_rotating
-        .then_some("The cluster is replacing its secret and its authority.");
+        .then_some("The cluster is rotating its secret and CA.");
     for line in machines.resilience().into_iter().chain(rotation) {
         console.text(line)?;
     }
@@ -114,7 +114,7 @@ pub(super) async fn remove(
     }
     writeln!(
         console.err,
-        "node {node} is removed; replacing the cluster's secret and authority"
+        "node {node} is removed; rotating the cluster's secret and CA"
     )?;
     let after = wait_until(&api, is_settled).await?;
     if options.json {
@@ -127,8 +127,8 @@ pub(super) async fn remove(
     };
     console.text(&format!("Node {node} is removed, and the cluster has a new secret and a new authority. {access}.\n\n{NEW_AUTHORITY}"))?;
     console.text(
-        "\nIf the machine was stolen: it knew all stored secrets, and could sign users' tokens and derive their access keys. Run \
-         `hearth cluster rotate-keys`.",
+        "\nIf the machine was stolen, run `hearth cluster rotate-keys`: it could read all stored secrets, sign \
+         user tokens and derive access keys.",
     )?;
     Ok(after
         .resilience()
@@ -144,7 +144,7 @@ pub(super) async fn rotate(options: &Options, console: &mut Console<'_>) -> Resu
     let response = api.call(paths::rotate_secret().post()).await?;
     response
         .accept()
-        .map_err(|failure| failure.hint("a cluster that was set up by hand needs --secret-file"))?;
+        .map_err(|failure| failure.hint("a manually configured cluster requires --secret-file"))?;
     wait_until(&api, |machines| !machines.is_rotating).await?;
     Ok(console.text(&format!(
         "replaced the cluster's secret and its authority on all running nodes\n\n{NEW_AUTHORITY}"
@@ -186,7 +186,7 @@ fn drain_state<'a>(cluster: &'a Cluster, name: &str) -> Option<&'a str> {
 /// Undrains a node whose removal was rejected, and adds the outcome to the error as a hint.
 async fn undo_drain(api: &Api, node: &str, refusal: Failure) -> Failure {
     let hint = match delete_mark(api, node).await {
-        Ok(_) => format!("node {node} was drained for the removal, and takes work again"),
+        Ok(_) => format!("node {node} was drained for the removal, and is now back in service"),
         Err(Failure { message, .. }) => {
             format!("node {node} is still drained ({message}): run `hearth cluster undrain {node}`")
         }
@@ -218,10 +218,10 @@ async fn wait_until(api: &Api, is_done: impl Fn(&Machines) -> bool) -> Result<Ma
         sleep(POLL_INTERVAL).await;
     }
     let message = format!(
-        "the cluster has not finished its change within {}",
+        "the cluster did not finish the change within {}",
         humantime::format_duration(SETTLE_TIMEOUT)
     );
     Err(Failure::new(Exit::Failed, message).hint(
-        "it keeps trying; `hearth cluster machines` and `hearth doctor` show what it waits for",
+        "the cluster keeps trying; run `hearth cluster machines` or `hearth doctor` to see what is blocking it",
     ))
 }

@@ -37,18 +37,19 @@ pub(super) async fn run(
 
 fn describe(affected: &KeyRotation, is_done: bool) -> String {
     let mut parts = vec![if is_done {
-        "The keys for data and tokens are replaced. All tokens of users have ended. Sessions and API keys go on, but the next command of each other login fails once."
+        "Rotated the encryption and signing keys, and revoked all user tokens. Sessions and API keys remain \
+         valid, but other logged-in users will see their next command fail once."
     } else {
-        "New keys end all tokens of users; their sessions and API keys go on."
+        "Rotating the keys revokes all user tokens. Sessions and API keys remain valid."
     }
     .to_owned()];
     for (heading, names) in [
         (
-            "Access keys for AWS clients that end, so that their owners need new ones",
+            "AWS access keys that stop working, and that their owners must replace",
             &affected.access_keys,
         ),
         (
-            "Certificates that are ordered again; the old ones stay valid until they expire",
+            "Certificates that are reissued (the old ones stay valid until they expire)",
             &affected.issued_certificates,
         ),
         (
@@ -65,8 +66,9 @@ fn describe(affected: &KeyRotation, is_done: bool) -> String {
         }
     }
     parts.push(if is_done {
-        "A thief could act as any user until now: check `hearth admin users` and the audit log, and replace the admin token, with `hearth cluster rotate-admin-token` or in auth.admin_token_file. \
-         Earlier backups have the old keys, so take one with `hearth cluster backup now`."
+        "Until now, an attacker could act as any user. Check `hearth admin users` and the audit log, and \
+         replace the admin token with `hearth cluster rotate-admin-token` or in auth.admin_token_file. Existing \
+         backups contain the old keys, so take a new one with `hearth cluster backup now`."
     } else {
         "Nothing was changed. Remove a stolen machine first, and then repeat the command with --yes."
     }

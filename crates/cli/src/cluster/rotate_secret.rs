@@ -97,10 +97,10 @@ pub(super) async fn run(
     };
     if file.with_file_name("trust.pem").exists() && file.with_file_name("state.json").exists() {
         let message = format!(
-            "the node writes {} itself, since `hearth cluster init` made this cluster",
+            "{} is managed by the node, because this cluster was created by `hearth cluster init`",
             file.display()
         );
-        return Err(Failure::usage(message).hint("leave out --secret-file"));
+        return Err(Failure::usage(message).hint("remove --secret-file"));
     }
     let api = Api::config(options)?;
     let marker = RotationMarker::beside(file);

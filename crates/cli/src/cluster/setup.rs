@@ -182,8 +182,9 @@ fn read_token(
         (Some(file), _) => Path::new(file),
         (None, Some(file)) if options.explicit.has("token_file") => file,
         (None, _) if std::io::stdin().is_terminal() => {
-            return Err(Failure::usage("the token is missing")
-                .hint("`sudo hearth cluster token` on a machine of the cluster prints one"));
+            return Err(Failure::usage("the token is missing").hint(
+                "create one by running `sudo hearth cluster token` on a machine in the cluster",
+            ));
         }
         (None, _) => Path::new("-"),
     };

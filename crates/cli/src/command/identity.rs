@@ -92,7 +92,7 @@ pub(super) fn hint_at_login(options: &Options, command: &Command, failure: Failu
     let needs_account = matches!(command, Command::User(_) | Command::Key(_));
     match options.local.token_file().filter(|_| !needs_account) {
         Some(file) => failure.hint(format!(
-            "a login goes before this machine's admin token; to use that, add --token-file {}, or run `hearth logout`",
+            "a login takes precedence over this machine's admin token; to use the token, add --token-file {}, or run `hearth logout`",
             file.display()
         )),
         None => failure,

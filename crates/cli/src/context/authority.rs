@@ -21,16 +21,16 @@ pub(super) async fn fetch(options: &Options, hash: &str) -> Result<Certificates,
         response.status,
         StatusCode::NOT_FOUND | StatusCode::UNAUTHORIZED
     ) {
-        let message = format!("the cluster at {url} has no authority of its own");
+        let message = format!("the cluster at {url} does not have its own CA");
         return Err(Failure::new(Exit::Failed, message)
             .hint("specify the certificates to trust with --ca-file FILE"));
     }
     let ClusterCa { certificate } = response.accept()?.json()?;
     if certificate.hash().as_deref() != Some(hash) {
         // Omit the actual hash, which a user might copy without verifying it.
-        let message = format!("the authority at {url} does not have the hash {hash}");
+        let message = format!("the CA certificate at {url} does not have the hash {hash}");
         return Err(Failure::new(Exit::Failed, message).hint(
-            "check the address; if `hearth cluster remove` has replaced the authority, use --ca-file with ca.pem of a node",
+            "check the address; if `hearth cluster remove` rotated the CA, use --ca-file with a node's ca.pem",
         ));
     }
     verify(options, &certificate).await?;

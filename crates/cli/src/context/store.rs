@@ -147,7 +147,7 @@ pub(crate) fn file(options: &Options) -> Result<UserFile, Failure> {
     };
     let path = credentials.with_file_name("contexts.json");
     let repair = "correct the file, or delete it and add the contexts again";
-    Ok(UserFile::new(path, "file of the contexts", repair))
+    Ok(UserFile::new(path, "contexts file", repair))
 }
 
 fn read(file: &UserFile) -> Result<Contexts, Failure> {

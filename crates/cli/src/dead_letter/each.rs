@@ -141,7 +141,7 @@ pub(super) fn print_summary(
     };
     Err(match count {
         1 => failure,
-        _ => failure.hint("the others remain dead letters"),
+        _ => failure.hint("the remaining dead letters were not changed"),
     })
 }
 

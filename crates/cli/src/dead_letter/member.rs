@@ -126,7 +126,8 @@ impl SpaceDeadLetters<'_> {
         if self.missing.is_empty() {
             return Ok(());
         }
-        Err(Failure::new(Exit::Failed, "some dead letters may remain").hint("repeat the command"))
+        Err(Failure::new(Exit::Failed, "some dead letters may remain")
+            .hint("run the command again"))
     }
 
     async fn change_named(&mut self, action: Action, ids: &[String]) -> Result<(), Failure> {

@@ -96,7 +96,11 @@ fn progress_is_reported_when_one_is_refused() {
     let outcome = server.run("dead-letter redrive --all");
     assert_eq!((outcome.code, outcome.out.as_str()), (1, "redriven: 2\n"));
     assert!(outcome.err.contains("the queue has no room"), "{outcome:?}");
-    assert!(outcome.err.contains("the others remain dead letters"));
+    assert!(
+        outcome
+            .err
+            .contains("the remaining dead letters were not changed")
+    );
     let asked = server.requests().len() - 1;
     assert!(asked < 30, "{asked} were asked for");
 }

@@ -161,8 +161,8 @@ async fn pending_callback(
     let count = callbacks.len();
     callbacks.pop().filter(|_| count == 1).ok_or_else(|| {
         let message = match count {
-            0 => format!("execution {id} has ended, or waits for no callback now"),
-            _ => format!("execution {id} waits for {count} callbacks, expected one"),
+            0 => format!("execution {id} has finished, or is not waiting for a callback"),
+            _ => format!("execution {id} is waiting for {count} callbacks; specify one by its ID"),
         };
         let space = space_option(options);
         Failure::new(Exit::Failed, message).hint(format!(
@@ -188,5 +188,5 @@ fn target(text: &str) -> Result<Target, String> {
         return Ok(Target::Callback(text.to_owned()));
     }
     let execution = text.parse().map(Target::Execution);
-    execution.map_err(|expected| format!("{expected}; or else the hexadecimal ID of a callback"))
+    execution.map_err(|expected| format!("{expected}, or a hexadecimal callback ID"))
 }

@@ -51,7 +51,7 @@ impl Reference {
                 format!("space {space} has no workflow {function}/{key}");
             let space = space_option(options);
             Failure::new(Exit::Failed, message).hint(format!(
-                "list those of the function with `hearth execution list --function {function}{space}`; if it is in another space, name that with --space"
+                "list workflows with `hearth execution list --function {function}{space}`; if it is in another space, add --space"
             ))
         })
     }

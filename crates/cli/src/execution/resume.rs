@@ -73,7 +73,7 @@ pub(super) async fn run(
     if jobs > 0 {
         writeln!(
             console.err,
-            "jobs left out: {jobs}; run them again with `hearth execution retry`"
+            "jobs skipped: {jobs}; run them again with `hearth execution retry`"
         )?;
     }
     found.retain(|execution| execution.workflow.is_some());

@@ -50,7 +50,7 @@ pub(super) async fn run(
         if workflows > 0 {
             writeln!(
                 console.err,
-                "workflows left out: {workflows}; continue them with `hearth execution resume`"
+                "workflows skipped: {workflows}; continue them with `hearth execution resume`"
             )?;
         }
         already_retried = found

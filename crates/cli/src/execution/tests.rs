@@ -78,7 +78,7 @@ fn unknown_execution_has_a_hint_at_its_space() {
         let server = Server::new(&[("404 Not Found", &[], "{}")]);
         let outcome = server.run(&format!("execution {command} {ID}"));
         assert_eq!(outcome.code, 1, "{outcome:?}");
-        assert!(outcome.err.contains("with --space"), "{outcome:?}");
+        assert!(outcome.err.contains("add --space"), "{outcome:?}");
     }
 }
 

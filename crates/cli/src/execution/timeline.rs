@@ -111,7 +111,7 @@ pub(super) async fn print_logs(
     if lacks_details(&execution) {
         let function = &execution.function_id;
         let message = format!(
-            "the invocations of workflow {id} were removed with its details: search the logs of function {function}"
+            "the history of workflow {id} was removed, so its invocations are unknown; search the logs of function {function} instead"
         );
         return Err(Failure::new(Exit::Failed, message));
     }
@@ -192,7 +192,7 @@ fn summary(execution: &Execution, content: &ExecutionContent) -> String {
         ("move", workflow.and_then(describe_move)),
         (
             "details",
-            lacks_details(execution).then(|| "removed to make room".to_owned()),
+            lacks_details(execution).then(|| "removed to free up storage".to_owned()),
         ),
     ];
     let lines = fields

@@ -102,7 +102,7 @@ fn ended(
         if lacks_details(execution) && response.json::<ExecutionContent>()?.result.is_none() {
             writeln!(
                 console.err,
-                "the result was removed with the details of the workflow"
+                "the result was removed along with the workflow's history"
             )?;
         }
         return Ok(());

@@ -221,8 +221,8 @@ async fn notice_workflow(
         let space = space_option(options);
         let _ = writeln!(
             console.err,
-            "waiting up to 15 minutes for the workflow, which goes on when this command ends; \
-             find it with `hearth execution list --function {id}{space}`"
+            "waiting up to 15 minutes for the workflow, which keeps running if this command exits; find it \
+             with `hearth execution list --function {id}{space}`"
         );
     }
     std::future::pending().await
@@ -316,7 +316,7 @@ fn payload(args: &InvokeArgs, console: &mut Console<'_>) -> Result<Box<RawValue>
 pub(crate) fn json(text: &str, origin: &str) -> Result<Box<RawValue>, Failure> {
     RawValue::from_string(text.trim().to_owned()).map_err(|error| {
         Failure::usage(format!("{origin} is not JSON: {error}"))
-            .hint("a string needs quotes, also inside those of the shell: '\"text\"'")
+            .hint("a JSON string needs double quotes inside the shell's quotes: '\"text\"'")
     })
 }
 
@@ -346,7 +346,7 @@ pub(crate) fn failure(options: &Options, id: &FunctionId, response: &ApiResponse
     if code == ErrorCode::NotFound.as_str() {
         let of = format!("list {id} --space {}", options.space);
         return failure.hint(format!(
-            "list what the function has with `hearth version {of}` and `hearth alias {of}`"
+            "list the function's versions and aliases with `hearth version {of}` and `hearth alias {of}`"
         ));
     }
     let failure = if code == ErrorCode::Interrupted.as_str() {

@@ -190,7 +190,7 @@ fn explain_missing(failure: Failure, follows: bool) -> Failure {
     failure.hint(if follows {
         "if a release has removed the function, read its logs without --follow"
     } else {
-        "logs are deleted with their function; if a release has removed it, it wrote none or they have expired"
+        "logs are deleted with their function; if a release removed the function, its logs were empty or have expired"
     })
 }
 
@@ -244,7 +244,7 @@ pub(crate) fn shown_time(at_ms: u64) -> String {
 
 /// The warning about nodes whose records are missing.
 pub(crate) fn missing_nodes_warning(names: &str) -> String {
-    format!("no answer, or only a part, from these nodes: {names}")
+    format!("results are missing or incomplete for these nodes: {names}")
 }
 
 /// Prints warnings to standard error.

@@ -26,11 +26,14 @@ pub(super) async fn run(
     if is_paused && response.json::<Value>()?["durable"].is_object() {
         writeln!(
             console.err,
-            "warning: the timeouts of its workflows and their callbacks keep running, and synchronous calls of {id} wait for `hearth function resume`"
+            "warning: workflow and callback timeouts keep running during the pause, and synchronous calls to \
+             {id} block until `hearth function resume`"
         )?;
         writeln!(
             console.err,
-            "warning: waiting workflows keep their code, also those accepted during the pause; to move them to a fix, run `hearth execution resume --all --function {id} --latest --status waiting` before `hearth function resume`"
+            "warning: waiting workflows keep their current code, including workflows accepted during the \
+             pause; to switch them to a fix, run `hearth execution resume --all --function {id} --latest \
+             --status waiting` before `hearth function resume`"
         )?;
     }
     let message = format!("{action}d {id} in space {space}");

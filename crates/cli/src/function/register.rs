@@ -289,7 +289,7 @@ pub(super) async fn run(
         if args.file.is_none() && super::has_volumes(&stored.0) {
             let id = &record.id;
             let message = format!(
-                "function {id} has volumes, and a record from options would run it without them"
+                "function {id} has volumes, which updating it from command-line options would detach"
             );
             return Err(Failure::usage(message).hint(format!(
                 "use `hearth up`, or edit the output of `hearth function get {id} --json` and pass it with --file"

@@ -44,7 +44,7 @@ pub(crate) async fn send(
     console: &mut Console<'_>,
 ) -> Result<bool, Failure> {
     let unreadable = |error: io::Error| {
-        let message = format!("cannot read the archive that the engine saved of {image}: {error}");
+        let message = format!("cannot read the saved archive of {image}: {error}");
         Failure::new(Exit::Failed, message)
     };
     let archive = File::open(file).map_err(unreadable)?;
@@ -65,7 +65,7 @@ pub(crate) async fn send(
     if is_not_found || response.status == StatusCode::CONFLICT {
         writeln!(
             console.err,
-            "{image} is not sent: a node is of an earlier version"
+            "skipped uploading {image}, because a node runs an earlier version"
         )?;
         return Ok(false);
     }

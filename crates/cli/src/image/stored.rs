@@ -65,7 +65,7 @@ pub(super) async fn delete(
         let last_part = args.image.rsplit('/').next().unwrap_or_default();
         let is_full = response.status == StatusCode::NOT_FOUND && last_part.contains(':');
         if is_full && !args.imported {
-            failure = failure.hint("an admin deletes an imported image with --imported");
+            failure = failure.hint("to delete an imported image, use --imported (admins only)");
         }
         return Err(failure);
     }

@@ -60,8 +60,9 @@ pub(super) async fn sign_in(
         open_browser(&url, console)?;
     }
     let returned = timeout(SIGN_IN_TIMEOUT, wait_for_return(&listener, &state, console)).await;
-    let parameters = returned
-        .map_err(|_| Failure::new(Exit::Unauthorised, "nobody signed in within 10 minutes"))??;
+    let parameters = returned.map_err(|_| {
+        Failure::new(Exit::Unauthorised, "the sign-in timed out after 10 minutes")
+    })??;
     let Some(code) = parameters.get("code") else {
         let why = parameters
             .get("error_description")
@@ -69,7 +70,7 @@ pub(super) async fn sign_in(
         return Err(Failure::new(
             Exit::Unauthorised,
             format!(
-                "the provider refuses the sign-in: {}",
+                "the identity provider rejected the sign-in: {}",
                 why.map_or("no reason given", String::as_str)
             ),
         ));
@@ -107,7 +108,7 @@ async fn wait_for_return(
     if io::stdin().is_terminal() {
         writeln!(
             console.err,
-            "a browser on another machine ends at an address that it cannot open; paste that here"
+            "if your browser is on another machine, its final page will fail to load; paste that page's URL here"
         )?;
         // Use a plain thread, because the runtime would wait for a blocking task on exit.
         std::thread::spawn(move || {
@@ -130,7 +131,7 @@ async fn wait_for_return(
             },
             Some(line) = pasted.recv() => match parameters(line.trim(), state) {
                 Some(parameters) => return Ok(parameters),
-                None => writeln!(console.err, "expected the whole address, which begins with http://127.0.0.1")?,
+                None => writeln!(console.err, "expected the full URL, starting with http://127.0.0.1")?,
             },
         }
     }
@@ -143,7 +144,10 @@ async fn serve_callback(mut stream: TcpStream, state: &str) -> Option<Parameters
     while !head.next_line().await.ok()??.is_empty() {}
     let (status, text) = match parameters {
         Some(_) => ("200 OK", "Return to the terminal. You can close this tab."),
-        None => ("404 Not Found", "hearth login waits for another sign-in."),
+        None => (
+            "404 Not Found",
+            "This request does not match the sign-in that hearth login is waiting for.",
+        ),
     };
     let response = format!(
         "HTTP/1.1 {status}\r\ncontent-type: text/plain\r\nconnection: close\r\n\r\n{text}\n"

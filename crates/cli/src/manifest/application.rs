@@ -84,7 +84,7 @@ impl Application {
             let mut values = values.clone();
             let locator = locator.in_environment(name);
             if changes.contains_key("environments") {
-                return Err(locator.error("environments: an environment cannot have its own"));
+                return Err(locator.error("environments: environments cannot be nested"));
             }
             merge(&mut values, changes.clone());
             let similar_ids = SimilarIds::find(&base, changes);
@@ -134,7 +134,7 @@ impl Application {
             };
             if function.file.function_id.is_some() {
                 return Err(function
-                    .error("functionId is set, expected none: the name of the table is the ID"));
+                    .error("functionId is set, but an application uses the table name as the ID; remove the field"));
             }
             function.file.fill_contract();
             function.file.fill_domain_defaults();
@@ -174,7 +174,7 @@ impl Application {
             let message = format!(
                 "space is \"{space}\", as without --environment, so this would overwrite the application {name} there; expected another space"
             );
-            let hint = "give the environment a `space` of its own; a `space` beside `app` selects the one without --environment";
+            let hint = "give the environment its own `space`; the top-level `space` applies when you omit --environment";
             return Err(self.locator.error(&message).hint(hint));
         }
         if self.base.is_none()
@@ -341,21 +341,24 @@ impl Manifest {
         let message = format!("image.dockerfile is {dockerfile}, expected a file that exists");
         Err(self
             .error(&message)
-            .hint("name a ready image with `image.from`")
-            .hint("without a container, run `process.command` with `hearth up --process`"))
+            .hint("to use a prebuilt image, set `image.from`")
+            .hint("to run `process.command` without a container, use `hearth up --process`"))
     }
 
     /// Builds the subscriptions, with routes before events.
     fn subscriptions(&self) -> Result<Vec<Map<String, Value>>, Failure> {
         let file = &self.file;
         if file.authorizer.is_some() && file.domains.is_empty() && file.routes.is_empty() {
-            return Err(self.error("authorizer is set, expected domains or routes that it guards"));
+            return Err(self
+                .error("authorizer is set, but the function has no domains or routes to protect"));
         }
         if let Some(jwt) = &file.jwt {
             jwt.check()
                 .map_err(|why| self.error(&format!("jwt.{why}")))?;
             if file.domains.is_empty() && file.routes.is_empty() {
-                return Err(self.error("jwt is set, expected domains or routes that it guards"));
+                return Err(
+                    self.error("jwt is set, but the function has no domains or routes to protect")
+                );
             }
         }
         let mut subscriptions = Vec::new();

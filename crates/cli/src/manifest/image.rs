@@ -160,7 +160,7 @@ impl Image {
         ];
         match of_builds.into_iter().find(|(_, is_set)| *is_set) {
             Some((field, _)) => Err(format!(
-                "image.{field} is set, expected none: the image of image.from is not built"
+                "image.{field} is set, but image.from uses a prebuilt image; remove one of them"
             )),
             None => Ok(()),
         }
@@ -185,7 +185,7 @@ impl Image {
                 .iter()
                 .any(|earlier| earlier.name == *name)
             {
-                return Err(format!("{field}.name is {name:?}, expected each name once"));
+                return Err(format!("{field}.name is {name:?}, expected a unique name"));
             }
         }
         Ok(())

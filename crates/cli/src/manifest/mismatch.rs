@@ -38,7 +38,7 @@ pub(super) fn describe(message: &str) -> Option<String> {
             "\"nginx\""
         };
         return Some(format!(
-            "{path} is {value}, expected a table; for a ready image, write image.from = {image}"
+            "{path} is {value}, expected a table; for a prebuilt image, write image.from = {image}"
         ));
     }
     let table = path.rsplit_once('.').map_or("", |(table, _)| table);

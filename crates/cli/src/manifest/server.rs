@@ -24,13 +24,13 @@ impl Manifest {
             .into_iter()
             .find(|(_, is_set)| file.worker && *is_set)
         {
-            let message = format!("{field} is set, expected none: a worker takes no calls");
-            return Err(self
-                .error(&message)
-                .hint("a second function with the same `dir` shares the image"));
+            let message = format!("{field} is set, but a worker cannot receive calls");
+            return Err(self.error(&message).hint(
+                "to handle calls with the same image, add a second function with the same `dir`",
+            ));
         }
         if file.affinity.is_some() && file.domains.is_empty() {
-            return Err(self.error("affinity is set, expected domains whose visitors it keeps"));
+            return Err(self.error("affinity is set, but sticky sessions require `domains`"));
         }
         Ok(())
     }

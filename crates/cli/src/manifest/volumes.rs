@@ -85,9 +85,9 @@ pub(super) fn check_names(functions: &[Manifest]) -> Result<(), Failure> {
         for name in function.file.volumes.keys() {
             if let Some(other) = users.insert(name, &function.id) {
                 let message = format!(
-                    "volumes.{name} is also a volume of function {other}, expected one function for each name"
+                    "volumes.{name} is also a volume of function {other}, expected a unique name"
                 );
-                let hint = "functions cannot share a volume, and its name counts in the whole space: rename the one that has no data yet";
+                let hint = "functions cannot share a volume, and volume names are unique within a space: rename the one that has no data yet";
                 return Err(function.error(&message).hint(hint));
             }
         }

@@ -96,7 +96,7 @@ format!("\n{created} to create, {updated} to update, {rest}\nNothing was changed
             0 => Ok(()),
             failures => Err(
                 failed(format!("{failures} of {} steps failed", self.0.len()))
-                    .hint("remove the causes and repeat the command; it keeps what was copied"),
+                    .hint("fix the errors and rerun the command; resources that were already copied are kept"),
             ),
         }
     }

@@ -33,15 +33,14 @@ fn entry(text: &str) -> Result<(Option<Entry>, &str), String> {
     let (line, after) = split_line(text);
     if line.contains('\0') {
         return Err(
-            "the line has NUL bytes, as UTF-16 has, expected one encoding in the whole file"
-                .to_owned(),
+            "the line has NUL bytes and may be UTF-16; save the whole file as UTF-8".to_owned(),
         );
     }
     if is_blank(line) {
         return Ok((None, after));
     }
     let expected = || {
-        "expected NAME=VALUE, with letters, digits, `.`, `-` and `_` in the name; a value of several lines needs quotes".to_owned()
+        "expected NAME=VALUE, with letters, digits, `.`, `-` and `_` in the name; multi-line values must be quoted".to_owned()
     };
     let (name, written) = line.split_once('=').ok_or_else(expected)?;
     let start = name.len() + 1 + (written.len() - written.trim_start().len());

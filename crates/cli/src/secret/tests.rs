@@ -55,7 +55,7 @@ fn final_line_break_is_stored_with_a_warning() {
 fn untried_workers_are_named_unless_forced() {
     let one = r#"{"name":"db","functions":["api","job"],"workers":["job"]}"#;
     let several = format!(r#"{{"secrets":[{one},{one}]}}"#);
-    let warning = "warning: worker job restarts with the new value, which was not tried on it; check it with `hearth logs job --space default`\n";
+    let warning = "warning: worker job restarts with the new value without testing it first; check it with `hearth logs job --space default`\n";
     for (words, response, expected) in [
         ("secret set db --file -", one, warning),
         ("secret import -", several.as_str(), warning),

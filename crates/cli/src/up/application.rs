@@ -168,7 +168,10 @@ impl Deploy<'_> {
                 return posted;
             }
             if !is_announced {
-                writeln!(console.err, "waiting for another release of {name} to end")?;
+                writeln!(
+                    console.err,
+                    "waiting for another release of {name} to finish"
+                )?;
                 is_announced = true;
             }
             sleep(OTHER_RELEASE_POLL_INTERVAL).await;

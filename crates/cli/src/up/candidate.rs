@@ -28,7 +28,7 @@ const CANDIDATE_OF: &str = "candidateOf";
 /// How long to wait for the deletion of the candidate, also after Ctrl-C.
 const DELETE_TIMEOUT: Duration = Duration::from_secs(5);
 
-const OLD_STAYS: &str = "the version before it stays in service";
+const OLD_STAYS: &str = "the previous version stays in service";
 
 /// The new version under test.
 struct Candidate<'a> {
@@ -112,7 +112,7 @@ impl Candidate<'_> {
         failure.message = format!("the new version failed; {OLD_STAYS}: {}", failure.message);
         Err(if is_process {
             failure.hint(
-                "running instances keep the old program, but those that start later use the files in the directory as they are then",
+                "running instances keep the old program, but new instances will use the directory's current files",
             )
         } else {
             failure
@@ -159,7 +159,7 @@ impl Candidate<'_> {
             let id = &self.id;
             let target = self.target;
             let message = format!(
-                "`hearth up` tries the new version of {target} as function {id}, but another function has this ID"
+                "cannot test the new version of {target} as function {id}, because another function has this ID"
             );
             return Err(Failure::new(Exit::Failed, message).hint(
                 "delete that function, or replace the old version without a trial with --no-invoke",
@@ -184,7 +184,7 @@ impl Candidate<'_> {
             // If the stream is broken, nobody can read the message.
             let _ = writeln!(
                 console.err,
-                "cannot delete {id}, the new version of {target} on trial: {reason}; delete it with `hearth delete {id}`"
+                "cannot delete {id}, which was created to test {target}: {reason}; delete it with `hearth delete {id}`"
             );
             true
         })

@@ -63,7 +63,7 @@ pub(super) async fn warn_of_running(
     if !running.is_empty() {
         writeln!(
             console.err,
-            "warning: running executions of {id} continue with this code, and fail unless it begins with the steps that they have run"
+            "warning: running executions of {id} continue with this code, and will fail if it changes the steps that they already completed"
         )?;
     }
     Ok(())

@@ -40,7 +40,7 @@ pub(super) async fn volumes(
     if volumes.is_empty() {
         return Ok(writeln!(
             console.err,
-            "no volumes; `volumes` of a function in hearth.toml adds one"
+            "no volumes; declare one under a function's `volumes` in hearth.toml"
         )?);
     }
     let rows = volumes.iter().map(|volume| {

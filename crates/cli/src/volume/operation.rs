@@ -50,7 +50,7 @@ pub(super) async fn run(
             Ok(response) => (operation, answered_at) = (response.json()?, Instant::now()),
             Err(failure) if is_refused || answered_at.elapsed() >= OUTAGE_MAX => {
                 // Build a new failure, so that renewing the login does not restart the operation.
-                return Err(Failure::new(failure.exit, failure.message).hint("`hearth volume list` shows whether the operation goes on, and where the volume is"));
+                return Err(Failure::new(failure.exit, failure.message).hint("run `hearth volume list` to see whether the operation is still running, and where the volume is"));
             }
             Err(_) => {}
         }
@@ -83,11 +83,11 @@ pub(crate) async fn wait_for_backups(
         for volume in &volumes {
             let why = match (volume.state, &volume.backup_error) {
                 (VolumeState::New, _) => continue,
-                (VolumeState::Away, _) => "the node does not answer",
-                (VolumeState::Missing, _) => "the node lacks its data",
+                (VolumeState::Away, _) => "the node is not responding",
+                (VolumeState::Missing, _) => "its data is missing from the node",
                 _ if volume.backups_served < requested => {
                     is_waiting = true;
-                    "its backup has not ended within --wait, and continues"
+                    "its backup did not finish within --wait, and is still running"
                 }
                 (_, Some(error)) => error,
                 (_, None) => continue,

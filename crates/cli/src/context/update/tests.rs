@@ -215,7 +215,7 @@ fn authority_is_trusted_only_with_its_hash() {
         assert!(outcome.err.contains(expected), "{}", outcome.err);
         assert!(!home.0.path().join("contexts.json").exists());
     };
-    refuse("no authority of its own");
+    refuse("does not have its own CA");
     for (certificate, expected) in [
         (other.pem(), "does not have the hash"),
         ([real.pem(), other.pem()].concat(), "does not have the hash"),

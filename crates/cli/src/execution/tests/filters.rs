@@ -72,7 +72,7 @@ fn resume_takes_each_workflow_once_and_goes_on_after_a_refusal() {
     assert_eq!(report["resumed"].as_array().unwrap().len(), 29);
     let reason = &report["refused"][0]["message"];
     assert_eq!(reason, "step refund ran after the failure");
-    for text in ["jobs left out: 1", "1 of 30 could not be resumed"] {
+    for text in ["jobs skipped: 1", "1 of 30 could not be resumed"] {
         assert!(outcome.err.contains(text), "{outcome:?}");
     }
     let expected = (1..=30).map(|number| format!("POST {PATH}/{}/resume", id(number)));

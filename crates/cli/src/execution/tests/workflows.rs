@@ -151,7 +151,10 @@ fn execution_stands_for_its_only_open_callback() {
     );
     let server = Server::new(&[("200 OK", &[], &two)]);
     let outcome = server.run(&format!("{line} --space team"));
-    assert!(outcome.err.contains("waits for 2 callbacks"), "{outcome:?}");
+    assert!(
+        outcome.err.contains("is waiting for 2 callbacks"),
+        "{outcome:?}"
+    );
     let hint = format!("`hearth execution show {ID} --space team`");
     assert!(outcome.err.contains(&hint), "{outcome:?}");
     assert_eq!((outcome.code, server.requests().len()), (1, 1));

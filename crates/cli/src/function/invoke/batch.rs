@@ -70,7 +70,7 @@ fn parse(text: &[u8], file: &str) -> Result<(Vec<usize>, Vec<BatchItem>), Failur
         }
         if items.len() == BATCH_ITEMS_MAX {
             let why = format!("{file} has more than {BATCH_ITEMS_MAX} invocations");
-            let hint = format!("send it in parts, as `split -l {BATCH_ITEMS_MAX}` makes them");
+            let hint = format!("split the file, for example with `split -l {BATCH_ITEMS_MAX}`");
             return Err(Failure::usage(why).hint(hint));
         }
         let item = parse_line(line).map_err(|why| {
@@ -89,7 +89,7 @@ fn parse(text: &[u8], file: &str) -> Result<(Vec<usize>, Vec<BatchItem>), Failur
 
 fn parse_line(line: &[u8]) -> Result<BatchItem, String> {
     if line.contains(&0) {
-        let why = "it has NUL bytes, as UTF-16 has, expected one encoding in the whole file";
+        let why = "it has NUL bytes and may be UTF-16; save the whole file as UTF-8";
         return Err(why.to_owned());
     }
     let Ok(line) = std::str::from_utf8(line) else {

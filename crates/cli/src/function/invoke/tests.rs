@@ -84,7 +84,7 @@ fn a_payload_that_is_no_json_is_not_sent() {
     assert!(
         outcome
             .err
-            .contains(r#"a string needs quotes, also inside those of the shell: '"text"'"#),
+            .contains(r#"a JSON string needs double quotes inside the shell's quotes: '"text"'"#),
         "{}",
         outcome.err
     );

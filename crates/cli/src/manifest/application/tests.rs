@@ -246,10 +246,10 @@ fn fields_of_servers_and_workers_reach_the_record() {
 fn senseless_fields_of_servers_and_workers_name_their_line() {
     #[rustfmt::skip]
     let cases = [
-        ("worker = true\ndomains = ['a.example']", "f:4: functions.f.domains is set, expected none: a worker takes no calls"),
-        ("worker = true\nevents = ['a.b']", "f:4: functions.f.events is set, expected none"),
+        ("worker = true\ndomains = ['a.example']", "f:4: functions.f.domains is set, but a worker cannot receive calls"),
+        ("worker = true\nevents = ['a.b']", "f:4: functions.f.events is set, but a worker"),
         ("worker = true\nhealth = '/h'", "f:4: functions.f.health is set, expected none"),
-        ("affinity = 'cookie'", "f:3: functions.f.affinity is set, expected domains"),
+        ("affinity = 'cookie'", "f:3: functions.f.affinity is set, but sticky sessions"),
         ("affinity = 'ip'", "f:3: functions.f.affinity is \"ip\", expected \"cookie\""),
         ("command = []", "f:3: functions.f.command"),
         ("limits.startTimeoutSeconds = 0", "f:3: functions.f.limits.startTimeoutSeconds is 0"),
@@ -266,7 +266,7 @@ fn value_of_another_type_is_named_with_what_to_write() {
     #[rustfmt::skip]
     let cases = [
         ("affinity = true", "affinity is true, expected \"cookie\""),
-        ("image = 'nginx:1'", "image is \"nginx:1\", expected a table; for a ready image, write image.from = \"nginx:1\""),
+        ("image = 'nginx:1'", "image is \"nginx:1\", expected a table; for a prebuilt image, write image.from = \"nginx:1\""),
         ("image = ['a']", "image is an array, expected a table"),
         ("image.args = ['A=1']", "image.args is an array, expected a table such as"),
         ("image.args.PYTHON = 3.13", "image.args.PYTHON is 3.13, expected a string in quotes"),

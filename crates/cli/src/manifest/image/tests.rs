@@ -17,9 +17,9 @@ fn parse(dir: &Path, fields: &str) -> Result<Vec<Manifest>, Failure> {
 fn senseless_fields_name_line_and_reason() {
     #[rustfmt::skip]
     let cases = [
-        ("image.from = 'a:1'\nimage.dockerfile = 'D'", "f:4: functions.a.image.dockerfile is set, expected none"),
-        ("image.from = 'a:1'\nimage.args.A = '1'", "f:4: functions.a.image.args is set, expected none"),
-        ("image.from = 'a:1'\nimage.target = 't'", "f:4: functions.a.image.target is set, expected none"),
+        ("image.from = 'a:1'\nimage.dockerfile = 'D'", "f:4: functions.a.image.dockerfile is set, but image.from"),
+        ("image.from = 'a:1'\nimage.args.A = '1'", "f:4: functions.a.image.args is set, but image.from"),
+        ("image.from = 'a:1'\nimage.target = 't'", "f:4: functions.a.image.target is set, but image.from"),
         ("image.from = 'a:1'\nimage.secrets = [{ name = 'n', env = 'N' }]", "f:4: functions.a.image.secrets is set"),
         ("image.from = 'a b'", "f:3: functions.a.image.from is \"a b\", expected an image"),
         ("image.args = { 'A=B' = '1' }", "f:3: functions.a.image.args has \"A=B\""),

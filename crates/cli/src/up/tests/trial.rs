@@ -78,7 +78,7 @@ fn failed_version_leaves_the_old_one_in_service() {
     let outcome = Work::new(SHORT).run(&server, "up", "--process");
     assert_eq!((outcome.code, outcome.out.as_str()), (1, ""));
     let expected = "last output of greet:\n  ValueError: 7\nhearth: the new version failed; \
-                    the version before it stays in service: greet returned 500 (code function_failed";
+                    the previous version stays in service: greet returned 500 (code function_failed";
     assert!(outcome.err.starts_with(expected), "{}", outcome.err);
     assert!(!outcome.err.contains("candidate"), "{}", outcome.err);
     let logs = format!("{GET_CANDIDATE}/logs");
@@ -157,7 +157,7 @@ fn function_of_the_user_with_the_candidates_id_is_kept() {
     let outcome = Work::new(SHORT).run(&server, "up", "--process");
     assert_eq!(outcome.code, 1, "{}", outcome.err);
     for expected in [
-        "of greet as function greet.candidate, but another function has this ID",
+        "of greet as function greet.candidate, because another function has this ID",
         "--no-invoke",
     ] {
         assert!(outcome.err.contains(expected), "{}", outcome.err);
@@ -331,7 +331,7 @@ async fn ctrl_c_deletes_the_candidate() {
         candidate::invoke_until(invoked, &options, &target, record, &trial, &mut console).await;
     let failure = outcome.err().unwrap();
     assert_eq!(failure.exit.code(), 130);
-    let message = "stopped by Ctrl-C; the version before it stays in service";
+    let message = "stopped by Ctrl-C; the previous version stays in service";
     assert_eq!(failure.message, message);
     assert_eq!(lines(&server.requests()), [POST, INVOKE, DELETE]);
 }

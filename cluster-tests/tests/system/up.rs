@@ -128,7 +128,7 @@ async fn broken_version_does_not_replace_running_function() {
         let printed = printed(&up);
         assert_eq!(up.status.code(), Some(1), "{printed}");
         assert!(up.stdout.is_empty(), "{printed}");
-        let failed = "the new version failed; the version before it stays in service: ";
+        let failed = "the new version failed; the previous version stays in service: ";
         for expected in [expected, failed] {
             assert!(printed.contains(expected), "{expected}: {printed}");
         }

@@ -3,17 +3,15 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use reqwest::Method;
-use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::api::{Answer, Api, Call};
+use crate::api::{Api, ApiResponse, Call, paths};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::options::Options;
 use crate::password::{PasswordArgs, read_secret};
-use crate::records::text;
-use crate::replaced::Previous;
+use crate::records::{confirm, text};
+use crate::replaced::PreviousRecord;
 use crate::space::{LimitArgs, shown};
 use crate::table::table;
 use crate::user::print_message;
@@ -23,13 +21,12 @@ mod recover;
 /// Users per request.
 const PAGE_LEN: usize = 1000;
 
-/// Subcommands of `hearth admin`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum AdminCommand {
     /// Create the first admin, with the one-time token from a node's log
     Init(InitArgs),
 
-    /// Get an admin back, as root on the machine of a node
+    /// Recover admin access; run as root on a node's machine
     #[command(after_help = recover::AFTER_HELP)]
     Recover(recover::RecoverArgs),
 
@@ -42,23 +39,22 @@ pub enum AdminCommand {
     /// Set the role of a user: admin or member
     SetRole(RoleArgs),
 
-    /// Set a new password for a user and end the user's sessions
+    /// Set a user's password and revoke their sessions
     SetPassword(SetPasswordArgs),
 
     /// Set the rate and concurrency limits of a user
     SetLimits(SetLimitsArgs),
 
-    /// Delete a user and all of the user's functions
+    /// Delete a user and all of their functions
     DeleteUser(UserArgs),
 
-    /// Add a user to the members or the viewers of the space
+    /// Add a user to the space, as a member or a viewer
     Join(JoinArgs),
 
-    /// Remove a user from the members and the viewers of the space
+    /// Remove a user from the space
     Leave(UserArgs),
 }
 
-/// Arguments of `hearth admin init`.
 #[derive(Debug, Clone, Args)]
 pub struct InitArgs {
     /// Email address of the admin
@@ -73,7 +69,6 @@ pub struct InitArgs {
     password: PasswordArgs,
 }
 
-/// Arguments of `hearth admin create-user`.
 #[derive(Debug, Clone, Args)]
 pub struct CreateArgs {
     /// Email address of the user
@@ -88,7 +83,6 @@ pub struct CreateArgs {
     password: PasswordArgs,
 }
 
-/// Arguments of `hearth admin set-role`.
 #[derive(Debug, Clone, Args)]
 pub struct RoleArgs {
     /// Email address or ID of the user
@@ -100,7 +94,6 @@ pub struct RoleArgs {
     role: String,
 }
 
-/// Arguments of `hearth admin set-password`.
 #[derive(Debug, Clone, Args)]
 pub struct SetPasswordArgs {
     /// Email address or ID of the user
@@ -111,7 +104,6 @@ pub struct SetPasswordArgs {
     password: PasswordArgs,
 }
 
-/// Arguments of `hearth admin set-limits`.
 #[derive(Debug, Clone, Args)]
 pub struct SetLimitsArgs {
     /// Email address or ID of the user
@@ -122,14 +114,13 @@ pub struct SetLimitsArgs {
     limits: LimitArgs,
 }
 
-/// Arguments of `hearth admin join`.
 #[derive(Debug, Clone, Args)]
 pub struct JoinArgs {
     /// Email address or ID of the user
     #[arg(value_name = "USER")]
     user: String,
 
-    /// Let the user read the space, but neither change nor call anything in it
+    /// Grant read-only access; viewers cannot change or invoke anything
     #[arg(long)]
     viewer: bool,
 }
@@ -142,10 +133,6 @@ pub struct UserArgs {
     user: String,
 }
 
-/// Runs one of the subcommands.
-///
-/// # Errors
-/// The subcommand's.
 pub(crate) async fn run(
     options: &Options,
     command: &AdminCommand,
@@ -159,55 +146,56 @@ pub(crate) async fn run(
         AdminCommand::CreateUser(args) => create(options, args, console).await,
         AdminCommand::SetRole(args) => {
             let id = user_id(options, &args.user).await?;
-            let path = ["v1", "users", &id];
             let body = json!({ "role": args.role });
-            let answer = send(options, Method::PATCH, &path, Some(&body)).await?;
+            let response = send(options, paths::user(&id).patch().json(&body)).await?;
             let done = format!("set the role of {} to {}", args.user, args.role);
-            show(options, &answer, &done, console)
+            confirm(options, &response, &done, console)
         }
         AdminCommand::SetPassword(args) => {
             let id = user_id(options, &args.user).await?;
-            let path = ["v1", "users", &id];
             let body = json!({ "password": args.password.read_new(console)? });
-            let answer = send(options, Method::PATCH, &path, Some(&body)).await?;
+            let response = send(options, paths::user(&id).patch().json(&body)).await?;
             let done = format!("set a new password for {}", args.user);
-            show(options, &answer, &done, console)
+            confirm(options, &response, &done, console)
         }
         AdminCommand::SetLimits(args) => {
             let limits = args.limits.change(&[]).ok_or_else(|| {
                 Failure::usage("no limit given: see hearth admin set-limits --help")
             })?;
             let id = user_id(options, &args.user).await?;
-            let path = ["v1", "users", &id];
+            let path = paths::user(&id);
             let body = json!({ "limits": limits });
-            let previous = Previous::read(options, &path).await?;
-            let answer = send(options, Method::PATCH, &path, Some(&body)).await?;
-            previous.report(options, &format!("user {}", args.user), &answer, console)?;
-            let limits = shown(&answer.json::<Value>()?["limits"]);
+            let previous = PreviousRecord::read(options, &path).await?;
+            let response = send(options, path.patch().json(&body)).await?;
+            previous.report(options, &format!("user {}", args.user), &response, console)?;
+            let limits = shown(&response.json::<Value>()?["limits"]);
             let done = format!("limits of {}: {limits}", args.user);
-            show(options, &answer, &done, console)
+            confirm(options, &response, &done, console)
         }
         AdminCommand::DeleteUser(args) => {
             let id = user_id(options, &args.user).await?;
-            let path = ["v1", "users", &id];
-            let answer = send(options, Method::DELETE, &path, None).await?;
+            let response = send(options, paths::user(&id).delete()).await?;
             writeln!(
                 console.err,
                 "everything in the user's space u-{id} is deleted too"
             )?;
-            show(options, &answer, &format!("deleted {}", args.user), console)
+            confirm(
+                options,
+                &response,
+                &format!("deleted {}", args.user),
+                console,
+            )
         }
         AdminCommand::Join(args) => {
             let id = user_id(options, &args.user).await?;
-            let (list, role) = if args.viewer {
-                ("viewers", " as a viewer")
+            let (path, role) = if args.viewer {
+                (paths::viewer(space, &id), " as a viewer")
             } else {
-                ("members", "")
+                (paths::member(space, &id), "")
             };
-            let path = ["v1", "spaces", space.as_str(), list, &id];
-            let answer = send(options, Method::PUT, &path, None).await?;
+            let response = send(options, path.put()).await?;
             let done = format!("added {} to space {space}{role}", args.user);
-            show(options, &answer, &done, console)
+            confirm(options, &response, &done, console)
         }
         AdminCommand::Leave(args) => leave(options, &args.user, console).await,
     }
@@ -215,37 +203,36 @@ pub(crate) async fn run(
 
 async fn leave(options: &Options, name: &str, console: &mut Console<'_>) -> Result<(), Failure> {
     let id = user_id(options, name).await?;
-    let space = options.space.as_str();
-    let path = ["v1", "spaces", space, "members", &id];
-    let answer = send(options, Method::DELETE, &path, None).await?;
-    let user = send(options, Method::GET, &["v1", "users", &id], None).await?;
+    let space = &options.space;
+    let response = send(options, paths::member(space, &id).delete()).await?;
+    let user = send(options, paths::user(&id).get()).await?;
     let user: Value = user.json()?;
     if user["role"] == "admin" {
         writeln!(
             console.err,
             "warning: {name} is an admin, and still has access to every space"
         )?;
-    } else if space == format!("u-{id}") {
+    } else if space.as_str() == format!("u-{id}") {
         writeln!(
             console.err,
             "warning: {name} owns space {space}, and still has access to it"
         )?;
     }
-    if answer.is_unchanged() {
+    if response.is_unchanged() {
         let message = format!("nobody was removed: {name} is not in space {space}");
         let spaces = [spaces_of(&user, "spaces"), spaces_of(&user, "viewerSpaces")].concat();
         let hint = if spaces.is_empty() {
-            "the user has joined no space".to_owned()
+            "the user is not a member or viewer of any space".to_owned()
         } else {
             format!(
-                "name one of the user's spaces with --space: {}",
+                "select one of the user's spaces with --space: {}",
                 spaces.join(", ")
             )
         };
         return Err(Failure::new(Exit::Failed, message).hint(hint));
     }
     let done = format!("removed {name} from space {space}");
-    show(options, &answer, &done, console)
+    confirm(options, &response, &done, console)
 }
 
 async fn init(
@@ -257,11 +244,9 @@ async fn init(
     let token = read_secret(file, "one time token", console)?;
     let password = args.password.read_new(console)?;
     let body = json!({ "token": token.trim(), "email": args.email, "password": password });
-    let body = body.to_string().into_bytes();
-    let path = ["api", "v1", "admin", "init"];
-    let call = Call::new(Method::POST, &path, Some(body));
-    let answer = Api::functions(options)?.call(call).await?.accept()?;
-    print_message(options, &answer, console)
+    let call = paths::init_admin().post().json(&body);
+    let response = Api::functions(options)?.request(call).await?;
+    print_message(options, &response, console)
 }
 
 async fn create(
@@ -271,13 +256,13 @@ async fn create(
 ) -> Result<(), Failure> {
     let password = args.password.read_new(console)?;
     let body = json!({ "email": args.email, "password": password, "role": args.role });
-    let answer = send(options, Method::POST, &["v1", "users"], Some(&body)).await?;
-    let made: Value = answer.json()?;
+    let response = send(options, paths::new_user().post().json(&body)).await?;
+    let made: Value = response.json()?;
     let id = made["id"].as_str().unwrap_or_default();
-    show(options, &answer, &format!("created {id}"), console)
+    confirm(options, &response, &format!("created {id}"), console)
 }
 
-/// The ID of the user that an argument names by email address or by ID.
+/// Resolves an email address or ID to a user ID.
 async fn user_id(options: &Options, user: &str) -> Result<String, Failure> {
     if !user.contains('@') {
         return Ok(user.to_owned());
@@ -292,24 +277,19 @@ async fn user_id(options: &Options, user: &str) -> Result<String, Failure> {
     let message = match ids.as_slice() {
         [id] => return Ok(id.clone()),
         [] => format!("no user has the email address {user}"),
-        // The email of an account of an identity provider is not unique.
-        _ => format!("several users have the email address {user}, expected one of their IDs"),
+        // Accounts from an identity provider can share an email address.
+        _ => format!("several users have the email address {user}; pass a user ID instead"),
     };
     Err(Failure::new(Exit::Failed, message).hint("`hearth admin users` lists the users"))
 }
 
 async fn all_users(options: &Options) -> Result<Vec<Value>, Failure> {
-    #[derive(Deserialize)]
-    struct Page {
-        users: Vec<Value>,
-        next: Option<String>,
-    }
     let api = Api::config(options)?;
     let mut users = Vec::new();
     let mut query = format!("limit={PAGE_LEN}");
     loop {
-        let call = Call::get(&["v1", "users"]).query(&query);
-        let page: Page = api.call(call).await?.accept()?.json()?;
+        let call = paths::users().get().query(&query);
+        let page = api.fetch(call).await?;
         users.extend(page.users);
         match page.next {
             Some(next) => query = format!("limit={PAGE_LEN}&after={next}"),
@@ -353,34 +333,14 @@ async fn list(options: &Options, console: &mut Console<'_>) -> Result<(), Failur
     Ok(console.text(&table(heading, rows))?)
 }
 
-/// The names in a list of spaces of a user.
+/// Returns the space names in one of a user's list fields.
 fn spaces_of(user: &Value, field: &str) -> Vec<String> {
     let spaces = user[field].as_array().into_iter().flatten();
     spaces.map(text).collect()
 }
 
-async fn send(
-    options: &Options,
-    method: Method,
-    path: &[&str],
-    body: Option<&Value>,
-) -> Result<Answer, Failure> {
-    let body = body.map(|body| body.to_string().into_bytes());
-    let call = Call::new(method, path, body);
-    Api::config(options)?.call(call).await?.accept()
-}
-
-fn show(
-    options: &Options,
-    answer: &Answer,
-    done: &str,
-    console: &mut Console<'_>,
-) -> Result<(), Failure> {
-    if options.json {
-        Ok(console.json(&answer.text())?)
-    } else {
-        Ok(console.text(done)?)
-    }
+async fn send(options: &Options, call: Call) -> Result<ApiResponse, Failure> {
+    Api::config(options)?.request(call).await
 }
 
 #[cfg(test)]

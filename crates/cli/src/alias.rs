@@ -6,16 +6,16 @@ use clap::{Args, Subcommand};
 use protocol::id::InvalidId;
 use protocol::version::{Canary, LATEST, Target};
 use protocol::{AliasName, FunctionId, Qualifier, Version, api};
-use reqwest::{Method, StatusCode};
-use serde::Deserialize;
+use reqwest::StatusCode;
 use serde_json::{Value, json};
 
-use crate::api::{Api, Call};
+use crate::api::{Api, ApiPath, paths};
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::function::function_id;
 use crate::options::Options;
-use crate::replaced::Previous;
+use crate::records::fetch_or_print;
+use crate::replaced::PreviousRecord;
 use crate::table::table;
 use crate::version::number;
 
@@ -34,9 +34,8 @@ Examples:
   hearth rollback hello prod
 
 Exit codes:
-  0 success, 1 refused, 64 invalid usage or value, 69 no response, 77 not authorised";
+  0 success, 1 rejected, 64 invalid usage or value, 69 no response, 77 not authorised";
 
-/// Subcommands of `hearth alias`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum AliasCommand {
     /// Create an alias, or change where it routes invocations
@@ -52,22 +51,21 @@ pub enum AliasCommand {
     Delete(AliasArgs),
 }
 
-/// Arguments of `hearth alias set`.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct SetArgs {
     #[command(flatten)]
     alias: AliasArgs,
 
-    /// Version that gets all invocations that no other option routes, or `$LATEST` for the current record
+    /// Version that receives invocations by default, or `$LATEST` for the current function
     #[arg(long, value_name = "VERSION", value_parser = number_or_latest)]
     version: Qualifier,
 
-    /// Another version and its share of the invocations, from 0 to 1; repeatable
+    /// Route a share of invocations, from 0 to 1, to another version; repeatable
     #[arg(long = "weight", value_name = "VERSION=SHARE", value_parser = weight)]
     weights: Vec<(Version, f64)>,
 
-    /// Version for all invocations with this header, and with this value if one is given
+    /// Route invocations with this header (and value, if given) to a version
     #[arg(long, value_name = "HEADER[=VALUE]:VERSION", value_parser = canary)]
     canary_header: Option<Canary>,
 
@@ -76,7 +74,6 @@ pub struct SetArgs {
     description: Option<String>,
 }
 
-/// Arguments of `hearth alias list`.
 #[derive(Debug, Clone, Args)]
 pub struct ListArgs {
     /// ID of the function
@@ -133,10 +130,6 @@ fn canary(text: &str) -> Result<Canary, String> {
     })
 }
 
-/// Runs one of the subcommands.
-///
-/// # Errors
-/// The subcommand's.
 pub(crate) async fn run(
     options: &Options,
     command: &AliasCommand,
@@ -145,7 +138,9 @@ pub(crate) async fn run(
     match command {
         AliasCommand::Set(args) => set(options, args, console).await,
         AliasCommand::List(args) => list(options, &args.function, console).await,
-        AliasCommand::Show(args) => show(options, args, console).await,
+        AliasCommand::Show(args) => {
+            crate::records::get(options, alias_path(options, args).get(), console).await
+        }
         AliasCommand::Delete(args) => delete(options, args, console).await,
     }
 }
@@ -155,7 +150,7 @@ fn set_request(args: &SetArgs) -> Result<Value, Failure> {
     let Qualifier::Version(version) = args.version else {
         if !args.weights.is_empty() || args.canary_header.is_some() {
             return Err(Failure::usage(
-                "--version is $LATEST, expected a number with --weight or --canary-header",
+                "--version is $LATEST, but --weight and --canary-header require a version number",
             ));
         }
         return Ok(json!({"version": LATEST, "description": args.description}));
@@ -175,26 +170,26 @@ fn set_request(args: &SetArgs) -> Result<Value, Failure> {
 }
 
 async fn set(options: &Options, args: &SetArgs, console: &mut Console<'_>) -> Result<(), Failure> {
-    let body = set_request(args)?.to_string().into_bytes();
-    let path = one(options, &args.alias);
-    let call = Call::new(Method::PUT, &path, Some(body));
+    let body = set_request(args)?;
+    let path = alias_path(options, &args.alias);
+    let call = path.put().json(&body);
     options
         .warnings
         .add_repeated_keys("--weight", &args.weights);
-    let previous = Previous::read(options, &path).await?;
-    let answer = Api::config(options)?.call(call).await?.accept()?;
+    let previous = PreviousRecord::read(options, &path).await?;
+    let response = Api::config(options)?.request(call).await?;
     let AliasArgs { function, name } = &args.alias;
     let subject = format!("alias {function}:{name} in space {}", options.space);
-    previous.report(options, &subject, &answer, console)?;
+    previous.report(options, &subject, &response, console)?;
     if options.json {
-        return Ok(console.json(&answer.text())?);
+        return Ok(console.json(&response.text())?);
     }
-    let verb = match answer.status {
+    let verb = match response.status {
         StatusCode::CREATED => "created",
         _ => "set",
     };
-    let said: Value = answer.json()?;
-    Ok(console.text(&describe_change(verb, options, &args.alias, &said))?)
+    let alias: Value = response.json()?;
+    Ok(console.text(&describe_change(verb, options, &args.alias, &alias))?)
 }
 
 /// Runs `hearth rollback FUNCTION ALIAS`.
@@ -206,17 +201,11 @@ pub(crate) async fn roll_back(
     args: &AliasArgs,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let [root, spaces, space, functions, id, aliases, name] = one(options, args);
-    let path = [
-        root, spaces, space, functions, id, aliases, name, "rollback",
-    ];
-    let call = Call::new(Method::POST, &path, None);
-    let answer = Api::config(options)?.call(call).await?.accept()?;
-    if options.json {
-        return Ok(console.json(&answer.text())?);
-    }
-    let said: Value = answer.json()?;
-    Ok(console.text(&describe_change("rolled back", options, args, &said))?)
+    let call = paths::roll_back_alias(&options.space, &args.function, &args.name).post();
+    let Some(alias) = fetch_or_print(options, call, console).await? else {
+        return Ok(());
+    };
+    Ok(console.text(&describe_change("rolled back", options, args, &alias))?)
 }
 
 fn describe_change(verb: &str, options: &Options, args: &AliasArgs, alias: &Value) -> String {
@@ -232,25 +221,19 @@ fn describe_target(alias: &Value) -> String {
     if alias["version"] == LATEST {
         return LATEST.to_owned();
     }
-    let mut told = format!("version {}", alias["version"]);
+    let mut text = format!("version {}", alias["version"]);
     for (version, share) in alias["weights"].as_object().into_iter().flatten() {
         // Four decimals are enough to tell realistic shares apart.
         let percent = (share.as_f64().unwrap_or_default() * 1e6).round() / 1e4;
-        told.push_str(&format!(", {percent} % to {version}"));
+        text.push_str(&format!(", {percent} % to {version}"));
     }
     let canary = &alias["canary"];
     if let Some(header) = canary["header"].as_str() {
         let value = canary["value"].as_str();
         let value = value.map_or_else(String::new, |value| format!(": {value}"));
-        told.push_str(&format!(", {header}{value} to {}", canary["version"]));
+        text.push_str(&format!(", {header}{value} to {}", canary["version"]));
     }
-    told
-}
-
-/// The response. Elements are parsed one by one, so that one with unknown fields does not hide the others.
-#[derive(Deserialize)]
-struct Listed {
-    aliases: Vec<Value>,
+    text
 }
 
 async fn list(
@@ -258,13 +241,12 @@ async fn list(
     id: &FunctionId,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let space = options.space.as_str();
-    let path = ["v1", "spaces", space, "functions", id.as_str(), "aliases"];
-    let answer = Api::config(options)?.get(&path).await?;
+    let path = paths::aliases(&options.space, id);
+    let response = Api::config(options)?.request(path.get()).await?;
     if options.json {
-        return Ok(console.json(&answer.text())?);
+        return Ok(console.json(&response.text())?);
     }
-    let Listed { aliases } = answer.json()?;
+    let aliases = response.list("aliases")?;
     if aliases.is_empty() {
         writeln!(
             console.err,
@@ -291,30 +273,16 @@ fn row(alias: &Value) -> [String; 4] {
     ]
 }
 
-async fn show(
-    options: &Options,
-    args: &AliasArgs,
-    console: &mut Console<'_>,
-) -> Result<(), Failure> {
-    let path = one(options, args);
-    let answer = Api::config(options)?.get(&path).await?;
-    Ok(console.json(&answer.text())?)
-}
-
 async fn delete(
     options: &Options,
     args: &AliasArgs,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let path = one(options, args);
-    let call = Call::new(Method::DELETE, &path, None);
+    let call = alias_path(options, args).delete();
     let id = format!("{}:{}", args.function, args.name);
     crate::records::delete(options, call, &id, console).await
 }
 
-fn one<'a>(options: &'a Options, args: &'a AliasArgs) -> [&'a str; 7] {
-    let space = options.space.as_str();
-    let id = args.function.as_str();
-    let name = args.name.as_str();
-    ["v1", "spaces", space, "functions", id, "aliases", name]
+fn alias_path(options: &Options, args: &AliasArgs) -> ApiPath {
+    paths::alias(&options.space, &args.function, &args.name)
 }

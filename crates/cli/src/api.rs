@@ -1,4 +1,7 @@
-//! The HTTP client of both APIs. One timeout covers a request and its whole response.
+//! The HTTP client for a node's config, functions and events APIs.
+//!
+//! Commands pick a path from [`paths`], turn it into a [`Call`], and send it with [`Api`]. One timeout covers a request
+//! and its whole response.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,6 +10,7 @@ use bytes::Bytes;
 use http_client::{UrlSource, proxy_for};
 use reqwest::header::{ACCEPT, AUTHORIZATION, HeaderMap, HeaderValue};
 use reqwest::{Method, Response};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use support::root_cause;
 use tokio::time::timeout;
@@ -18,28 +22,33 @@ use crate::options::{CONFIG_PORT, EVENTS_PORT, FUNCTIONS_PORT, Options};
 use crate::warnings::Warnings;
 
 mod address;
-mod answer;
 mod authority;
+mod call;
 mod ci;
 mod discovery;
 mod failover;
+pub(crate) mod paths;
 mod pinned;
+mod response;
 mod token;
+pub(crate) mod types;
 
-pub(crate) use answer::{Answer, LOG_IN_HINT};
 pub(crate) use authority::{Certificates, Trust};
+use call::Request;
+pub(crate) use call::{ApiPath, Call};
 pub(crate) use ci::{CiJob, default_audience};
 pub(crate) use discovery::{discover, with_default_port};
 pub(crate) use failover::{Nodes, may_replace};
+pub(crate) use response::{ApiResponse, LOG_IN_HINT};
 
 /// An address that accepts no connection within this time is down or wrong.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The same if there is another node to try. It allows for one lost packet.
+/// The connect timeout when there is another node to try. Long enough to survive one lost packet.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The slowest request is a registration, where the node resolves an image for at most 10 s.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
-/// The largest response that is read, because it is held in memory: a quarter of the largest payload that a record can allow.
-const ANSWER_BYTES_MAX: usize = 256 * 1024 * 1024;
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Responses are buffered in memory, so they are capped at a quarter of the largest configurable payload.
+const RESPONSE_BYTES_MAX: usize = 256 * 1024 * 1024;
 
 /// The header in which a node warns about a request that it accepted.
 const WARNING: &str = "x-hearth-warning";
@@ -53,14 +62,14 @@ const PROXY_HINT: &str = "check the proxy in HTTPS_PROXY, HTTP_PROXY or ALL_PROX
 #[derive(Debug)]
 pub(crate) struct Api {
     http: reqwest::Client,
-    /// The address that the user named.
-    named: Url,
+    /// The address that the user configured, before any failover.
+    configured: Url,
     nodes: Nodes,
     endpoint: Endpoint,
     has_token: bool,
-    /// Replaces the token of the stored login in each request.
+    /// Supplies a fresh login token for each request.
     session: Option<Arc<Session>>,
-    /// The job that gets a token for each request, with the options for that exchange.
+    /// The CI job that supplies tokens, and the options for its token exchange.
     ci_job: Option<(Arc<CiJob>, Box<Options>)>,
     timeout: Option<Duration>,
     warnings: Warnings,
@@ -73,93 +82,6 @@ pub(crate) enum Endpoint {
     Config,
     Functions,
     Events,
-}
-
-/// A request.
-#[derive(Debug)]
-pub(crate) struct Call<'a> {
-    method: Method,
-    path: &'a [&'a str],
-    /// A last segment that is already escaped.
-    escaped: Option<&'a str>,
-    query: Option<&'a str>,
-    headers: Vec<(&'static str, &'a HeaderValue)>,
-    /// The content type and the content.
-    body: Option<(&'static str, reqwest::Body)>,
-    timeout: Duration,
-}
-
-impl<'a> Call<'a> {
-    /// A `GET` request for these path segments.
-    pub(crate) fn get(path: &'a [&'a str]) -> Self {
-        Self {
-            method: Method::GET,
-            path,
-            escaped: None,
-            query: None,
-            headers: Vec::new(),
-            body: None,
-            timeout: ANSWER_TIMEOUT,
-        }
-    }
-
-    /// A `DELETE` request for these path segments.
-    pub(crate) fn delete(path: &'a [&'a str]) -> Self {
-        Self::new(Method::DELETE, path, None)
-    }
-
-    /// A request with any method, and a JSON body if there is one.
-    pub(crate) fn new(method: Method, path: &'a [&'a str], body: Option<Vec<u8>>) -> Self {
-        Self {
-            method,
-            body: body.map(|json| ("application/json", json.into())),
-            ..Self::get(path)
-        }
-    }
-
-    /// Sets a body that is not JSON.
-    pub(crate) fn body(mut self, content_type: &'static str, body: reqwest::Body) -> Self {
-        self.body = Some((content_type, body));
-        self
-    }
-
-    /// Adds a last segment without escaping it.
-    pub(crate) fn escaped(mut self, segment: &'a str) -> Self {
-        self.escaped = Some(segment);
-        self
-    }
-
-    /// Adds a query string.
-    pub(crate) fn query(mut self, query: &'a str) -> Self {
-        self.query = Some(query);
-        self
-    }
-
-    /// Adds a header.
-    pub(crate) fn header(mut self, name: &'static str, value: &'a HeaderValue) -> Self {
-        self.headers.push((name, value));
-        self
-    }
-
-    /// Sets the default timeout, which `--timeout` overrides.
-    pub(crate) fn timeout(mut self, timeout: Duration) -> Self {
-        self.timeout = timeout;
-        self
-    }
-
-    fn url(&self, base: &Url) -> Url {
-        let mut url = base.clone();
-        url.path_segments_mut()
-            .expect("Options accepts only http and https URLs, which have a path")
-            .pop_if_empty()
-            .extend(self.path);
-        if let Some(segment) = self.escaped {
-            let path = format!("{}/{segment}", url.path());
-            url.set_path(&path);
-        }
-        url.set_query(self.query);
-        url
-    }
 }
 
 impl Endpoint {
@@ -179,7 +101,7 @@ impl Endpoint {
         }
     }
 
-    /// The hint for an address that is not this API's.
+    /// The hint shown when an address points to something other than this API.
     fn address_hint(self) -> String {
         let name = self.name();
         let option = self.option();
@@ -189,7 +111,7 @@ impl Endpoint {
 
     /// The hint for a connection that could not be set up.
     fn connect_hint(self, base: &Url, cause: &str) -> String {
-        // A server that presents a certificate may be a proxy at the scheme's port.
+        // A server that presents a certificate may be a proxy on the scheme's default port.
         if base.port().is_none() && !cause.contains("certificate") {
             let port = base.port_or_known_default().unwrap_or_default();
             let name = self.name();
@@ -217,7 +139,7 @@ impl Endpoint {
 }
 
 impl Api {
-    /// A client for the config API of the options.
+    /// Creates a client for the config API.
     ///
     /// # Errors
     /// When the options name another cluster, or the token file or the certificates cannot be used.
@@ -226,7 +148,7 @@ impl Api {
         Self::new(options, Endpoint::Config, &options.api)
     }
 
-    /// A client for the functions API of the options.
+    /// Creates a client for the functions API.
     ///
     /// # Errors
     /// Like [`Api::config`].
@@ -235,7 +157,7 @@ impl Api {
         Self::new(options, Endpoint::Functions, &options.functions_api)
     }
 
-    /// A client for the events API of the options.
+    /// Creates a client for the events API.
     ///
     /// # Errors
     /// Like [`Api::config`].
@@ -244,7 +166,7 @@ impl Api {
         Self::new(options, Endpoint::Events, &options.events_api)
     }
 
-    /// A client for the functions API of the stored login, wherever the command's own requests go.
+    /// Creates a client for the functions API that issued the stored login, even if the command targets another one.
     ///
     /// # Errors
     /// Like [`Api::config`].
@@ -291,7 +213,7 @@ impl Api {
         let http = http_client::build(&UrlSource::Operator, |builder| {
             let builder = match (&authorities, &options.trust) {
                 (Some(authorities), _) => authorities.trust(builder),
-                // Otherwise reqwest takes the time to load the system's roots for `http` too.
+                // Otherwise reqwest spends time loading the system's root certificates even for plain HTTP.
                 _ if bases.iter().all(|base| base.scheme() == "http") => builder.tls_certs_only([]),
                 (None, Trust::System) => builder,
                 (None, Trust::Authority(authority)) => authority.trust(builder),
@@ -319,7 +241,7 @@ impl Api {
         })?;
         Ok(Self {
             http,
-            named: base.clone(),
+            configured: base.clone(),
             nodes,
             endpoint,
             has_token,
@@ -342,7 +264,21 @@ impl Api {
     ///
     /// # Errors
     /// When the response is not complete in time, or comes from another of Hearth's APIs.
-    pub(crate) async fn call(&self, call: Call<'_>) -> Result<Answer, Failure> {
+    pub(crate) async fn call<T>(&self, call: Call<T>) -> Result<ApiResponse, Failure> {
+        self.exchange(call.0).await
+    }
+
+    /// Like [`Api::call`], but fails unless the status is 2xx.
+    pub(crate) async fn request<T>(&self, call: Call<T>) -> Result<ApiResponse, Failure> {
+        self.exchange(call.0).await?.accept()
+    }
+
+    /// Like [`Api::request`], but also parses the response body.
+    pub(crate) async fn fetch<T: DeserializeOwned>(&self, call: Call<T>) -> Result<T, Failure> {
+        self.exchange(call.0).await?.accept()?.json()
+    }
+
+    async fn exchange(&self, call: Box<Request>) -> Result<ApiResponse, Failure> {
         let limit = self.timeout.unwrap_or(call.timeout);
         let method = call.method.clone();
         let exchange = async {
@@ -350,9 +286,9 @@ impl Api {
             self.read(response, &method).await
         };
         match timeout(limit, exchange).await {
-            Ok(answer) => answer,
+            Ok(response) => response,
             Err(_) => {
-                let failure = self.no_answer_within(limit);
+                let failure = self.no_response_within(limit);
                 if method == Method::GET {
                     // A frozen node accepts connections, and would hold up every later command.
                     self.nodes.demote(self.endpoint, &self.base());
@@ -362,16 +298,12 @@ impl Api {
         }
     }
 
-    /// Sends a `GET`, and fails unless its status is a success.
-    pub(crate) async fn get(&self, path: &[&str]) -> Result<Answer, Failure> {
-        self.call(Call::get(path)).await?.accept()
-    }
-
-    /// Sends a request and returns the response before its body is read, which may take any time.
+    /// Sends a request and returns a streaming response. The timeout does not cover the body.
     ///
     /// # Errors
     /// When no response begins in time, or its status is not 2xx.
-    pub(crate) async fn open(&self, call: Call<'_>) -> Result<Response, Failure> {
+    pub(crate) async fn open(&self, call: Call) -> Result<Response, Failure> {
+        let call = call.0;
         let limit = self.timeout.unwrap_or(call.timeout);
         let method = call.method.clone();
         let exchange = async {
@@ -383,16 +315,16 @@ impl Api {
         };
         match timeout(limit, exchange).await {
             Ok(response) => response,
-            Err(_) => Err(self.no_answer_within(limit)),
+            Err(_) => Err(self.no_response_within(limit)),
         }
     }
 
     /// The time limit for a response.
     pub(crate) fn limit(&self) -> Duration {
-        self.timeout.unwrap_or(ANSWER_TIMEOUT)
+        self.timeout.unwrap_or(RESPONSE_TIMEOUT)
     }
 
-    /// Reads the next part of a response of [`Api::open`]; `None` at its end.
+    /// Reads the next chunk of a response from [`Api::open`]. Returns `None` at the end of the body.
     ///
     /// # Errors
     /// When the connection breaks, or no data arrives within `limit`.
@@ -402,13 +334,13 @@ impl Api {
         limit: Duration,
     ) -> Result<Option<Bytes>, Failure> {
         match timeout(limit, response.chunk()).await {
-            Ok(chunk) => chunk.map_err(|error| self.lost(&self.base(), &error)),
-            Err(_) => Err(self.no_answer_within(limit)),
+            Ok(chunk) => chunk.map_err(|error| self.connection_lost(&self.base(), &error)),
+            Err(_) => Err(self.no_response_within(limit)),
         }
     }
 
-    /// The failure of a connection that broke during a response.
-    fn lost(&self, base: &Url, error: &reqwest::Error) -> Failure {
+    /// Builds the error for a connection that broke mid-response.
+    fn connection_lost(&self, base: &Url, error: &reqwest::Error) -> Failure {
         let name = self.endpoint.name();
         let base = with_proxy(base);
         Failure::new(
@@ -420,8 +352,8 @@ impl Api {
         )
     }
 
-    /// The failure of an API that did not respond in time.
-    pub(crate) fn no_answer(&self) -> Failure {
+    /// Builds the error for an API that did not respond in time.
+    pub(crate) fn no_response(&self) -> Failure {
         let name = self.endpoint.name();
         let base = with_proxy(&self.base());
         Failure::new(
@@ -430,8 +362,8 @@ impl Api {
         )
     }
 
-    fn no_answer_within(&self, limit: Duration) -> Failure {
-        let mut failure = self.no_answer();
+    fn no_response_within(&self, limit: Duration) -> Failure {
+        let mut failure = self.no_response();
         failure.message = format!(
             "{} within {}",
             failure.message,
@@ -442,32 +374,33 @@ impl Api {
         )
     }
 
-    async fn read(&self, mut response: Response, method: &Method) -> Result<Answer, Failure> {
-        let asked = format!("{method} {}", with_proxy(response.url()));
+    async fn read(&self, mut response: Response, method: &Method) -> Result<ApiResponse, Failure> {
+        let request_line = format!("{method} {}", with_proxy(response.url()));
         let status = response.status();
         let headers = std::mem::take(response.headers_mut());
         let mut body = Vec::new();
         while let Some(chunk) = response
             .chunk()
             .await
-            .map_err(|error| self.lost(&self.base(), &error))?
+            .map_err(|error| self.connection_lost(&self.base(), &error))?
         {
-            if body.len() + chunk.len() > ANSWER_BYTES_MAX {
-                let message = format!("{asked} returned more than {ANSWER_BYTES_MAX} bytes");
+            if body.len() + chunk.len() > RESPONSE_BYTES_MAX {
+                let message =
+                    format!("{request_line} returned more than {RESPONSE_BYTES_MAX} bytes");
                 return Err(Failure::new(Exit::Failed, message));
             }
             body.extend_from_slice(&chunk);
         }
-        let answer = Answer {
+        let response = ApiResponse {
             status,
             headers,
             body,
-            asked,
+            request_line,
             endpoint: self.endpoint,
             has_token: self.has_token,
         };
-        answer.check_api(&self.base())?;
-        Ok(answer)
+        response.check_api(&self.base())?;
+        Ok(response)
     }
 
     fn unreachable(&self, base: &Url, error: &reqwest::Error) -> Failure {
@@ -481,7 +414,7 @@ impl Api {
         }
         if !error.is_connect() {
             return self
-                .lost(base, error)
+                .connection_lost(base, error)
                 .hint("the request may have been carried out; check before you send it again");
         }
         let name = self.endpoint.name();
@@ -499,7 +432,7 @@ impl Api {
     }
 }
 
-/// A URL for a message, with the proxy if there is one: the fault may be the proxy's.
+/// Formats a URL for an error message. Mentions the proxy, if any, because it may be the cause.
 fn with_proxy(url: &Url) -> String {
     match proxy_for(url) {
         Some(proxy) => format!("{url} through the proxy {proxy}"),
@@ -517,7 +450,7 @@ pub(crate) fn is_loopback(url: &Url) -> bool {
     }
 }
 
-/// Whether both URLs have the same host, with `localhost` for 127.0.0.1.
+/// Whether both URLs have the same host, treating `localhost` and 127.0.0.1 as equal.
 pub(crate) fn is_same_host(left: &Url, right: &Url) -> bool {
     let is_local = |url: &Url| matches!(url.host_str(), Some("localhost" | "127.0.0.1"));
     left.host() == right.host() || (is_local(left) && is_local(right))

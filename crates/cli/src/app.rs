@@ -4,12 +4,12 @@ use std::path::Path;
 
 use clap::{Args, Subcommand};
 use protocol::application::{ApplicationView, ReleaseStatus, ReleaseView};
-use protocol::{AliasName, ApplicationName, DomainName, FunctionId};
-use serde::Deserialize;
+use protocol::{AliasName, ApplicationName, DomainName, FunctionId, Space};
 use serde_json::{Value, json};
 
 use crate::alias::{self, AliasArgs};
-use crate::api::{Api, Call};
+use crate::api::types::{Applications, Releases};
+use crate::api::{Api, paths};
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::function::function_id;
@@ -21,28 +21,25 @@ pub(crate) mod release;
 
 const ROLLBACK_EXAMPLES: &str = "\
 Examples:
-  # The application of ./hearth.toml, to the release before the live one.
+  # Roll back the application in ./hearth.toml to its previous release.
   hearth rollback
   hearth rollback --environment staging
   hearth rollback shop --to 12 --dry-run
-  # The alias prod of the function hello, to its previous version; repeat to
-  # undo.
+  # Roll back the alias hello:prod. Run it again to undo the rollback.
   hearth rollback hello prod
 
 Exit codes:
-  0 success, 1 refused or failed, 64 invalid usage or hearth.toml, 69 no response, 77 not authorised";
+  0 success, 1 rejected or failed, 64 invalid usage or hearth.toml, 69 no response, 77 not authorised";
 
-/// Subcommands of `hearth app`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum AppCommand {
     /// List the applications of the space
     List,
 
-    /// Delete an application with its releases, functions, domains, subscriptions and schedules; its volumes stay
+    /// Delete an application and its releases, functions, domains, subscriptions and schedules; volumes are kept
     Delete(DeleteArgs),
 }
 
-/// Arguments of `hearth app delete`.
 #[derive(Debug, Clone, Args)]
 pub struct DeleteArgs {
     /// Name of the application
@@ -50,27 +47,25 @@ pub struct DeleteArgs {
     app: ApplicationName,
 }
 
-/// Arguments of `hearth releases`.
 #[derive(Debug, Clone, Args)]
 pub struct ReleasesArgs {
-    /// Name of the application [default: the one of ./hearth.toml]
+    /// Name of the application [default: from ./hearth.toml]
     #[arg(value_name = "APP")]
     app: Option<ApplicationName>,
 
-    /// Name of the application, as `hearth rollback` takes it
+    /// Name of the application; an alternative to the APP argument
     #[arg(long = "app", value_name = "APP", conflicts_with_all = ["app", "environment"])]
     app_option: Option<ApplicationName>,
 
-    /// Environment of ./hearth.toml
+    /// Use this environment from ./hearth.toml
     #[arg(long, value_name = "NAME", conflicts_with = "app")]
     environment: Option<String>,
 }
 
-/// Arguments of `hearth rollback`.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = ROLLBACK_EXAMPLES)]
 pub struct RollbackArgs {
-    /// Name of an application or, with ALIAS, ID of a function [default: the application of ./hearth.toml]
+    /// Application name, or a function ID if ALIAS is given [default: the application in ./hearth.toml]
     #[arg(value_name = "APP|FUNCTION", value_parser = function_id, conflicts_with_all = ["app", "environment"])]
     function: Option<FunctionId>,
 
@@ -78,19 +73,19 @@ pub struct RollbackArgs {
     #[arg(value_name = "ALIAS", conflicts_with_all = ["app", "environment", "to", "dry_run"])]
     alias: Option<AliasName>,
 
-    /// Name of the application [default: the one of ./hearth.toml]
+    /// Name of the application [default: from ./hearth.toml]
     #[arg(long, value_name = "APP")]
     app: Option<ApplicationName>,
 
-    /// Environment of ./hearth.toml
+    /// Use this environment from ./hearth.toml
     #[arg(long, value_name = "NAME", conflicts_with = "app")]
     environment: Option<String>,
 
-    /// Number of the release to restore [default: the one before the live one]
+    /// Release number to restore [default: the previous release]
     #[arg(long, value_name = "RELEASE", value_parser = clap::value_parser!(u64).range(1..))]
     to: Option<u64>,
 
-    /// Print what the rollback of the application would change and invoke, and change nothing
+    /// Show what rolling back the application would change and invoke, without doing it
     #[arg(long)]
     pub(crate) dry_run: bool,
 }
@@ -114,7 +109,7 @@ impl RollbackArgs {
         self.alias.is_none().then_some(name.as_str())
     }
 
-    /// The application that the command line names.
+    /// Returns the application given on the command line, if any.
     fn application(&self) -> Result<Option<ApplicationName>, Failure> {
         let Some(name) = self.function.as_ref().map(FunctionId::as_str) else {
             return Ok(self.app.clone());
@@ -132,33 +127,20 @@ impl RollbackArgs {
     }
 }
 
-#[derive(Deserialize)]
-struct Applications {
-    applications: Vec<ApplicationView>,
-}
-
-#[derive(Deserialize)]
-struct Releases {
-    releases: Vec<ReleaseView>,
-}
-
 /// Runs one of the subcommands.
-///
-/// # Errors
-/// When the API refuses the request, or does not respond.
 pub(crate) async fn run(
     options: &Options,
     command: &AppCommand,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     let api = Api::config(options)?;
-    let space = options.space.as_str();
+    let space = &options.space;
     if let AppCommand::Delete(DeleteArgs { app }) = command {
-        let path = ["v1", "spaces", space, "applications", app.as_str()];
-        // A node of an earlier version lists none.
+        let path = paths::application(space, app);
+        // Older nodes cannot list volumes.
         let volumes = volumes_of(&api, space, app).await.unwrap_or_default();
-        let answer = api.call(Call::delete(&path)).await?.accept();
-        answer.map_err(|failure| name_space(space, failure))?;
+        let response = api.call(path.delete()).await?.accept();
+        response.map_err(|failure| mention_space(space, failure))?;
         let confirmation = format!("deleted {app} from space {space}");
         if options.json {
             writeln!(console.err, "{confirmation}")?;
@@ -168,16 +150,16 @@ pub(crate) async fn run(
         for name in volumes {
             writeln!(
                 console.err,
-                "volume {name} stays with its data; `hearth volume delete {name} --space {space}` deletes it"
+                "volume {name} was kept; to delete its data, run `hearth volume delete {name} --space {space}`"
             )?;
         }
         return Ok(());
     }
-    let answer = api.get(&["v1", "spaces", space, "applications"]).await?;
+    let response = api.request(paths::applications(space).get()).await?;
     if options.json {
-        return Ok(console.json(&answer.text())?);
+        return Ok(console.json(&response.text())?);
     }
-    let Applications { applications } = answer.json()?;
+    let Applications { applications } = response.json()?;
     if applications.is_empty() {
         let hint = "`hearth up` deploys one";
         return Ok(writeln!(
@@ -190,15 +172,22 @@ pub(crate) async fn run(
 }
 
 /// The names of the volumes of an application's functions.
-async fn volumes_of(api: &Api, space: &str, app: &ApplicationName) -> Result<Vec<String>, Failure> {
-    let path = ["v1", "spaces", space, "applications", app.as_str()];
-    let ApplicationView { functions, .. } = api.get(&path).await?.json()?;
+async fn volumes_of(
+    api: &Api,
+    space: &Space,
+    app: &ApplicationName,
+) -> Result<Vec<String>, Failure> {
+    let ApplicationView { functions, .. } = api.fetch(paths::application(space, app).get()).await?;
     let mut volumes: Vec<Value> = api
-        .get(&["v1", "spaces", space, "volumes"])
+        .request(paths::volumes(space).get())
         .await?
         .list("volumes")?;
-    volumes.retain(|it| functions.keys().any(|id| it["functionId"] == id.as_str()));
-    let names = volumes.iter().filter_map(|it| it["name"].as_str());
+    volumes.retain(|volume| {
+        functions
+            .keys()
+            .any(|id| volume["functionId"] == id.as_str())
+    });
+    let names = volumes.iter().filter_map(|volume| volume["name"].as_str());
     Ok(names.map(str::to_owned).collect())
 }
 
@@ -213,21 +202,14 @@ pub(crate) async fn list_releases(
 ) -> Result<(), Failure> {
     let app = args.app.as_ref().or(args.app_option.as_ref());
     let (options, name) = select(options, app, args.environment.as_deref(), console)?;
-    let space = options.space.as_str();
-    let path = [
-        "v1",
-        "spaces",
-        space,
-        "applications",
-        name.as_str(),
-        "releases",
-    ];
-    let answer = Api::config(&options)?.get(&path).await;
-    let answer = answer.map_err(|failure| name_space(space, failure))?;
+    let space = &options.space;
+    let path = paths::releases(space, &name);
+    let response = Api::config(&options)?.request(path.get()).await;
+    let response = response.map_err(|failure| mention_space(space, failure))?;
     if options.json {
-        return Ok(console.json(&answer.text())?);
+        return Ok(console.json(&response.text())?);
     }
-    let Releases { releases } = answer.json()?;
+    let Releases { releases } = response.json()?;
     let heading = ["RELEASE", "STATUS", "CREATED", "AUTHOR", "COMMIT", "NOTE"];
     Ok(console.text(&table(heading, releases.into_iter().map(release_row)))?)
 }
@@ -246,22 +228,23 @@ pub(crate) async fn roll_back(
     }
     let app = args.application()?;
     let (options, name) = select(options, app.as_ref(), args.environment.as_deref(), console)?;
+    let call = paths::roll_back(&options.space, &name).post();
     let body = args.to.map(|to| json!({ "release": to }).to_string());
     let body = body.unwrap_or_default().into_bytes();
-    let query = args.dry_run.then_some("dryRun=true");
-    let plan = release::post(&options, &name, "rollback", query, body).await;
+    let query = if args.dry_run { "dryRun=true" } else { "" };
+    let plan = release::begin(&options, call.query(query).raw_json(body)).await;
     let plan = plan.map_err(|mut failure| {
         if args.function.is_some() && failure.message.starts_with("Application \"") {
             failure = failure.hint(format!(
                 "for a function, use `hearth rollback {name} ALIAS`"
             ));
         }
-        name_space(options.space.as_str(), failure)
+        mention_space(&options.space, failure)
     })?;
     release::finish(&options, &name, plan, args.dry_run, console).await
 }
 
-/// The options with the space of an environment of `./hearth.toml`, if one is named.
+/// Switches the options to the space of an environment in `./hearth.toml`, if one is given.
 ///
 /// # Errors
 /// When the file cannot be read, or lacks the environment.
@@ -276,11 +259,11 @@ pub(crate) fn select_environment(
     match select(options, None, environment, console) {
         Ok((options, _)) => Ok(options),
         Err(failure) => Err(Failure::usage(failure.message)
-            .hint("--environment reads ./hearth.toml; or name the space with --space alone")),
+            .hint("--environment requires ./hearth.toml; use --space to select a space directly")),
     }
 }
 
-/// The named application, or else that of the current directory, and the options with its space.
+/// Returns the given application, or else the one in the current directory, and the options for its space.
 fn select(
     options: &Options,
     app: Option<&ApplicationName>,
@@ -293,14 +276,15 @@ fn select(
     select_from_manifest(options, Path::new("."), environment, console)
 }
 
-/// The application of a directory, and the options with its space. Prints warnings about the space before the command acts on it.
+/// Reads the application in `dir` and selects its space. Prints any warnings about the space before the command acts on
+/// it.
 fn select_from_manifest(
     options: &Options,
     dir: &Path,
     environment: Option<&str>,
     console: &mut Console<'_>,
 ) -> Result<(Options, ApplicationName), Failure> {
-    let hint = "name an application: `hearth releases APP`, `hearth rollback --app APP`; or an alias: `hearth rollback FUNCTION ALIAS`";
+    let hint = "specify an application with `hearth releases APP` or `hearth rollback --app APP`, or an alias with `hearth rollback FUNCTION ALIAS`";
     match Project::read(dir, environment, console) {
         Ok(Project::Application(application)) => {
             let options = application.select_space(options)?;
@@ -316,7 +300,7 @@ fn select_from_manifest(
 }
 
 /// Adds the space to the API's message about an application that does not exist.
-fn name_space(space: &str, mut failure: Failure) -> Failure {
+fn mention_space(space: &Space, mut failure: Failure) -> Failure {
     if failure.message.starts_with("Application \"")
         && let Some(subject) = failure.message.strip_suffix(" not found.")
     {
@@ -326,7 +310,7 @@ fn name_space(space: &str, mut failure: Failure) -> Failure {
 }
 
 fn application_row(application: &ApplicationView) -> [String; 5] {
-    let number = |number: Option<u64>| number.map_or_else(String::new, |it| it.to_string());
+    let number = |number: Option<u64>| number.map_or_else(String::new, |number| number.to_string());
     let functions: Vec<_> = application
         .functions
         .keys()
@@ -492,7 +476,10 @@ mod tests {
         assert_eq!(row("app list"), "shop 3 - web a.example");
         let deleted = server.run("app delete shop");
         check_ok(&deleted, "deleted shop from space default\n");
-        assert!(deleted.err.starts_with("volume own stays"), "{deleted:?}");
+        assert!(
+            deleted.err.starts_with("volume own was kept"),
+            "{deleted:?}"
+        );
         assert_eq!(deleted.err.lines().count(), 1);
         assert_eq!(server.requests()[4].line, format!("DELETE {SHOP}"));
     }

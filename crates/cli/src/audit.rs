@@ -1,10 +1,9 @@
 //! `hearth audit`: lists who changed what.
 
 use clap::Args;
-use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::api::{Api, Call};
+use crate::api::{Api, paths};
 use crate::console::Console;
 use crate::execution::format_time;
 use crate::failure::Failure;
@@ -16,18 +15,17 @@ use crate::table::table;
 /// Entries per request.
 const PAGE_LEN: usize = 1000;
 
-/// Arguments of `hearth audit`.
 #[derive(Debug, Clone, Args)]
 pub struct AuditArgs {
-    /// List the changes of all spaces, of users and of the cluster; for admins
+    /// Include changes to all spaces, to users and to the cluster (admins only)
     #[arg(long)]
     pub(crate) all: bool,
 
-    /// List only changes from this time on: an age such as `30s` or `2h`, or a time in UTC such as `2027-01-31T03:00:00Z`
+    /// Show changes since this time: an age such as `30s` or `2h`, or a UTC timestamp such as `2027-01-31T03:00:00Z`
     #[arg(long, value_name = "TIME", value_parser = time_ms)]
     since: Option<u64>,
 
-    /// List only changes up to this time, given like `--since`
+    /// Show changes until this time, in the same format as `--since`
     #[arg(long, value_name = "TIME", value_parser = time_ms)]
     until: Option<u64>,
 
@@ -36,16 +34,7 @@ pub struct AuditArgs {
     limit: usize,
 }
 
-#[derive(Deserialize)]
-struct Page {
-    entries: Vec<Value>,
-    next: Option<String>,
-}
-
 /// Prints the audit log.
-///
-/// # Errors
-/// When the node refuses, or does not answer.
 pub(crate) async fn run(
     options: &Options,
     args: &AuditArgs,
@@ -74,9 +63,9 @@ pub(crate) async fn run(
 async fn read(options: &Options, args: &AuditArgs) -> Result<Vec<Value>, Failure> {
     let api = Api::config(options)?;
     let path = if args.all {
-        vec!["v1", "audit"]
+        paths::cluster_audit()
     } else {
-        vec!["v1", "spaces", options.space.as_str(), "audit"]
+        paths::audit(&options.space)
     };
     let mut range = String::new();
     for (name, at_ms) in [("since", args.since), ("until", args.until)] {
@@ -89,8 +78,7 @@ async fn read(options: &Options, args: &AuditArgs) -> Result<Vec<Value>, Failure
     while entries.len() < args.limit {
         let limit = (args.limit - entries.len()).min(PAGE_LEN);
         let query = format!("limit={limit}{range}{after}");
-        let answer = api.call(Call::get(&path).query(&query)).await?.accept()?;
-        let page: Page = answer.json()?;
+        let page = api.fetch(path.get().query(&query)).await?;
         entries.extend(page.entries);
         let Some(next) = page.next else { break };
         if entries.len() >= args.limit {

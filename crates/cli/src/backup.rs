@@ -3,10 +3,9 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use reqwest::Method;
-use serde::Deserialize;
 
-use crate::api::{Api, Call};
+use crate::api::types::ImportSummary;
+use crate::api::{Api, paths};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::options::Options;
@@ -14,25 +13,24 @@ use crate::output::OutputFormat;
 
 mod code;
 
-use code::{Code, Sent};
+use code::{CodeFiles, UploadCounts};
 
-/// Arguments of `hearth export`.
 #[derive(Debug, Clone, Args)]
 pub struct ExportArgs {
-    /// New file to write to, which only its owner can read; zip archives and stored images go to the directory FILE.code [default: standard output]
+    /// Write to a new file that only you can read, and save zip archives and stored images in the directory FILE.code
+    /// [default: standard output]
     #[arg(long, short, value_name = "FILE")]
     out: Option<PathBuf>,
 
-    /// Format of the standard output; without the short form `-o`, which is `--out` here [default: table]
-    // It replaces the option of all commands, whose short form clap would otherwise add a second time. `Options` reads the value.
+    /// Output format; note that `-o` is short for `--out` in this command [default: table]
+    // Overrides the global `--output`, whose `-o` would clash with `--out`. `Options` still reads the value.
     #[arg(id = "output", long = "output", value_enum, value_name = "FORMAT")]
     _output: Option<OutputFormat>,
 }
 
-/// Arguments of `hearth import`.
 #[derive(Debug, Clone, Args)]
 pub struct ImportArgs {
-    /// File that `hearth export` wrote, `-` for standard input
+    /// File created by `hearth export`, or `-` for standard input
     #[arg(value_name = "FILE")]
     file: PathBuf,
 }
@@ -40,27 +38,27 @@ pub struct ImportArgs {
 /// Writes the configuration to a file or to standard output.
 ///
 /// # Errors
-/// When the node refuses the request, the file cannot be written, or code that is in use is unavailable.
+/// When the node rejects the request, the file cannot be written, or code that is in use is unavailable.
 pub(crate) async fn export(
     options: &Options,
     args: &ExportArgs,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     let api = Api::config(options)?;
-    let answer = api.get(&["v1", "export"]).await?;
-    let code = Code::of(answer.text().as_bytes());
+    let response = api.request(paths::export().get()).await?;
+    let code = CodeFiles::of(response.text().as_bytes());
     let Some(file) = &args.out else {
         console.out.make_private();
         if !code.is_empty() {
             writeln!(
                 console.err,
-                "warning: this export lacks the zip archives of functions and layers, and the files of images: use --out FILE"
+                "warning: this export does not include zip archives or images; to include them, use --out FILE"
             )?;
         }
-        return Ok(console.json(&answer.text())?);
+        return Ok(console.json(&response.text())?);
     };
     let shown = file.display();
-    support::files::create(file, answer.text().as_bytes())
+    support::files::create(file, response.text().as_bytes())
         .map_err(|error| Failure::new(Exit::Failed, format!("cannot write {shown}: {error}")))?;
     let mut needed = Vec::new();
     if !code.is_empty() {
@@ -86,20 +84,13 @@ pub(crate) async fn export(
         needed.join("\n")
     );
     Err(Failure::new(Exit::Failed, message)
-        .hint("start a node that has it, or deploy it again; then repeat the export"))
-}
-
-#[derive(Deserialize)]
-struct Imported {
-    imported: usize,
-    #[serde(default)]
-    warnings: Vec<String>,
+        .hint("start a node that stores the code, or redeploy it, then export again"))
 }
 
 /// Imports a configuration into a cluster that has none.
 ///
 /// # Errors
-/// When the file cannot be read, or the node refuses it.
+/// When the file cannot be read, or the node rejects it.
 pub(crate) async fn import(
     options: &Options,
     args: &ImportArgs,
@@ -107,21 +98,21 @@ pub(crate) async fn import(
 ) -> Result<(), Failure> {
     let document = console.read_large(&args.file)?;
     let api = Api::config(options)?;
-    let Sent { archives, images } = if args.file.as_os_str() == "-" {
-        Sent::default()
+    let UploadCounts { archives, images } = if args.file.as_os_str() == "-" {
+        UploadCounts::default()
     } else {
-        Code::of(&document)
+        CodeFiles::of(&document)
             .upload(&api, &code::directory(&args.file))
             .await?
     };
-    let call = Call::new(Method::POST, &["v1", "import"], Some(document));
-    let answer = api.call(call).await?.accept()?;
-    let Imported { imported, warnings } = answer.json()?;
+    let call = paths::import().post().raw_json(document);
+    let response = api.request(call).await?;
+    let ImportSummary { imported, warnings } = response.json()?;
     for warning in &warnings {
         options.warnings.add(warning);
     }
     if options.json {
-        return Ok(console.json(&answer.text())?);
+        return Ok(console.json(&response.text())?);
     }
     if archives + images > 0 {
         let plural = |count: usize| if count == 1 { "" } else { "s" };

@@ -25,8 +25,8 @@ Examples:
   # Standard output has only the image's name.
   hearth function register hello --image \"$(hearth build)\"
 
-Docker builds the image, or podman if docker is not installed. The image is named hearth/NAME, and its tag is the hash of its content.
-For an application, each image is named hearth/APP-NAME, after the first function that uses it.
+Images are built with docker, or with podman if docker is not installed. Each is named hearth/NAME and tagged with its content hash. \
+In an application, the name is hearth/APP-NAME, after the first function that uses the image.
 
 Exit codes:
   0 built, 1 the build failed, 64 invalid usage or hearth.toml, 69 no container engine";
@@ -34,7 +34,6 @@ Exit codes:
 /// The image of each function.
 pub(crate) type Images = BTreeMap<FunctionId, String>;
 
-/// Arguments of `hearth build`.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct BuildArgs {
@@ -48,11 +47,11 @@ pub struct BuildArgs {
 /// The function's directory.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Source {
-    /// Directory of the function or application, with a hearth.toml
+    /// Directory that contains hearth.toml
     #[arg(value_name = "DIR", default_value = ".")]
     pub(crate) dir: PathBuf,
 
-    /// Time limit for a build or a push
+    /// Timeout for each build or push
     #[arg(long, value_name = "DURATION", default_value = "30m", value_parser = options::duration)]
     pub(crate) build_timeout: Duration,
 }
@@ -60,7 +59,7 @@ pub(crate) struct Source {
 /// How images are built.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ImageOptions {
-    /// Program that builds images [default: docker, or podman if docker is not installed]
+    /// Container engine to build with [default: docker, or podman if docker is not installed]
     #[arg(
         long,
         value_name = "PROGRAM",
@@ -116,7 +115,7 @@ pub(crate) async fn run(
 /// Builds the image, pushes it if requested, and returns the name that nodes use for it.
 ///
 /// # Errors
-/// When there is no engine, the build fails, or the registry refuses the image.
+/// When there is no engine, the build fails, or the registry rejects the image.
 pub(crate) async fn image(
     manifest: &Manifest,
     source: &Source,
@@ -130,7 +129,8 @@ pub(crate) async fn image(
     Ok(names_for_nodes(&built, how)[manifest.id()].clone())
 }
 
-/// Builds the images of the functions for a platform, or for the engine's own. A shared image has the name of its first function.
+/// Builds images for `platform`, or for the engine's default. A shared image is named after the first function that
+/// uses it.
 ///
 /// # Errors
 /// When there is no engine, or a build fails.
@@ -150,7 +150,10 @@ pub(crate) async fn images(
     let mut built = Images::new();
     for (index, function) in functions.iter().enumerate() {
         let earlier = &functions[..index];
-        if let Some(first) = earlier.iter().find(|it| it.shares_image_with(function)) {
+        if let Some(first) = earlier
+            .iter()
+            .find(|other| other.shares_image_with(function))
+        {
             let image = built[first.id()].clone();
             built.insert(function.id().clone(), image);
             continue;
@@ -170,7 +173,7 @@ pub(crate) async fn images(
     Ok(built)
 }
 
-/// Warns of each `VOLUME` that has no volume. It follows all builds, whose output would bury it.
+/// Warns about each `VOLUME` without a matching volume. Runs after all builds, so that their output does not bury it.
 async fn warn_of_volumes(
     engine: &Engine,
     functions: &[Manifest],
@@ -180,8 +183,10 @@ async fn warn_of_volumes(
     let distinct: BTreeSet<_> = built.values().collect();
     for image in distinct {
         for path in engine.volumes(image).await {
-            let users = functions.iter().filter(|it| built[it.id()] == *image);
-            for warning in users.filter_map(|it| it.warning_for_image_volume(&path)) {
+            let users = functions
+                .iter()
+                .filter(|function| built[function.id()] == *image);
+            for warning in users.filter_map(|user| user.warning_for_image_volume(&path)) {
                 writeln!(console.err, "{warning}")?;
             }
         }
@@ -192,7 +197,7 @@ async fn warn_of_volumes(
 /// Pushes each image once, if `--push` is given.
 ///
 /// # Errors
-/// When there is no engine, or the registry refuses an image.
+/// When there is no engine, or the registry rejects an image.
 pub(crate) async fn push(
     built: &Images,
     source: &Source,
@@ -227,13 +232,14 @@ pub(crate) fn names_for_nodes(built: &Images, how: &ImageOptions) -> Images {
 fn hint_at_emulation(failure: Failure, platform: Option<&str>) -> Failure {
     match platform {
         Some(platform) => failure.hint(format!(
-            "the image is for the cluster's platform, {platform}; after \"exec format error\", install QEMU for the engine"
+            "the image is built for the cluster's platform, {platform}; if you see \"exec format error\", \
+             install QEMU for your container engine"
         )),
         None => failure,
     }
 }
 
-/// The name of an image in the repository of `--push`.
+/// Returns an image's name in the `--push` repository.
 fn pushed_name(target: &str, image: &str) -> String {
     let tag = image.rsplit_once(':').map_or("latest", |(_, tag)| tag);
     format!("{target}:{tag}")

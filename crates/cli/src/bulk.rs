@@ -1,4 +1,4 @@
-//! Sends a request for each of many IDs, several at once. It stops when all are done, one fails, or the user presses Ctrl-C.
+//! Sends one request per ID with bounded concurrency, stopping at the first failure or Ctrl-C.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -11,20 +11,20 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::failure::Failure;
 
-/// Requests in flight. Each waits for the node's disk, etcd or NATS, which handle several requests together.
-const AT_ONCE: usize = 8;
+/// Maximum requests in flight. Each one waits for the node's disk, etcd or NATS, which batch concurrent requests.
+const CONCURRENCY: usize = 8;
 
 /// How long to wait for the requests in flight after Ctrl-C or a failure.
 const STOP_TIME: Duration = Duration::from_secs(5);
 
-/// Up to this many requests end too soon for a progress bar.
+/// Batches up to this size finish too quickly to need a progress bar.
 const QUIET_COUNT_MAX: usize = 500;
 
-/// What became of the requests.
-pub(crate) struct Tally<T> {
+/// The outcome of a batch of requests.
+pub(crate) struct BatchOutcome<T> {
     /// The results of the requests that did not fail, in the order of the IDs.
     pub(crate) outcomes: Vec<T>,
-    /// Requests without a response at the end.
+    /// Number of requests that never received a response.
     pub(crate) open: usize,
     /// The first failure, after which no request is sent.
     pub(crate) failure: Option<Failure>,
@@ -37,53 +37,53 @@ pub(crate) async fn send_all<'a, Id, T, Request>(
     request: impl Fn(&'a Id) -> Request,
     bar: &ProgressBar,
     stop: impl Future<Output = ()>,
-) -> Tally<T>
+) -> BatchOutcome<T>
 where
     Request: Future<Output = Result<T, Failure>>,
 {
-    let mut tally = Tally {
+    let mut tally = BatchOutcome {
         outcomes: Vec::new(),
         open: 0,
         failure: None,
         is_stopped: false,
     };
     let mut stop = pin!(stop);
-    let mut over = None;
+    let mut deadline = None;
     let mut waiting = ids.iter();
-    let mut asked = FuturesOrdered::new();
+    let mut in_flight = FuturesOrdered::new();
     loop {
-        while asked.len() < AT_ONCE && over.is_none() {
+        while in_flight.len() < CONCURRENCY && deadline.is_none() {
             let Some(id) = waiting.next() else { break };
-            asked.push_back(request(id));
+            in_flight.push_back(request(id));
         }
-        if asked.is_empty() {
+        if in_flight.is_empty() {
             return tally;
         }
         tokio::select! {
             biased;
-            Some(ended) = asked.next() => {
+            Some(ended) = in_flight.next() => {
                 bar.inc(1);
                 match ended {
                     Ok(outcome) => tally.outcomes.push(outcome),
                     Err(failure) => {
                         tally.failure.get_or_insert(failure);
-                        over.get_or_insert_with(|| Instant::now() + STOP_TIME);
+                        deadline.get_or_insert_with(|| Instant::now() + STOP_TIME);
                     }
                 }
             }
             () = &mut stop, if !tally.is_stopped => {
                 tally.is_stopped = true;
-                over.get_or_insert_with(|| Instant::now() + STOP_TIME);
+                deadline.get_or_insert_with(|| Instant::now() + STOP_TIME);
             }
-            () = sleep_until(over.unwrap_or_else(Instant::now)), if over.is_some() => {
-                tally.open = asked.len();
+            () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => {
+                tally.open = in_flight.len();
                 return tally;
             }
         }
     }
 }
 
-/// Resolves at Ctrl-C. This call installs the handler: an earlier Ctrl-C ends the process without a message.
+/// Resolves on Ctrl-C. The handler is installed by this call; before it, Ctrl-C silently kills the process.
 pub(crate) fn ctrl_c() -> impl Future<Output = ()> {
     let interrupts = signal(SignalKind::interrupt());
     async move {

@@ -2,9 +2,9 @@
 
 use clap::Args;
 use protocol::FunctionId;
-use serde::Deserialize;
 
-use crate::api::{Api, Call};
+use crate::api::paths;
+use crate::api::types::CallSummary;
 use crate::app::select_environment;
 use crate::console::Console;
 use crate::failure::Failure;
@@ -12,16 +12,16 @@ use crate::function::logs::{
     check_period, missing_nodes_warning, query, shown_time, time_ms, warn,
 };
 use crate::options::Options;
+use crate::records::fetch_or_print;
 use crate::table::table;
 
-/// Arguments of `hearth calls`.
 #[derive(Debug, Clone, Args)]
 pub struct CallsArgs {
-    /// ID of the function; without it, the calls of all functions of the space are listed
+    /// ID of the function [default: all functions in the space]
     #[arg(value_name = "ID", value_parser = crate::function::function_id)]
     id: Option<FunctionId>,
 
-    /// List only calls that ended like this: `failed`, or a status such as `404`
+    /// Filter by outcome: `failed`, or an HTTP status such as `404`
     #[arg(long, value_name = "STATUS")]
     status: Option<String>,
 
@@ -29,51 +29,24 @@ pub struct CallsArgs {
     #[arg(long, value_name = "TEXT")]
     search: Option<String>,
 
-    /// List only calls from this time on: an age such as `30s` or `2h`, or a time in UTC such as `2027-01-31T03:00:00Z`
+    /// Show calls since this time: an age such as `30s` or `2h`, or a UTC timestamp such as `2027-01-31T03:00:00Z`
     #[arg(long, value_name = "TIME", value_parser = time_ms)]
     since: Option<u64>,
 
-    /// List only calls up to this time, given like `--since`
+    /// Show calls until this time, in the same format as `--since`
     #[arg(long, value_name = "TIME", value_parser = time_ms)]
     until: Option<u64>,
 
-    /// List the newest N calls, at most 1000; by default 100
+    /// Number of recent calls to show, up to 1000 [default: 100]
     #[arg(long, value_name = "N")]
     limit: Option<usize>,
 
-    /// Environment of ./hearth.toml, whose space is read
+    /// Use the space of this environment from ./hearth.toml
     #[arg(long, value_name = "NAME")]
     pub(crate) environment: Option<String>,
 }
 
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct CallList {
-    calls: Vec<ListedCall>,
-    truncated: bool,
-    dropped: u64,
-    missing_nodes: Vec<String>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct ListedCall {
-    invocation_id: String,
-    function_id: String,
-    release: Option<u64>,
-    trigger: String,
-    method: Option<String>,
-    path: Option<String>,
-    status: Option<u16>,
-    error: Option<String>,
-    started_at_ms: u64,
-    duration_us: u64,
-}
-
 /// Prints the calls, newest first.
-///
-/// # Errors
-/// When the request fails, or the output cannot be printed.
 pub(crate) async fn run(
     options: &Options,
     args: &CallsArgs,
@@ -89,16 +62,10 @@ pub(crate) async fn run(
         ("untilMs", args.until.map(|at_ms| at_ms.to_string())),
         ("limit", args.limit.map(|limit| limit.to_string())),
     ]);
-    let path = ["v1", "spaces", options.space.as_str(), "calls"];
-    let mut call = Call::get(&path);
-    if !query.is_empty() {
-        call = call.query(&query);
-    }
-    let answer = Api::config(options)?.call(call).await?.accept()?;
-    if options.json {
-        return Ok(console.json(&answer.text())?);
-    }
-    let list: CallList = answer.json()?;
+    let call = paths::calls(&options.space).get().query(&query);
+    let Some(list) = fetch_or_print(options, call, console).await? else {
+        return Ok(());
+    };
     let heading = [
         "STARTED",
         "FUNCTION",
@@ -123,7 +90,7 @@ pub(crate) async fn run(
     warn(&warnings, console)
 }
 
-fn row(call: ListedCall) -> [String; 8] {
+fn row(call: CallSummary) -> [String; 8] {
     let none = || "-".to_owned();
     let trigger = match (call.method, call.path) {
         (Some(method), Some(path)) => format!("{method} {path}"),

@@ -5,38 +5,33 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use protocol::certificate::{AcmeReport, AcmeSettings, LETS_ENCRYPT};
 use protocol::event::rfc3339;
-use reqwest::Method;
 use serde_json::{Value, json};
 
-use crate::api::{Api, Call};
+use crate::api::{Api, Call, paths};
 use crate::console::{Console, shown};
 use crate::failure::Failure;
 use crate::options::Options;
-use crate::records::{self, List, text};
-use crate::replaced::Previous;
+use crate::records::{self, List, fetch_or_print, text};
+use crate::replaced::PreviousRecord;
 
-const ACME_PATH: &[&str] = &["v1", "cluster", "acme"];
-
-/// Subcommands of `hearth certificate`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum CertificateCommand {
-    /// List the certificate of each host of the space
+    /// List the certificates for the space's domains
     List,
-    /// Upload a certificate for a host; it goes before one from ACME
+    /// Upload a certificate for a host; it takes precedence over one from ACME
     Upload(UploadArgs),
     /// Remove an uploaded certificate
     Remove(HostArgs),
-    /// Repeat a failed order now, or a minute after its failure
+    /// Retry a failed certificate order, no sooner than a minute after the failure
     Retry(HostArgs),
-    /// Manage how the cluster orders certificates; for admins
+    /// Manage automatic certificates (admins only)
     #[command(subcommand)]
     Acme(AcmeCommand),
 }
 
-/// Subcommands of `hearth certificate acme`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum AcmeCommand {
-    /// Order and renew certificates for all domains; this agrees to the authority's terms of service
+    /// Order and renew certificates for all domains; this accepts the CA's terms of service
     Enable(EnableArgs),
     /// Show whether and where the cluster orders certificates
     Show,
@@ -52,14 +47,13 @@ pub struct HostArgs {
     host: String,
 }
 
-/// Arguments of `hearth certificate upload`.
 #[derive(Debug, Clone, Args)]
 pub struct UploadArgs {
     /// Host of a domain, such as shop.example.com
     #[arg(value_name = "HOST")]
     host: String,
 
-    /// PEM file with the host's certificate, followed by the intermediate ones
+    /// PEM file with the host's certificate, followed by any intermediate certificates
     #[arg(long, value_name = "FILE")]
     chain: PathBuf,
 
@@ -68,10 +62,9 @@ pub struct UploadArgs {
     key: PathBuf,
 }
 
-/// Arguments of `hearth certificate acme enable`.
 #[derive(Debug, Clone, Args)]
 pub struct EnableArgs {
-    /// Contact address of the cluster's account
+    /// Contact email address for the ACME account
     #[arg(long, value_name = "ADDRESS")]
     email: String,
 
@@ -79,7 +72,7 @@ pub struct EnableArgs {
     #[arg(long, value_name = "URL", default_value = LETS_ENCRYPT)]
     directory: String,
 
-    /// PEM file with the certificates to trust for the directory [default: those of each node's machine]
+    /// PEM file with the CA certificates to trust for the ACME directory [default: each node's system certificates]
     #[arg(long, value_name = "FILE")]
     directory_ca: Option<PathBuf>,
 }
@@ -87,21 +80,20 @@ pub struct EnableArgs {
 /// Runs one of the subcommands.
 ///
 /// # Errors
-/// When a file cannot be read, the request fails, or the node refuses it.
+/// When a file cannot be read, the request fails, or the node rejects it.
 pub(crate) async fn run(
     options: &Options,
     command: &CertificateCommand,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let space = options.space.as_str();
+    let space = &options.space;
     match command {
         CertificateCommand::List => list(options, console).await,
         CertificateCommand::Upload(UploadArgs { host, chain, key }) => {
             let chain = read_pem(chain, console)?;
             let key = read_pem(key, console)?;
-            let body = json!({"chain": chain, "key": key}).to_string();
-            let path = ["v1", "spaces", space, "certificates", host.as_str()];
-            let call = Call::new(Method::PUT, &path, Some(body.into_bytes()));
+            let body = json!({"chain": chain, "key": key});
+            let call = paths::certificate(space, host).put().json(&body);
             writeln!(
                 console.err,
                 "setting the certificate of {host} in space {space}; it replaces any earlier upload"
@@ -113,24 +105,16 @@ pub(crate) async fn run(
             send(options, call, describe, console).await
         }
         CertificateCommand::Remove(HostArgs { host }) => {
-            let path = ["v1", "spaces", space, "certificates", host.as_str()];
+            let path = paths::certificate(space, host);
             let what = format!("the certificate of {host}");
-            records::delete(options, Call::delete(&path), &what, console).await
+            records::delete(options, path.delete(), &what, console).await
         }
         CertificateCommand::Retry(HostArgs { host }) => {
-            let path = [
-                "v1",
-                "spaces",
-                space,
-                "certificates",
-                host.as_str(),
-                "retry",
-            ];
             let describe = |status: &Value| match time(&status["nextAttemptAtMs"]).as_str() {
-                "" => format!("the order for {host} is repeated"),
-                next => format!("the order for {host} is repeated at {next}"),
+                "" => format!("retrying the certificate order for {host}"),
+                next => format!("the certificate order for {host} will be retried at {next}"),
             };
-            let call = Call::new(Method::POST, &path, None);
+            let call = paths::retry_certificate(space, host).post();
             send(options, call, describe, console).await
         }
         CertificateCommand::Acme(command) => acme(options, command, console).await,
@@ -144,8 +128,8 @@ async fn acme(
 ) -> Result<(), Failure> {
     let mut previous = None;
     let call = match command {
-        AcmeCommand::Show => Call::get(ACME_PATH),
-        AcmeCommand::Disable => Call::delete(ACME_PATH),
+        AcmeCommand::Show => paths::acme().get(),
+        AcmeCommand::Disable => paths::acme().delete(),
         AcmeCommand::Enable(args) => {
             let directory_ca = args.directory_ca.as_ref();
             let settings = AcmeSettings {
@@ -155,21 +139,21 @@ async fn acme(
                     .map(|file| read_pem(file, console))
                     .transpose()?,
             };
-            let body = json!(settings).to_string().into_bytes();
-            previous = Some(Previous::read(options, ACME_PATH).await?);
-            Call::new(Method::PUT, ACME_PATH, Some(body))
+            let body = json!(settings);
+            previous = Some(PreviousRecord::read(options, &paths::acme()).await?);
+            paths::acme().put().json(&body)
         }
     };
-    let answer = Api::config(options)?.call(call).await?.accept()?;
+    let response = Api::config(options)?.request(call).await?;
     if let Some(previous) = previous {
-        previous.report(options, "the cluster", &answer, console)?;
+        previous.report(options, "the cluster", &response, console)?;
     }
-    if answer.is_unchanged() {
+    if response.is_unchanged() {
         writeln!(console.err, "nothing changed: ACME was not enabled")?;
     }
     let report = match command {
         AcmeCommand::Disable => AcmeReport { acme: None },
-        _ => answer.json::<AcmeReport>()?,
+        _ => response.json::<AcmeReport>()?,
     };
     if options.json {
         return Ok(console.json(&json!(report).to_string())?);
@@ -179,9 +163,8 @@ async fn acme(
             "certificates are ordered from {} for {}",
             acme.directory, acme.email
         ),
-        None => {
-            "no certificates are ordered; `hearth certificate acme enable` starts that".to_owned()
-        }
+        None => "no certificates are ordered; to enable ACME, run `hearth certificate acme enable`"
+            .to_owned(),
     };
     Ok(console.text(&state)?)
 }
@@ -189,20 +172,19 @@ async fn acme(
 /// Sends a request, and prints the status of the certificate as JSON or as a sentence.
 async fn send(
     options: &Options,
-    call: Call<'_>,
+    call: Call,
     describe: impl FnOnce(&Value) -> String,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let answer = Api::config(options)?.call(call).await?.accept()?;
-    if options.json {
-        return Ok(console.json(&answer.text())?);
+    if let Some(status) = fetch_or_print(options, call, console).await? {
+        console.text(&describe(&status))?;
     }
-    Ok(console.text(&describe(&answer.json::<Value>()?))?)
+    Ok(())
 }
 
 async fn list(options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {
     let list = List {
-        path: &["v1", "spaces", options.space.as_str(), "certificates"],
+        path: paths::certificates(&options.space),
         member: "certificates",
         none: format!("space {} has no domains", options.space),
         heading: ["HOST", "SOURCE", "STATE", "EXPIRES", "NEXT ORDER", "ERROR"],

@@ -3,10 +3,11 @@
 use clap::{Args, Subcommand};
 use protocol::api::{Cluster, ClusterHint, ClusterNode};
 
-use crate::api::Api;
+use crate::api::paths;
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::options::Options;
+use crate::records::fetch_or_print;
 use crate::table::{short_id, table};
 
 mod backup;
@@ -24,10 +25,9 @@ use rotate_secret::RotateSecretArgs;
 use setup::SetupCommand;
 use token::TokenArgs;
 
-/// A longer silence of the config store is reported. A shorter one is normal between two requests.
+/// Report the config store as stale only beyond this age. Shorter gaps are normal between requests.
 const STALENESS_SHOWN_SECONDS: f64 = 5.0;
 
-/// Arguments of `hearth cluster`.
 #[derive(Debug, Clone, Args)]
 #[command(args_conflicts_with_subcommands = true)]
 pub struct ClusterArgs {
@@ -39,28 +39,27 @@ pub struct ClusterArgs {
     command: Option<ClusterCommand>,
 }
 
-/// Subcommands of `hearth cluster`.
 #[derive(Debug, Clone, Subcommand)]
 enum ClusterCommand {
     #[command(flatten)]
     Setup(SetupCommand),
-    /// Print a token with which machines join
+    /// Create a join token for new machines
     Token(TokenArgs),
     /// List the machines, and their roles in etcd
     Machines,
-    /// Remove a running or lost machine, and lock it out
+    /// Remove a running or lost machine, and revoke its access
     Remove(RemoveArgs),
-    /// Replace the admin token of `hearth cluster init`, and print the new one
+    /// Rotate the admin token created by `hearth cluster init`, and print the new one
     RotateAdminToken,
-    /// Replace the cluster's secret without a restart
+    /// Rotate the cluster secret without a restart
     #[command(after_help = rotate_secret::AFTER_HELP)]
     RotateSecret(RotateSecretArgs),
-    /// Replace the keys for data and tokens, after a stolen machine is removed
+    /// Rotate the encryption and signing keys, for example after removing a stolen machine
     RotateKeys(RotateKeysArgs),
-    /// Move all work off a node, so that its machine can be switched off
+    /// Move all work off a node, so that you can shut down its machine
     #[command(after_help = drain::AFTER_HELP)]
     Drain(DrainArgs),
-    /// Let a drained node take work again
+    /// Return a drained node to service
     Undrain(UndrainArgs),
     /// Show, schedule or take backups to a directory or S3
     Backup(backup::BackupArgs),
@@ -98,11 +97,10 @@ pub(crate) async fn run(
             ClusterCommand::Undrain(args) => drain::undrain(options, args, console).await,
         };
     }
-    let answer = Api::config(options)?.get(&["v1", "cluster"]).await?;
-    if options.json {
-        return Ok(console.json(&answer.text())?);
-    }
-    let cluster: Cluster = answer.json()?;
+    let call = paths::cluster().get();
+    let Some(cluster) = fetch_or_print(options, call, console).await? else {
+        return Ok(());
+    };
     console.text(&summary(&cluster))?;
     console.text(&nodes(&cluster))?;
     for node in &cluster.nodes {
@@ -112,7 +110,11 @@ pub(crate) async fn run(
         if let Some(problem) = &node.delivery_problem {
             console.text(&format!("node {} cannot deliver: {problem}", node.name))?;
         }
-        if let Some(work) = node.drain.as_ref().and_then(|it| it.waiting_for.as_ref()) {
+        if let Some(work) = node
+            .drain
+            .as_ref()
+            .and_then(|drain| drain.waiting_for.as_ref())
+        {
             console.text(&format!("node {} waits for {work}", node.name))?;
         }
     }
@@ -150,10 +152,10 @@ fn nodes(cluster: &Cluster) -> String {
     let row = |node: &ClusterNode| {
         let processors = node
             .processors
-            .map(|it| format!("{} of {}", it.asked, it.total));
+            .map(|cpus| format!("{} of {}", cpus.asked, cpus.total));
         let pressure = node
             .processors
-            .map(|it| format!("{}%", it.pressure_percent));
+            .map(|cpus| format!("{}%", cpus.pressure_percent));
         let labels = node
             .labels
             .iter()

@@ -1,4 +1,4 @@
-//! `hearth context …`: the clusters that commands can use, by name.
+//! `hearth context …`: manages named cluster connections.
 
 use std::path::{Path, PathBuf};
 
@@ -19,7 +19,7 @@ mod store;
 mod tests;
 mod update;
 
-pub(crate) use store::{Context, Node, SelectedContext, name_source, selected};
+pub(crate) use store::{Context, Node, SelectedContext, hint_at_context, selected};
 use store::{Contexts, LockedContexts, file, read_if_present};
 pub(crate) use update::{Refresh, update};
 
@@ -36,10 +36,9 @@ Examples:
   # Another context for one command.
   hearth --context production list";
 
-/// Subcommands of `hearth context`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum ContextCommand {
-    /// Add a context with the addresses, CA certificates and space of the options for API requests, or replace one with `--update`
+    /// Save the values of --api, --functions-api, --events-api, --ca-file and --space as a context
     #[command(after_help = EXAMPLES)]
     Add(AddArgs),
 
@@ -52,39 +51,36 @@ pub enum ContextCommand {
     /// Print a context
     Show(ShowArgs),
 
-    /// Delete a context; a login is kept until `hearth logout`
+    /// Delete a context; its login is kept until you run `hearth logout`
     Delete(DeleteArgs),
 }
 
-/// Arguments of `hearth context add`.
 #[derive(Debug, Clone, Args)]
 pub struct AddArgs {
     /// Name of the context: letters, digits, `.`, `-` and `_`
     #[arg(value_name = "NAME", value_parser = context_name)]
     name: String,
 
-    /// Replace the context with this name
+    /// Replace an existing context
     #[arg(long)]
     update: bool,
 
-    /// Fetch the cluster's authority from the node, and trust it if it has this hash, which `hearth cluster init` prints
+    /// Download the cluster's CA certificate, and trust it if it matches this hash from `hearth cluster init`
     #[arg(long, value_name = "sha256:HEX", value_parser = authority::hash)]
     ca_hash: Option<String>,
 }
 
-/// Arguments of `hearth context use`.
 #[derive(Debug, Clone, Args)]
 pub struct UseArgs {
     /// Name of the context
     #[arg(value_name = "NAME", required_unless_present = "none")]
     name: Option<String>,
 
-    /// Select no context; later commands use the default addresses
+    /// Clear the current context, so that commands use the default addresses
     #[arg(long, conflicts_with = "name")]
     none: bool,
 }
 
-/// Arguments of `hearth context show`.
 #[derive(Debug, Clone, Args)]
 pub struct ShowArgs {
     /// Name of the context [default: the current one]
@@ -92,7 +88,6 @@ pub struct ShowArgs {
     name: Option<String>,
 }
 
-/// Arguments of `hearth context delete`.
 #[derive(Debug, Clone, Args)]
 pub struct DeleteArgs {
     /// Name of the context
@@ -103,7 +98,7 @@ pub struct DeleteArgs {
 /// A context as `list` and `show` print it.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Shown<'a> {
+struct ContextView<'a> {
     name: &'a str,
     is_current: bool,
     #[serde(flatten)]
@@ -313,14 +308,14 @@ fn current<'a>(options: &'a Options, contexts: &'a Contexts) -> Option<&'a str> 
     name.filter(|name| !name.is_empty())
 }
 
-/// A context with what is known about it. The caller has checked that it exists.
+/// Builds the view of a context. The caller must check that the context exists.
 fn shown<'a>(
     options: &'a Options,
     contexts: &'a Contexts,
     name: &'a str,
-) -> Result<Shown<'a>, Failure> {
+) -> Result<ContextView<'a>, Failure> {
     let context = &contexts.contexts[name];
-    Ok(Shown {
+    Ok(ContextView {
         name,
         is_current: current(options, contexts) == Some(name),
         context,
@@ -333,7 +328,7 @@ fn print_json(value: &impl Serialize, console: &mut Console<'_>) -> Result<(), F
     Ok(console.json(&text)?)
 }
 
-/// The file in any working directory.
+/// Makes the path absolute, so that the context works from any directory.
 fn absolute(path: &Path) -> Result<PathBuf, Failure> {
     std::path::absolute(path).map_err(|error| {
         let path = path.display();

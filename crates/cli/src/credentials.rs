@@ -5,13 +5,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use protocol::Space;
-use reqwest::{Method, StatusCode};
+use reqwest::StatusCode;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use support::clock::now_ms;
 use url::Url;
 
-use crate::api::{Api, Call, LOG_IN_HINT, is_same_host};
+use crate::api::{Api, LOG_IN_HINT, is_same_host, paths};
 use crate::failure::{Exit, Failure};
 use crate::options::{Options, base_url};
 use crate::user_file::{FileLock, UserFile};
@@ -22,7 +22,7 @@ pub(crate) use session::Session;
 
 /// A token that expires within this time is refreshed before it is used.
 const MARGIN: Duration = Duration::from_secs(30);
-/// The most logins that the hints of a failure name.
+/// Maximum number of logins mentioned in an error's hints.
 const LOGINS_SHOWN_MAX: usize = 3;
 
 /// A login: its token, and the two APIs that the token was issued for.
@@ -136,11 +136,10 @@ pub(crate) async fn find(options: &Options) -> Result<Option<Login>, Failure> {
     if !login.is_expired() {
         return Ok(Some(login));
     }
-    let body = json!({ "refreshToken": login.refresh_token }).to_string();
-    let path = ["api", "v1", "users", "refresh"];
-    let call = Call::new(Method::POST, &path, Some(body.into_bytes()));
-    let answer = Api::of_login(options)?.call(call).await?;
-    if answer.status == StatusCode::UNAUTHORIZED {
+    let body = json!({ "refreshToken": login.refresh_token });
+    let call = paths::refresh_login().post().json(&body);
+    let response = Api::of_login(options)?.call(call).await?;
+    if response.status == StatusCode::UNAUTHORIZED {
         held.put(options, None)?;
         let message = format!("the session of {} has ended", login.email);
         let failure = Failure::new(Exit::Unauthorised, message);
@@ -151,13 +150,13 @@ pub(crate) async fn find(options: &Options) -> Result<Option<Login>, Failure> {
         api: login.api,
         space: login.space,
         is_federated: login.is_federated,
-        ..Login::new(options, &login.email, answer.accept()?.json()?)
+        ..Login::new(options, &login.email, response.accept()?.json()?)
     };
     held.put(options, Some(login.clone()))?;
     Ok(Some(login))
 }
 
-/// Makes the next command refresh the token that this one has used, since the cluster may have replaced the key that signed it.
+/// Forces the next command to refresh the current token, because the cluster may have rotated its signing key.
 pub(crate) async fn expire(options: &Options) {
     let Some((session, file)) = options.session.as_ref().zip(file(options)) else {
         return;
@@ -177,7 +176,7 @@ pub(crate) async fn expire(options: &Options) {
     }
 }
 
-/// The functions API of the latest login at the config API of the options, if both are on one host.
+/// Returns the functions API of the latest login to the selected config API, if both are on the same host.
 pub(crate) fn functions_api_of_login(options: &Options) -> Option<Url> {
     let stored: Logins = file(options)?.read().ok()?;
     let named = &options.api;
@@ -192,9 +191,6 @@ pub(crate) fn functions_api_of_login(options: &Options) -> Option<Url> {
 }
 
 /// Stores a login, in place of the previous one.
-///
-/// # Errors
-/// When the file cannot be written.
 pub(crate) fn store(options: &Options, login: Login) -> Result<(), Failure> {
     let Some(file) = file(options) else {
         let message = "no directory for credentials: neither XDG_CONFIG_HOME nor HOME is set";
@@ -204,9 +200,6 @@ pub(crate) fn store(options: &Options, login: Login) -> Result<(), Failure> {
 }
 
 /// Removes the login.
-///
-/// # Errors
-/// When the file cannot be written.
 pub(crate) fn forget(options: &Options) -> Result<(), Failure> {
     match file(options) {
         Some(file) => LockedFile::open(file)?.put(options, None),
@@ -215,9 +208,6 @@ pub(crate) fn forget(options: &Options) -> Result<(), Failure> {
 }
 
 /// The email address of the login for this functions API.
-///
-/// # Errors
-/// When the file cannot be used.
 pub(crate) fn user_at(options: &Options, functions_api: &Url) -> Result<Option<String>, Failure> {
     let Some(file) = file(options) else {
         return Ok(None);
@@ -226,8 +216,8 @@ pub(crate) fn user_at(options: &Options, functions_api: &Url) -> Result<Option<S
     Ok(logins.at(functions_api).map(|login| login.email.clone()))
 }
 
-/// If a request failed for lack of a token although logins are stored, adds hints with the addresses that they are for.
-pub(crate) fn name_unused_logins(options: &Options, mut failure: Failure) -> Failure {
+/// If a request was sent without a token although logins are stored, lists the addresses that they are valid for.
+pub(crate) fn hint_at_unused_logins(options: &Options, mut failure: Failure) -> Failure {
     let Some(at) = failure.hints.iter().position(|hint| hint == LOG_IN_HINT) else {
         return failure;
     };

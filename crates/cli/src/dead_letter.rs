@@ -3,7 +3,7 @@
 use clap::{Args, Subcommand};
 use protocol::{Space, api};
 
-use crate::api::{Api, Call};
+use crate::api::{Api, paths};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::options::Options;
@@ -16,36 +16,34 @@ mod member;
 /// Dead letters per request.
 const PAGE_LEN: usize = 500;
 
-/// Subcommands of `hearth dead-letter`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum DeadLetterCommand {
-    /// List dead letters, oldest first: for admins those of the node, for members those of the space
+    /// List dead letters, oldest first; admins see the node's, and members see the space's
     List(SpacesArgs),
 
     /// Print a dead letter and its event as JSON
     Show(DeadLetterArgs),
 
-    /// Redrive dead letters: deliver them again, like new events
+    /// Deliver dead letters again, as if they were new events
     #[command(after_help = each::EXIT_CODES)]
-    Redrive(ChosenArgs),
+    Redrive(SelectionArgs),
 
     /// Delete dead letters
     #[command(after_help = each::EXIT_CODES)]
-    Purge(ChosenArgs),
+    Purge(SelectionArgs),
 }
 
 /// The spaces whose dead letters a command concerns.
 #[derive(Debug, Clone, Args)]
 pub struct SpacesArgs {
-    /// Include all spaces, although HEARTH_SPACE or the context selects one
+    /// Include all spaces, even if HEARTH_SPACE or the context selects one
     #[arg(long)]
     pub(crate) all_spaces: bool,
 }
 
-/// Arguments of `hearth dead-letter show`.
 #[derive(Debug, Clone, Args)]
 pub struct DeadLetterArgs {
-    /// ID of the dead letter, as `list` prints it
+    /// ID of the dead letter, as shown by `list`
     #[arg(value_name = "ID")]
     id: String,
 
@@ -55,12 +53,12 @@ pub struct DeadLetterArgs {
 
 /// Arguments that name several dead letters.
 #[derive(Debug, Clone, Args)]
-pub struct ChosenArgs {
-    /// IDs of the dead letters, as `list` prints them
+pub struct SelectionArgs {
+    /// IDs of the dead letters, as shown by `list`
     #[arg(value_name = "ID", required_unless_present = "all")]
     ids: Vec<String>,
 
-    /// Select all dead letters that `list` prints now; for an admin without a selected space, those of all spaces
+    /// Select everything that `list` shows; for an admin who has not selected a space, this covers all spaces
     #[arg(long, conflicts_with = "ids")]
     all: bool,
 
@@ -69,7 +67,7 @@ pub struct ChosenArgs {
 }
 
 impl SpacesArgs {
-    /// The only space whose dead letters the command may touch.
+    /// Returns the space that the command is restricted to, if any.
     fn only<'a>(&self, options: &'a Options) -> Result<Option<&'a Space>, Failure> {
         if self.all_spaces && options.explicit_space().is_some() {
             return Err(Failure::usage("--all-spaces cannot be used with --space"));
@@ -78,10 +76,6 @@ impl SpacesArgs {
     }
 }
 
-/// Runs one of the subcommands.
-///
-/// # Errors
-/// The subcommand's.
 pub(crate) async fn run(
     options: &Options,
     command: &DeadLetterCommand,
@@ -113,8 +107,8 @@ async fn run_on_node(
         DeadLetterCommand::List(args) => list(options, args.only(options)?, console).await,
         DeadLetterCommand::Show(args) => {
             require_space(&Api::config(options)?, &args.id, args.spaces.only(options)?).await?;
-            let path = ["v1", "dead-letters", &args.id];
-            records::get(options, Call::get(&path), console).await
+            let path = paths::dead_letter(&args.id);
+            records::get(options, path.get(), console).await
         }
         DeadLetterCommand::Redrive(args) => {
             each::run(options, each::Action::Redrive, args, console).await
@@ -174,8 +168,7 @@ fn print_list(
 /// Checks that a dead letter belongs to the space, if there is one.
 async fn require_space(api: &Api, id: &str, space: Option<&Space>) -> Result<(), Failure> {
     let Some(space) = space else { return Ok(()) };
-    let answer = api.call(Call::get(&["v1", "dead-letters", id])).await?;
-    let found = answer.accept()?.json::<api::DeadLetter>()?.space;
+    let found = api.fetch(paths::dead_letter(id).get()).await?.space;
     if found == *space {
         return Ok(());
     }
@@ -192,9 +185,8 @@ async fn pages(
     let mut after = 0;
     loop {
         let query = format!("limit={PAGE_LEN}&after={after}");
-        let call = Call::get(&["v1", "dead-letters"]).query(&query);
-        let answer = api.call(call).await?.accept()?;
-        let mut page: api::DeadLetters = answer.json()?;
+        let call = paths::node_dead_letters().get().query(&query);
+        let mut page = api.fetch(call).await?;
         page.dead_letters
             .retain(|letter| space.is_none_or(|space| letter.space == *space));
         read(page.dead_letters);

@@ -1,11 +1,11 @@
-//! `hearth doctor`: prints what the checks of all nodes found.
+//! `hearth doctor`: prints the findings of every node's checks.
 
 use std::time::Duration;
 
 use protocol::api::{Finding, Findings, Severity};
 use reqwest::StatusCode;
 
-use crate::api::{Answer, Api, Call};
+use crate::api::{Api, ApiResponse, paths};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::options::Options;
@@ -18,26 +18,26 @@ Exit codes:
   64  Invalid usage or input; no request was sent
   77  Not authorised: the command needs an admin's token";
 
-/// A node answers within 6 s, even if its peers and etcd do not.
+/// A node responds within 6 s, even if its peers and etcd do not.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Prints the findings.
 ///
 /// # Errors
-/// When one of them is an error, or the node refuses the request.
+/// When one of them is an error, or the node rejects the request.
 pub(crate) async fn run(options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {
     match request(options).await {
-        Ok(answer) => print(
+        Ok(response) => print(
             options,
-            &answer.json::<Findings>()?,
-            &answer.text(),
+            &response.json::<Findings>()?,
+            &response.text(),
             console,
         ),
         Err(failure) => report_failure(options, failure, console),
     }
 }
 
-/// Prints a node that does not respond as a finding.
+/// Reports an unreachable node as a finding.
 ///
 /// # Errors
 /// Always: that finding is an error, and any other failure is returned as it is.
@@ -69,14 +69,14 @@ pub(crate) fn report_failure(
     print(options, &report, &json, console)
 }
 
-async fn request(options: &Options) -> Result<Answer, Failure> {
-    let call = Call::get(&["v1", "cluster", "findings"]).timeout(TIMEOUT);
-    let answer = Api::config(options)?.call(call).await?;
-    if answer.status == StatusCode::NOT_FOUND {
-        let hint = "a node of an earlier version has no checks; select another one with --api";
-        return Err(answer.failure().hint(hint));
+async fn request(options: &Options) -> Result<ApiResponse, Failure> {
+    let call = paths::findings().get().timeout(TIMEOUT);
+    let response = Api::config(options)?.call(call).await?;
+    if response.status == StatusCode::NOT_FOUND {
+        let hint = "the node may run an earlier version that does not support `doctor`; select another one with --api";
+        return Err(response.failure().hint(hint));
     }
-    answer.accept()
+    response.accept()
 }
 
 fn print(

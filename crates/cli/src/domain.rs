@@ -4,36 +4,33 @@ use clap::{Args, Subcommand};
 use protocol::domain::DomainView;
 use protocol::function::{Contract, Provider};
 use protocol::{AliasName, DomainName, Function, FunctionId};
-use reqwest::Method;
 use serde_json::{Value, json};
 
-use crate::api::{Api, Call};
+use crate::api::{Api, paths};
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::jwt::{self, JwtArgs};
 use crate::options::{Options, function_and_alias};
 use crate::records::{self, List, text};
 
-/// Subcommands of `hearth domain`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum DomainCommand {
-    /// Send all requests for a host name, or for a path below it, to a function; anyone can call it there
+    /// Route a host name, or a path prefix on it, to a function; this makes the function public
     Add(AddArgs),
 
-    /// List the domains of the space
+    /// List the domains in the space
     List,
 
     /// Remove a domain
     Remove(DomainArgs),
 }
 
-/// Arguments of `hearth domain add`.
 #[derive(Debug, Clone, Args)]
 pub struct AddArgs {
     #[command(flatten)]
     domain: DomainArgs,
 
-    /// Function that gets the requests, or one of its aliases, such as `web:live`
+    /// Function that handles the requests, optionally with an alias, such as `web:live`
     #[arg(value_name = "FUNCTION[:ALIAS]", value_parser = function_and_alias)]
     target: (FunctionId, Option<AliasName>),
 
@@ -44,7 +41,7 @@ pub struct AddArgs {
     #[command(flatten)]
     jwt: JwtArgs,
 
-    /// Name the node, the route and the timings in the headers of responses
+    /// Add response headers that show the node, route and timings
     #[arg(long)]
     debug_headers: bool,
 }
@@ -57,10 +54,6 @@ pub struct DomainArgs {
     name: DomainName,
 }
 
-/// Runs one of the subcommands.
-///
-/// # Errors
-/// The subcommand's.
 pub(crate) async fn run(
     options: &Options,
     command: &DomainCommand,
@@ -71,8 +64,8 @@ pub(crate) async fn run(
         DomainCommand::List => list(options, console).await,
         DomainCommand::Remove(args) => {
             let name = args.name.as_str();
-            let path = ["v1", "spaces", options.space.as_str(), "domains", name];
-            records::delete(options, Call::delete(&path), name, console).await
+            let path = paths::domain(&options.space, name);
+            records::delete(options, path.delete(), name, console).await
         }
     }
 }
@@ -87,24 +80,26 @@ async fn add(options: &Options, args: &AddArgs, console: &mut Console<'_>) -> Re
     if args.debug_headers {
         record["debugHeaders"] = true.into();
     }
-    let path = all(options);
-    let call = Call::new(Method::POST, &path, Some(record.to_string().into_bytes()));
-    let answer = Api::config(options)?.call(call).await?.accept()?;
+    let call = paths::domains(&options.space).post().json(&record);
+    let response = Api::config(options)?.request(call).await?;
     warn_of_default_format(options, function_id).await;
     if options.json {
-        return Ok(console.json(&answer.text())?);
+        return Ok(console.json(&response.text())?);
     }
-    let added: DomainView = answer.json()?;
+    let added: DomainView = response.json()?;
     let space = &options.space;
     let urls = added.urls.join(" ");
     Ok(console.text(&format!("added {name} to space {space}: {urls}"))?)
 }
 
-/// A manifest with `domains` sets the function's event format, but this command changes no function.
+/// Warns if the function probably needs an event format. Unlike a manifest with `domains`, this command does not set
+/// one.
 async fn warn_of_default_format(options: &Options, id: &FunctionId) {
-    let space = options.space.as_str();
-    let path = ["v1", "spaces", space, "functions", id.as_str()];
-    let read = async { Api::config(options)?.get(&path).await?.json::<Function>() };
+    let path = paths::function(&options.space, id);
+    let read = async {
+        let record = Api::config(options)?.request(path.get()).await?;
+        record.json::<Function>()
+    };
     // The domain exists by now, so a failed lookup must not fail the command.
     let Ok(
         function @ Function {
@@ -133,7 +128,7 @@ async fn warn_of_default_format(options: &Options, id: &FunctionId) {
 
 async fn list(options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {
     let list = List {
-        path: &all(options),
+        path: paths::domains(&options.space),
         member: "domains",
         none: format!(
             "space {} has no domains; `hearth domain add` adds one",
@@ -157,10 +152,6 @@ fn row(record: &Value) -> [String; 4] {
         authorizer,
         text(&record["urls"][0]),
     ]
-}
-
-fn all(options: &Options) -> [&str; 4] {
-    ["v1", "spaces", options.space.as_str(), "domains"]
 }
 
 #[cfg(test)]

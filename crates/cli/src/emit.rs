@@ -4,10 +4,9 @@ use std::path::PathBuf;
 
 use clap::Args;
 use protocol::Space;
-use reqwest::Method;
 use reqwest::header::HeaderValue;
 
-use crate::api::{Api, Call};
+use crate::api::{Api, paths};
 use crate::console::{Console, shown};
 use crate::failure::Failure;
 use crate::function::invoke;
@@ -20,12 +19,11 @@ Examples:
   # Read the data from a pipe.
   jq -c .order request.json | hearth emit order.placed --data-file -
 
-The command prints the event's ID. An event without a subscriber is accepted, too.
+The command prints the event's ID. Events are accepted even if they have no subscribers.
 
 Exit codes:
-  0 accepted, 1 refused, 64 data is not JSON, 69 no response, 77 not authorised";
+  0 accepted, 1 rejected, 64 data is not JSON, 69 no response, 77 not authorised";
 
-/// Arguments of `hearth emit`.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct EmitArgs {
@@ -33,7 +31,7 @@ pub struct EmitArgs {
     #[arg(value_name = "EVENT", value_parser = event_name)]
     event: HeaderValue,
 
-    /// Data of the event, any JSON
+    /// Event data, as JSON
     #[arg(
         long,
         visible_alias = "payload",
@@ -43,11 +41,11 @@ pub struct EmitArgs {
     )]
     data: Option<String>,
 
-    /// File with the data, any JSON; `-` for standard input
+    /// Read the JSON data from a file, or `-` for standard input
     #[arg(long, visible_alias = "payload-file", value_name = "FILE")]
     data_file: Option<PathBuf>,
 
-    /// Group of the event, such as a customer; it becomes its `partitionkey`
+    /// Group key, such as a customer ID; sets the event's `partitionkey`
     #[arg(long, value_name = "NAME")]
     group: Option<String>,
 }
@@ -55,7 +53,7 @@ pub struct EmitArgs {
 /// Emits the event and prints its ID.
 ///
 /// # Errors
-/// When the data is not JSON, the request fails, or the node refuses the event.
+/// When the data is not JSON, the request fails, or the node rejects the event.
 pub(crate) async fn run(
     options: &Options,
     args: &EmitArgs,
@@ -73,22 +71,24 @@ pub(crate) async fn run(
     };
     let space = space_header(&options.space);
     let group = args.group.as_deref().map(group_header);
-    let mut call = Call::new(Method::POST, &[], Some(data.get().as_bytes().to_vec()))
+    let mut call = paths::root()
+        .post()
+        .raw_json(data.get().as_bytes().to_vec())
         .header("event", &args.event)
         .header("space", &space);
     if let Some(group) = &group {
         call = call.header("ce-partitionkey", group);
     }
-    let answer = Api::events(options)?.call(call).await?.accept()?;
+    let response = Api::events(options)?.request(call).await?;
     if args.data.is_none() && args.data_file.is_none() {
         options.warn_of_piped_input("--data-file");
     }
-    let id = answer.headers.get("x-hearth-invocation");
+    let id = response.headers.get("x-hearth-invocation");
     let id = id.and_then(|id| id.to_str().ok()).unwrap_or_default();
     if options.json {
-        console.json(&serde_json::json!({ "id": id }).to_string())?
+        console.json(&serde_json::json!({ "id": id }).to_string())?;
     } else {
-        console.text(id)?
+        console.text(id)?;
     }
     Ok(())
 }

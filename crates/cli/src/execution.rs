@@ -10,7 +10,7 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use url::form_urlencoded;
 
-use crate::api::{Answer, Api, Call};
+use crate::api::{Api, ApiResponse, paths};
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::function::invoke;
@@ -37,10 +37,9 @@ use wait::WaitArgs;
 /// Executions per request.
 const PAGE_LEN: usize = 500;
 
-/// The status that is shown for a workflow that holds no instance.
+/// The status shown for a suspended workflow, which occupies no instance.
 const WAITING: &str = "waiting";
 
-/// Subcommands of `hearth execution`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum ExecutionCommand {
     /// List executions, newest first
@@ -52,10 +51,10 @@ pub enum ExecutionCommand {
     /// Print the state of an execution and, for a workflow, its steps, waits and callbacks
     Show(ExecutionArgs),
 
-    /// Print the output of all invocations of an execution; of a workflow, the last 100
+    /// Show an execution's logs; for a workflow, the logs of its last 100 invocations
     Logs(ExecutionArgs),
 
-    /// Wait for the end of an execution and print its result; exit code 1 if it did not succeed
+    /// Wait for an execution to finish and print its result; exits with 1 unless it succeeded
     Wait(WaitArgs),
 
     /// Cancel executions that are waiting or running
@@ -66,45 +65,45 @@ pub enum ExecutionCommand {
     #[command(after_help = each::after_help(retry::HELP))]
     Retry(RetryArgs),
 
-    /// Continue failed workflows at the operation that failed
+    /// Resume failed workflows from the operation that failed
     #[command(after_help = each::after_help(resume::HELP))]
     Resume(ResumeArgs),
 
-    /// Complete a callback of a workflow with a result
+    /// Complete a workflow's callback with a result
     #[command(after_help = callback::AFTER_HELP)]
     Complete(CompleteArgs),
 
-    /// End a callback of a workflow with an error
+    /// Fail a workflow's callback with an error
     Fail(FailArgs),
 
-    /// Restart the heartbeat timeout of a callback
+    /// Reset a callback's heartbeat timeout
     Heartbeat(CallbackArgs),
 }
 
 /// Arguments that name one execution.
 #[derive(Debug, Clone, Args)]
 pub struct ExecutionArgs {
-    /// ID of the execution, as `function invoke --async` and `list` print it, or `FUNCTION/NAME` of a workflow
+    /// Execution ID from `invoke --async` or `execution list`, or a workflow's `FUNCTION/NAME`
     #[arg(value_name = "ID")]
     execution: Reference,
 }
 
-/// Arguments of `hearth execution list`.
 #[derive(Debug, Clone, Args)]
 pub struct ListArgs {
-    /// List only executions of this function
+    /// Filter by function
     #[arg(long, value_name = "ID")]
     function: Option<FunctionId>,
 
-    /// List only executions of this group
+    /// Filter by group
     #[arg(long, value_name = "NAME", value_parser = group)]
     group: Option<String>,
 
-    /// List only executions with this status: accepted, queued, running, waiting, succeeded, failed, cancelled or expired; running includes workflows that are waiting
+    /// Filter by status: accepted, queued, running, waiting, succeeded, failed, cancelled or expired; `running`
+    /// includes waiting workflows
     #[arg(long, value_name = "STATUS", value_parser = status)]
-    status: Option<WantedStatus>,
+    status: Option<StatusFilter>,
 
-    /// List only executions that were accepted within this time, such as `1h`
+    /// Show executions accepted within this period, such as `1h`
     #[arg(long, value_name = "DURATION", value_parser = options::duration)]
     since: Option<Duration>,
 
@@ -115,13 +114,13 @@ pub struct ListArgs {
 
 /// What `--status` selects.
 #[derive(Debug, Clone, Copy)]
-struct WantedStatus {
+struct StatusFilter {
     status: Status,
-    /// Only workflows that hold no instance. The API counts them as running.
+    /// Select only suspended workflows, which the API reports as running.
     is_waiting: bool,
 }
 
-impl From<Status> for WantedStatus {
+impl From<Status> for StatusFilter {
     fn from(status: Status) -> Self {
         let is_waiting = false;
         Self { status, is_waiting }
@@ -130,7 +129,7 @@ impl From<Status> for WantedStatus {
 
 /// The result and the payload of an execution, if it has them.
 #[derive(Deserialize)]
-struct Answered {
+struct ExecutionContent {
     #[serde(default)]
     result: Option<api::ExecutionResult>,
     #[serde(default)]
@@ -142,10 +141,6 @@ struct Payload {
     value: Box<RawValue>,
 }
 
-/// Runs one of the subcommands.
-///
-/// # Errors
-/// The subcommand's.
 pub(crate) async fn run(
     options: &Options,
     command: &ExecutionCommand,
@@ -156,8 +151,9 @@ pub(crate) async fn run(
     match command {
         ExecutionCommand::List(args) => list(&api, options, args, console).await,
         ExecutionCommand::Get(args) => {
-            let answer = one(&api, options, Method::GET, id_of(args).await?).await?;
-            Ok(console.json(&answer.text())?)
+            let response =
+                request_execution(&api, options, Method::GET, id_of(args).await?).await?;
+            Ok(console.json(&response.text())?)
         }
         ExecutionCommand::Show(args) => {
             timeline::show(&api, options, id_of(args).await?, console).await
@@ -177,21 +173,17 @@ pub(crate) async fn run(
     }
 }
 
-/// Stops an execution, unless it has ended.
-///
-/// # Errors
-/// When the API refuses the request, or does not respond.
+/// Cancels an execution unless it has already finished.
 pub(crate) async fn stop(api: &Api, options: &Options, id: ExecutionId) -> Result<(), Failure> {
-    let id = id.to_string();
-    let path = ["v1", "spaces", options.space.as_str(), "executions", &id];
-    let answer = api.call(Call::delete(&path)).await?;
-    if answer.status == StatusCode::CONFLICT {
+    let path = paths::execution(&options.space, id);
+    let response = api.call(path.delete()).await?;
+    if response.status == StatusCode::CONFLICT {
         return Ok(());
     }
-    answer.accept().map(drop)
+    response.accept().map(drop)
 }
 
-/// The running executions of a function, at most a page of them.
+/// Lists up to one page of a function's running executions.
 ///
 /// # Errors
 /// Like [`stop`].
@@ -225,12 +217,15 @@ pub(crate) async fn stop_running(
     Ok(())
 }
 
-/// Prints the result in the response for one execution, if it has one.
+/// Prints the result from an execution response, if there is one.
 ///
 /// # Errors
 /// When the response has another format, or the write fails.
-pub(crate) fn print_result(answer: &Answer, console: &mut Console<'_>) -> Result<(), Failure> {
-    let Some(result) = answer.json::<Answered>()?.result else {
+pub(crate) fn print_result(
+    response: &ApiResponse,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    let Some(result) = response.json::<ExecutionContent>()?.result else {
         return Ok(());
     };
     invoke::print(&result.value, console)?;
@@ -244,9 +239,12 @@ pub(crate) fn print_result(answer: &Answer, console: &mut Console<'_>) -> Result
     Ok(())
 }
 
-/// The status for people: a workflow that holds no instance is `waiting`.
+/// Returns the status to display, which is `waiting` for a suspended workflow.
 pub(crate) fn shown_status(execution: &Execution) -> &'static str {
-    let is_waiting = execution.workflow.as_ref().is_some_and(|it| it.is_waiting);
+    let is_waiting = execution
+        .workflow
+        .as_ref()
+        .is_some_and(|workflow| workflow.is_waiting);
     if is_waiting {
         WAITING
     } else {
@@ -255,27 +253,23 @@ pub(crate) fn shown_status(execution: &Execution) -> &'static str {
 }
 
 /// Sends a request for one execution.
-///
-/// # Errors
-/// When the API refuses it, or does not respond.
-pub(crate) async fn one(
+pub(crate) async fn request_execution(
     api: &Api,
     options: &Options,
     method: Method,
     id: ExecutionId,
-) -> Result<Answer, Failure> {
-    let id = id.to_string();
-    let path = ["v1", "spaces", options.space.as_str(), "executions", &id];
-    accept(api.call(Call::new(method, &path, None)).await?)
+) -> Result<ApiResponse, Failure> {
+    let path = paths::execution(&options.space, id);
+    accept(api.call(path.method(method)).await?)
 }
 
-/// Like [`Answer::accept`], with a hint if the execution or callback is not known.
-fn accept(answer: Answer) -> Result<Answer, Failure> {
-    if answer.status == StatusCode::NOT_FOUND {
-        let hint = "if it is in another space, name that with --space; finished executions are kept for a limited time";
-        return Err(answer.failure().hint(hint));
+/// Like [`ApiResponse::accept`], with a hint if the execution or callback is not known.
+fn accept(response: ApiResponse) -> Result<ApiResponse, Failure> {
+    if response.status == StatusCode::NOT_FOUND {
+        let hint = "if it is in another space, add --space; finished executions are kept for a limited time";
+        return Err(response.failure().hint(hint));
     }
-    answer.accept()
+    response.accept()
 }
 
 async fn list(
@@ -325,13 +319,13 @@ fn print_list(
         let status = shown_status(&execution);
         let id = execution.id.to_string();
         let workflow = execution.workflow;
-        // A workflow is invoked again after each wait, which is no further attempt.
+        // A workflow is invoked again after each wait, and those invocations are not retries.
         let attempts = workflow.is_none().then_some(execution.attempts_made);
-        let kind = workflow.map(|it| {
-            if it.name == id {
+        let kind = workflow.map(|workflow| {
+            if workflow.name == id {
                 "workflow".to_owned()
             } else {
-                format!("workflow {}", it.name)
+                format!("workflow {}", workflow.name)
             }
         });
         let error = execution.error.map(|error| error.code);
@@ -340,7 +334,7 @@ fn print_list(
             execution.function_id.to_string(),
             status.to_owned(),
             format_time(execution.accepted_at_ms),
-            attempts.map(|it| it.to_string()).unwrap_or_default(),
+            attempts.map(|count| count.to_string()).unwrap_or_default(),
             node.unwrap_or_default(),
             error.unwrap_or_default(),
             kind.unwrap_or_default(),
@@ -353,7 +347,7 @@ fn print_list(
 }
 
 async fn all(api: &Api, options: &Options, args: &ListArgs) -> Result<Vec<Execution>, Failure> {
-    let path = ["v1", "spaces", options.space.as_str(), "executions"];
+    let path = paths::executions(&options.space);
     let mut wanted = String::new();
     if let Some(function) = &args.function {
         wanted.push_str(&format!("&function={function}"));
@@ -362,7 +356,7 @@ async fn all(api: &Api, options: &Options, args: &ListArgs) -> Result<Vec<Execut
         wanted.push_str("&group=");
         wanted.extend(form_urlencoded::byte_serialize(group.as_bytes()));
     }
-    if let Some(WantedStatus { status, .. }) = args.status {
+    if let Some(StatusFilter { status, .. }) = args.status {
         wanted.push_str(&format!("&status={status}"));
     }
     if let Some(since) = args.since {
@@ -376,13 +370,14 @@ async fn all(api: &Api, options: &Options, args: &ListArgs) -> Result<Vec<Execut
         let limit = (args.limit - found.len()).min(PAGE_LEN);
         let from = after.map_or_else(String::new, |id| format!("&after={id}"));
         let query = format!("limit={limit}{wanted}{from}");
-        let answer = api.call(Call::get(&path).query(&query)).await?.accept()?;
-        let page: api::Executions = answer.json()?;
-        let only_waiting = args.status.is_some_and(|it| it.is_waiting);
-        // A node of an earlier version ignores the parameter `group`.
-        let is_in_group = |it: &Execution| args.group.is_none() || args.group == it.group;
+        let page = api.fetch(path.get().query(&query)).await?;
+        let only_waiting = args.status.is_some_and(|filter| filter.is_waiting);
+        // Older nodes ignore the `group` parameter.
+        let is_in_group =
+            |execution: &Execution| args.group.is_none() || args.group == execution.group;
         let listed = page.executions.into_iter().filter(is_in_group);
-        found.extend(listed.filter(|it| !only_waiting || shown_status(it) == WAITING));
+        found
+            .extend(listed.filter(|execution| !only_waiting || shown_status(execution) == WAITING));
         match page.next {
             Some(next) => after = Some(next),
             None => break,
@@ -395,11 +390,13 @@ fn group(text: &str) -> Result<String, String> {
     check_group(text).map(|()| text.to_owned())
 }
 
-fn status(text: &str) -> Result<WantedStatus, String> {
+fn status(text: &str) -> Result<StatusFilter, String> {
     let is_waiting = text == WAITING;
-    let found = Status::ALL.into_iter().find(|it| it.as_str() == text);
+    let found = Status::ALL
+        .into_iter()
+        .find(|status| status.as_str() == text);
     let status = found.or_else(|| is_waiting.then_some(Status::Running));
-    let wanted = status.map(|status| WantedStatus { status, is_waiting });
+    let wanted = status.map(|status| StatusFilter { status, is_waiting });
     wanted.ok_or_else(|| {
         let all = Status::ALL.map(Status::as_str).join(", ");
         format!("expected one of: {all}, {WAITING}")
@@ -408,8 +405,9 @@ fn status(text: &str) -> Result<WantedStatus, String> {
 
 pub(crate) fn format_time(since_1970_ms: u64) -> String {
     let moment = UNIX_EPOCH.checked_add(Duration::from_millis(since_1970_ms));
-    let is_told = |moment: &SystemTime| *moment < UNIX_EPOCH + Duration::from_secs(253_402_300_800);
-    match moment.filter(is_told) {
+    let is_representable =
+        |moment: &SystemTime| *moment < UNIX_EPOCH + Duration::from_secs(253_402_300_800);
+    match moment.filter(is_representable) {
         Some(moment) => humantime::format_rfc3339_seconds(moment).to_string(),
         None => since_1970_ms.to_string(),
     }

@@ -8,23 +8,23 @@ use std::process::ExitCode;
 pub const EXIT_CODES: &str = "\
 Exit codes:
   0   Success
-  1   The API refused the request, or the function failed
+  1   The API rejected the request, or the function failed
   64  Invalid usage or input; no request was sent
   69  The API cannot be reached or did not respond
-  77  Not authorised: the token is missing, invalid or has no permission";
+  77  Not authorised: the token is missing, invalid or lacks permission";
 
 /// Why the command exits with a code other than 0.
 #[derive(Debug, Clone)]
 pub(crate) struct Failure {
     /// The kind of failure, which gives the exit code.
     pub(crate) exit: Exit,
-    /// What went wrong; empty if nobody can read it.
+    /// The error message. If it is empty, nothing is printed.
     pub(crate) message: String,
     /// What the user can try.
     pub(crate) hints: Vec<String>,
     /// The API's error body, if it is JSON.
     pub(crate) body: Option<String>,
-    /// Whether the node did not accept the credential, as opposed to what was asked with it.
+    /// Whether the credential itself was rejected (401), rather than lacking a permission.
     pub(crate) is_unauthenticated: bool,
 }
 
@@ -33,7 +33,7 @@ pub(crate) struct Failure {
 pub(crate) enum Exit {
     /// The reader closed our output, which counts as success.
     OutputClosed,
-    /// The API refused the request, or the function failed.
+    /// The API rejected the request, or the function failed.
     Failed,
     /// Invalid usage or input; `EX_USAGE` of sysexits.h.
     Usage,
@@ -98,7 +98,7 @@ impl fmt::Display for Failure {
 }
 
 impl From<io::Error> for Failure {
-    /// For failed writes of our own output. Input and network errors are converted where they happen.
+    /// Converts errors from writing our own output. Input and network errors are converted where they occur.
     fn from(error: io::Error) -> Self {
         match error.kind() {
             io::ErrorKind::BrokenPipe => Self::new(Exit::OutputClosed, ""),

@@ -3,7 +3,7 @@
 use clap::{Args, Subcommand};
 use protocol::FunctionId;
 
-use crate::api::Call;
+use crate::api::paths;
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::options::Options;
@@ -17,32 +17,31 @@ mod record;
 mod register;
 mod scaling;
 
-/// Subcommands of `hearth function`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum FunctionCommand {
     /// Register a function, or update one with `--update`
     #[command(visible_alias = "add")]
     Register(Box<register::RegisterArgs>),
 
-    /// List the functions of the space
+    /// List the functions in the space
     List,
 
-    /// Print the record of a function as JSON
+    /// Print a function's configuration as JSON
     Get(FunctionArgs),
 
-    /// Delete a function; its instances stop after their last invocation
+    /// Delete a function; running invocations finish first
     Delete(FunctionArgs),
 
-    /// Hold the events, jobs and workflows of a function; synchronous calls go on
+    /// Pause a function's events, jobs and workflows; synchronous calls still run
     Pause(FunctionArgs),
 
-    /// Run the events, jobs and workflows of a paused function again
+    /// Resume a paused function's events, jobs and workflows
     Resume(FunctionArgs),
 
     /// Invoke a function and print its result
     Invoke(invoke::InvokeArgs),
 
-    /// Print the standard output and standard error of a function
+    /// Show a function's logs (standard output and standard error)
     Logs(logs::LogsArgs),
 
     /// Show the instances of a function, and why they were started, frozen or stopped
@@ -57,10 +56,6 @@ pub struct FunctionArgs {
     id: FunctionId,
 }
 
-/// Runs one of the subcommands.
-///
-/// # Errors
-/// The subcommand's.
 pub(crate) async fn run(
     options: &Options,
     command: &FunctionCommand,
@@ -70,8 +65,8 @@ pub(crate) async fn run(
         FunctionCommand::Register(args) => register::run(options, args, console).await,
         FunctionCommand::List => list::run(options, console).await,
         FunctionCommand::Get(args) => {
-            let path = one(options, &args.id);
-            records::get(options, Call::get(&path), console).await
+            let path = paths::function(&options.space, &args.id);
+            records::get(options, path.get(), console).await
         }
         FunctionCommand::Delete(args) => delete(options, args, console).await,
         FunctionCommand::Pause(args) => pause::run(options, &args.id, true, console).await,
@@ -83,24 +78,16 @@ pub(crate) async fn run(
 }
 
 /// Deletes a function and prints a confirmation.
-///
-/// # Errors
-/// When the request fails, or the node refuses it.
 pub(crate) async fn delete(
     options: &Options,
     args: &FunctionArgs,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let path = one(options, &args.id);
-    records::delete(options, Call::delete(&path), args.id.as_str(), console).await
+    let path = paths::function(&options.space, &args.id);
+    records::delete(options, path.delete(), args.id.as_str(), console).await
 }
 
-fn one<'a>(options: &'a Options, id: &'a FunctionId) -> [&'a str; 5] {
-    let space = options.space.as_str();
-    ["v1", "spaces", space, "functions", id.as_str()]
-}
-
-/// Parses the ID of a function. `.` and `..` are refused, because URLs resolve them to another path, even when escaped.
+/// Parses the ID of a function. `.` and `..` are rejected, because URLs resolve them to another path, even when escaped.
 pub(crate) fn function_id(text: &str) -> Result<FunctionId, String> {
     match text {
         "." | ".." => Err("a URL cannot contain this ID".to_owned()),
@@ -110,11 +97,11 @@ pub(crate) fn function_id(text: &str) -> Result<FunctionId, String> {
     }
 }
 
-/// Whether a record of the API names volumes.
+/// Whether a function record declares volumes.
 pub(crate) fn has_volumes(record: &serde_json::Value) -> bool {
     record["volumes"]
         .as_object()
-        .is_some_and(|it| !it.is_empty())
+        .is_some_and(|volumes| !volumes.is_empty())
 }
 
 #[cfg(test)]

@@ -11,32 +11,29 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use reqwest::Method;
 use reqwest::header::HeaderValue;
-use serde::Deserialize;
 
-use crate::api::{Api, Call};
+use crate::api::types::{ImportedImage, ImportedImages, SharedImage, SharedImages};
+use crate::api::{Api, paths};
 use crate::console::{Console, shown};
 use crate::failure::Failure;
 use crate::options::Options;
+use crate::records::fetch_or_print;
 
-/// Longer than the node's own limit, `docker.pull_timeout`, usually is.
+/// Longer than the node's usual `docker.pull_timeout`.
 const IMPORT_TIMEOUT: Duration = Duration::from_secs(3600);
-/// The largest archive that is taken from a pipe, if the disk has room for it.
+/// The largest archive accepted from a pipe, given enough disk space.
 const PIPE_BYTES_MAX: u64 = 32 << 30;
 
-const SHARED_PATH: &[&str] = &["v1", "images", "shared"];
-
-/// Subcommands of `hearth image`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum ImageCommand {
-    /// Import an archive of images into the cluster
+    /// Import an image archive into the cluster
     Import(ImportArgs),
 
-    /// List the images of the space, and the imported ones that it may use
+    /// List the space's images, and the imported images that it can use
     List(stored::ListArgs),
 
-    /// Delete a name of an image; the image is removed once nothing keeps it
+    /// Untag an image; its data is removed once nothing references it
     Delete(stored::DeleteArgs),
 
     /// Let all spaces use an imported or private image
@@ -52,49 +49,26 @@ pub enum ImageCommand {
 /// Arguments of `hearth image share` and `unshare`.
 #[derive(Debug, Clone, Args)]
 pub struct ShareArgs {
-    /// Image reference, as functions name it
+    /// Image reference, as used in functions
     #[arg(value_name = "IMAGE")]
     image: String,
 }
 
-/// Arguments of `hearth image import`.
 #[derive(Debug, Clone, Args)]
 pub struct ImportArgs {
-    /// Archive of `docker save`, `podman save` or `buildah push`, which may be compressed; `-` for standard input
+    /// Archive from `docker save`, `podman save` or `buildah push`, optionally compressed; `-` for standard input
     #[arg(value_name = "FILE")]
     file: PathBuf,
 
-    /// Name for the archive's only image, besides the names in the archive
+    /// Additional name for the image; the archive must contain exactly one
     #[arg(long, value_name = "NAME[:TAG]")]
     name: Option<String>,
-}
-
-#[derive(Deserialize)]
-struct Imported {
-    node: String,
-    images: Vec<Image>,
-}
-
-#[derive(Deserialize)]
-struct Image {
-    name: String,
-    digest: String,
-}
-
-#[derive(Deserialize)]
-struct SharedImages {
-    images: Vec<SharedImage>,
-}
-
-#[derive(Deserialize)]
-struct SharedImage {
-    name: String,
 }
 
 /// Runs one of the subcommands.
 ///
 /// # Errors
-/// When a file cannot be read, or the node refuses the request.
+/// When a file cannot be read, or the node rejects the request.
 pub(crate) async fn run(
     options: &Options,
     command: &ImageCommand,
@@ -112,19 +86,17 @@ pub(crate) async fn run(
 
 async fn share(options: &Options, image: &str, console: &mut Console<'_>) -> Result<(), Failure> {
     let query = name_query(image);
-    let call = Call::new(Method::PUT, SHARED_PATH, None).query(&query);
-    let answer = Api::config(options)?.call(call).await?.accept()?;
-    if options.json {
-        return Ok(console.json(&answer.text())?);
-    }
-    let SharedImage { name } = answer.json()?;
+    let call = paths::share_image().put().query(&query);
+    let Some(SharedImage { name }) = fetch_or_print(options, call, console).await? else {
+        return Ok(());
+    };
     Ok(console.text(&format!("shared {name} with all spaces"))?)
 }
 
 async fn unshare(options: &Options, image: &str, console: &mut Console<'_>) -> Result<(), Failure> {
     let query = name_query(image);
-    let call = Call::delete(SHARED_PATH).query(&query);
-    Api::config(options)?.call(call).await?.accept()?;
+    let call = paths::shared_images().delete().query(&query);
+    Api::config(options)?.request(call).await?;
     if !options.json {
         console.text(&format!("stopped sharing {image}"))?;
     }
@@ -132,12 +104,10 @@ async fn unshare(options: &Options, image: &str, console: &mut Console<'_>) -> R
 }
 
 async fn list_shared(options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {
-    let call = Call::get(SHARED_PATH);
-    let answer = Api::config(options)?.call(call).await?.accept()?;
-    if options.json {
-        return Ok(console.json(&answer.text())?);
-    }
-    let SharedImages { images } = answer.json()?;
+    let call = paths::shared_images().get();
+    let Some(SharedImages { images }) = fetch_or_print(options, call, console).await? else {
+        return Ok(());
+    };
     for SharedImage { name } in images {
         console.text(&name)?;
     }
@@ -161,21 +131,19 @@ async fn import(
     let file = open(&args.file, console).map_err(unreadable)?;
     let length = HeaderValue::from(file.metadata().map_err(unreadable)?.len());
     let query = args.name.as_deref().map(name_query).unwrap_or_default();
-    let mut call = Call::new(Method::POST, &["v1", "images"], None)
+    let call = paths::import_images()
+        .post()
+        .query(&query)
         .body("application/x-tar", tokio::fs::File::from_std(file).into())
         .header("content-length", &length)
         .timeout(IMPORT_TIMEOUT);
-    if !query.is_empty() {
-        call = call.query(&query);
-    }
-    let answer = Api::config(options)?.call(call).await?.accept()?;
-    if options.json {
-        return Ok(console.json(&answer.text())?);
-    }
-    let Imported { node, images } = answer.json()?;
-    for Image { name, digest } in images {
+    let Some(ImportedImages { node, images }) = fetch_or_print(options, call, console).await?
+    else {
+        return Ok(());
+    };
+    for ImportedImage { name, digest } in images {
         console.text(&if name.starts_with("sha256:") {
-            format!("imported {name} on node {node}; it has no name, which --name would give it")
+            format!("imported {name} on node {node}; it has no name, so use --name to set one")
         } else {
             format!("imported {name} ({digest}) on node {node}")
         })?;
@@ -201,7 +169,7 @@ fn copy_within(pipe: impl Read, bytes_max: u64) -> io::Result<File> {
     let mut copy = tempfile::tempfile()?;
     if io::copy(&mut pipe.take(bytes_max + 1), &mut copy)? > bytes_max {
         return Err(io::Error::other(format!(
-            "it is larger than the {bytes_max} bytes that a temporary copy may take; import it from a file"
+            "it is larger than the {bytes_max} bytes available for a temporary copy; import it from a file"
         )));
     }
     copy.rewind()?;
@@ -227,7 +195,11 @@ mod tests {
         );
         check_ok(&server.run("image shared"), "a:1\n");
         check_ok(&server.run("image unshare a:1"), "stopped sharing a:1\n");
-        let lines: Vec<_> = server.requests().into_iter().map(|it| it.line).collect();
+        let lines: Vec<_> = server
+            .requests()
+            .into_iter()
+            .map(|request| request.line)
+            .collect();
         let expected = [
             "PUT /v1/images/shared?name=a%3A1",
             "GET /v1/images/shared",
@@ -240,8 +212,8 @@ mod tests {
     fn archive_is_uploaded_with_its_name() {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, "archive").unwrap();
-        let answer = r#"{"node":"n1","images":[{"name":"a/b:1","digest":"sha256:12"}]}"#;
-        let server = Server::new(&[("200 OK", &[], answer)]);
+        let response = r#"{"node":"n1","images":[{"name":"a/b:1","digest":"sha256:12"}]}"#;
+        let server = Server::new(&[("200 OK", &[], response)]);
         let outcome = server.run(&format!(
             "image import {} --name a/b:1",
             file.path().display()

@@ -4,11 +4,10 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use protocol::Space;
-use reqwest::Method;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use crate::api::{Api, Call};
+use crate::api::{Api, paths};
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::options::{Options, duration};
@@ -16,32 +15,30 @@ use crate::records::text;
 use crate::table::table;
 use crate::user::print_message;
 
-/// Subcommands of `hearth key`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum KeyCommand {
     /// Create a key and print it; it cannot be shown again
     Create(CreateArgs),
 
-    /// List your keys; with --space, without those that are limited to other spaces
+    /// List your keys; --space hides keys that are limited to other spaces
     List,
 
-    /// Revoke a key, on all nodes immediately
+    /// Revoke a key immediately on all nodes
     Revoke(KeyArgs),
 }
 
-/// Arguments of `hearth key create`.
 #[derive(Debug, Clone, Args)]
 pub struct CreateArgs {
     /// Name of the key
     #[arg(value_name = "NAME")]
     name: String,
 
-    /// Permission of the key; repeatable
+    /// Permission to grant; repeatable
     #[arg(long = "scope", value_name = "SCOPE", required = true,
         value_parser = ["invoke", "emit", "read", "write", "admin"])]
     scopes: Vec<String>,
 
-    /// Space to which the key is limited; repeatable [default: that of --space on the command line, or else all spaces of the user]
+    /// Limit the key to this space; repeatable [default: --space if given, otherwise all of your spaces]
     #[arg(long = "only-space", value_name = "SPACE")]
     spaces: Vec<Space>,
 
@@ -57,15 +54,11 @@ pub struct CreateArgs {
 /// Arguments that name one key.
 #[derive(Debug, Clone, Args)]
 pub struct KeyArgs {
-    /// ID of the key, as `hearth key list` prints it
+    /// ID of the key, as shown by `hearth key list`
     #[arg(value_name = "ID")]
     id: String,
 }
 
-/// Runs one of the subcommands.
-///
-/// # Errors
-/// The subcommand's.
 pub(crate) async fn run(
     options: &Options,
     command: &KeyCommand,
@@ -75,10 +68,9 @@ pub(crate) async fn run(
         KeyCommand::Create(args) => create(options, args, console).await,
         KeyCommand::List => list(options, console).await,
         KeyCommand::Revoke(args) => {
-            let path = ["api", "v1", "keys", &args.id];
-            let call = Call::delete(&path);
-            let answer = Api::functions(options)?.call(call).await?.accept()?;
-            print_message(options, &answer, console)
+            let call = paths::key(&args.id).delete();
+            let response = Api::functions(options)?.request(call).await?;
+            print_message(options, &response, console)
         }
     }
 }
@@ -100,7 +92,7 @@ async fn create(
     body.insert("scopes".to_owned(), json!(args.scopes));
     let spaces = match options.explicit_space() {
         Some(space) if args.spaces.iter().any(|other| other != space) => {
-            let message = format!("--only-space names other spaces than --space {space}");
+            let message = format!("--only-space conflicts with --space {space}");
             return Err(Failure::usage(message).hint("remove --space"));
         }
         Some(space) => std::slice::from_ref(space),
@@ -116,13 +108,12 @@ async fn create(
     if args.aws {
         body.insert("aws".to_owned(), json!(true));
     }
-    let body = Value::Object(body).to_string().into_bytes();
     console.out.make_private();
-    let call = Call::new(Method::POST, &PATH, Some(body));
-    let answer = Api::functions(options)?.call(call).await?.accept()?;
+    let call = paths::keys().post().json(&body);
+    let response = Api::functions(options)?.request(call).await?;
     if let (None, Some(at_ms)) = (
         args.expires_in,
-        answer.json::<Value>()?["expiresAtMs"].as_u64(),
+        response.json::<Value>()?["expiresAtMs"].as_u64(),
     ) {
         let at = humantime::format_rfc3339_seconds(
             std::time::UNIX_EPOCH + std::time::Duration::from_millis(at_ms),
@@ -133,13 +124,13 @@ async fn create(
         )?;
     }
     if options.json {
-        return Ok(console.json(&answer.text())?);
+        return Ok(console.json(&response.text())?);
     }
     let Created {
         key,
         access_key_id,
         secret_access_key,
-    } = answer.json()?;
+    } = response.json()?;
     // The names of the environment variables that AWS clients read.
     let pair = access_key_id
         .zip(secret_access_key)
@@ -147,16 +138,14 @@ async fn create(
     Ok(console.text(&pair.or(key).unwrap_or_default())?)
 }
 
-const PATH: [&str; 3] = ["api", "v1", "keys"];
-
 async fn list(options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {
-    let call = Call::get(&PATH);
-    let answer = Api::functions(options)?.call(call).await?.accept()?;
+    let call = paths::keys().get();
+    let response = Api::functions(options)?.request(call).await?;
     let space = options.explicit_space();
     if options.json && space.is_none() {
-        return Ok(console.json(&answer.text())?);
+        return Ok(console.json(&response.text())?);
     }
-    let mut keys = answer.list("keys")?;
+    let mut keys = response.list("keys")?;
     if let Some(space) = space {
         keys.retain(|key| {
             key["spaces"]

@@ -2,28 +2,27 @@
 
 use clap::Args;
 use protocol::Space;
-use reqwest::{Method, StatusCode};
+use reqwest::StatusCode;
 use serde_json::json;
 
-use crate::api::{Api, Call};
+use crate::api::{Api, paths};
 use crate::console::Console;
 use crate::credentials::{self, Login};
 use crate::failure::Failure;
 use crate::options::Options;
 use crate::password::PasswordArgs;
-use crate::user::Me;
+use crate::user::CurrentUser;
 
 mod browser;
 
-/// Arguments of `hearth login`.
 #[derive(Debug, Clone, Args)]
 #[command(mut_arg("password_file", |file| file.requires("email")))]
 pub struct LoginArgs {
-    /// Email address of a user with a password; without it, you sign in through the identity provider in a browser
+    /// Email address for a password login; omit it to use single sign-on in a browser
     #[arg(value_name = "EMAIL")]
     email: Option<String>,
 
-    /// Only print the address of the sign-in, as when the output is no terminal
+    /// Print the sign-in URL without opening a browser; implied if the output is not a terminal
     #[arg(long, conflicts_with = "email")]
     no_browser: bool,
 
@@ -59,10 +58,9 @@ pub(crate) async fn login(
 }
 
 async fn with_password(options: &Options, email: &str, password: &str) -> Result<Login, Failure> {
-    let body = json!({ "email": email, "password": password }).to_string();
-    let path = ["api", "v1", "users", "login"];
-    let call = Call::new(Method::POST, &path, Some(body.into_bytes()));
-    let answer = Api::functions(options)?
+    let body = json!({ "email": email, "password": password });
+    let call = paths::login().post().json(&body);
+    let response = Api::functions(options)?
         .call(call)
         .await?
         .accept()
@@ -72,10 +70,11 @@ async fn with_password(options: &Options, email: &str, password: &str) -> Result
             }
             Failure::new(failure.exit, failure.message).hint("run `hearth login` without an email")
         })?;
-    Ok(Login::new(options, email, answer.json()?))
+    Ok(Login::new(options, email, response.json()?))
 }
 
-/// The user's own space, if the user has no access to the space `default`. If the API does not say so, the login still succeeds.
+/// Returns the user's personal space if they cannot access `default`. Errors yield `None`, so that the login still
+/// succeeds.
 async fn own_space_without_default(options: &Options, login: &Login) -> Option<Space> {
     let options = Options {
         token_file: None,
@@ -84,12 +83,14 @@ async fn own_space_without_default(options: &Options, login: &Login) -> Option<S
     };
     let api = Api::functions(&options).ok()?;
     // Any path of the space would do; the functions API has only this one.
-    let call = Call::get(&["v1", "spaces", "default", "executions"]).query("limit=1");
+    let call = paths::executions(&Space::default_space())
+        .get()
+        .query("limit=1");
     if api.call(call).await.ok()?.status != StatusCode::FORBIDDEN {
         return None;
     }
-    let answer = api.call(Call::get(&["api", "v1", "users", "me"])).await;
-    let Me { user_id, .. } = answer.ok()?.json().ok()?;
+    let response = api.call(paths::me().get()).await;
+    let CurrentUser { user_id, .. } = response.ok()?.json().ok()?;
     format!("u-{user_id}").parse().ok()
 }
 
@@ -102,12 +103,11 @@ pub(crate) async fn logout(options: &Options, console: &mut Console<'_>) -> Resu
         writeln!(console.err, "not logged in at {}", options.functions_api)?;
         return Ok(());
     };
-    let path = ["api", "v1", "users", "logout"];
-    let call = Call::new(Method::POST, &path, None);
-    let answer = Api::functions(options)?.call(call).await?;
+    let call = paths::logout().post();
+    let response = Api::functions(options)?.call(call).await?;
     // The session may have ended already, which is fine.
-    if answer.status != StatusCode::UNAUTHORIZED {
-        answer.accept()?;
+    if response.status != StatusCode::UNAUTHORIZED {
+        response.accept()?;
     }
     credentials::forget(options)?;
     Ok(console.text(&format!("logged out {}", login.email))?)

@@ -32,7 +32,6 @@ mod volumes;
 
 pub(crate) use self::application::Application;
 
-/// The file's name.
 pub(crate) const FILE: &str = "hearth.toml";
 
 /// The fields that only the functions of an application have.
@@ -51,7 +50,7 @@ const APPLICATION_FIELDS: [&str; 12] = [
     "needs",
 ];
 
-/// Calls that an instance with a domain takes at once, unless the file says otherwise. An open WebSocket is one.
+/// Default concurrency per instance for a function with a domain. Each open WebSocket counts as one call.
 const DOMAIN_CONCURRENCY: u32 = 1000;
 
 /// The metadata by which `hearth up` recognises the functions that it registered.
@@ -75,11 +74,11 @@ pub(crate) struct Manifest {
     /// The directory, absolute.
     pub(crate) dir: PathBuf,
     id: FunctionId,
-    /// The application that it is a part of.
+    /// The application that contains this function, if any.
     application: Option<ApplicationName>,
     file: File,
     locator: Locator,
-    /// Whether the nodes check `health` all the life of an instance. Those of earlier versions refuse the field.
+    /// Whether the nodes support continuous health checks. Older nodes reject the `health` field.
     pub(crate) has_health_field: bool,
 }
 
@@ -147,15 +146,16 @@ pub(crate) struct Process {
 
 /// What a function is registered to run.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Runs<'a> {
+pub(crate) enum Artifact<'a> {
     /// Containers of this image.
     Image(&'a str),
-    /// The command in its directory, with a name of this build.
+    /// A local command, with an identifier for this build.
     Process(&'a str),
 }
 
 impl Project {
-    /// Reads the file of a directory and checks it completely, so that no build runs for a record that the API would refuse.
+    /// Reads and fully validates a directory's manifest, so that nothing is built for a record that the API would
+    /// reject.
     ///
     /// # Errors
     /// When the file cannot be read, has an invalid value, or lacks the environment.
@@ -177,10 +177,8 @@ impl Project {
                 ));
             }
             failure
-                .hint("write a hearth.toml for a directory with a Dockerfile with `hearth init`")
-                .hint(
-                    "create a directory with a hearth.toml with `hearth new --lang LANGUAGE NAME`",
-                )
+                .hint("if the directory has a Dockerfile, create a hearth.toml with `hearth init`")
+                .hint("to start a new project, run `hearth new --lang LANGUAGE NAME`")
         })?;
         let dir = dir
             .canonicalize()
@@ -188,7 +186,6 @@ impl Project {
         Self::parse(&dir, shown, &text, environment)
     }
 
-    /// Its functions.
     pub(crate) fn functions_mut(&mut self) -> &mut [Manifest] {
         match self {
             Self::Function(manifest) => std::slice::from_mut(manifest),
@@ -196,7 +193,7 @@ impl Project {
         }
     }
 
-    /// Like [`Project::read`], with the text of the file and its name in messages.
+    /// Like [`Project::read`], but parses `text`. `shown` is the file name to use in errors.
     pub(crate) fn parse(
         dir: &Path,
         shown: String,
@@ -212,17 +209,17 @@ impl Project {
         if let Some(name) = names.find(|name| values.contains_key(*name)) {
             let hint = "replace `functionId = \"ID\"` with the lines `app = \"NAME\"` and `[functions.ID]`";
             let message = format!("{name} is set, but only an application has this field");
-            return Err(locator.wrong(&message).hint(hint));
+            return Err(locator.error(&message).hint(hint));
         }
         let mut file: File = locator.read(values)?;
         file.fill_contract();
         let Some(id) = file.function_id.clone() else {
-            return Err(locator.wrong("missing field `functionId`, or `app` for an application"));
+            return Err(locator.error("missing field `functionId`, or `app` for an application"));
         };
         if environment.is_some() {
             let message =
                 "functionId is set, but --environment needs an application, which has `app`";
-            return Err(locator.wrong(message));
+            return Err(locator.error(message));
         }
         let manifest = Manifest {
             dir: dir.to_owned(),
@@ -254,20 +251,21 @@ impl File {
             && self.events.is_empty()
     }
 
-    /// Whether the program gets a health check as a plain `GET`, and not as an event.
+    /// Whether health checks reach the program as a plain `GET` rather than as an event.
     fn takes_requests(&self) -> bool {
         let format = self.event_format.as_deref().unwrap_or_default();
         self.is_http() && !format.starts_with("apigateway") && !format.starts_with("alb")
     }
 
-    /// A durable function can have only one contract, so the file need not name it.
+    /// Defaults the contract to `lambda` for durable functions, which support no other.
     fn fill_contract(&mut self) {
         if self.is_durable() {
             self.contract.get_or_insert_with(|| "lambda".to_owned());
         }
     }
 
-    /// A function with a domain is a web application. Instances of the other contracts run one call at a time.
+    /// Applies web application defaults to a function with a domain. Only the `http` contract supports concurrent
+    /// calls.
     fn fill_domain_defaults(&mut self) {
         if self.domains.is_empty() {
             return;
@@ -292,55 +290,54 @@ impl Manifest {
             && !value.is_boolean()
             && !value.is_object()
         {
-            return Err(self.wrong(&format!(
+            return Err(self.error(&format!(
                 "durable is {value}, expected true, false or a table"
             )));
         }
         self.check_image()?;
         self.check_scaling()?;
-        self.record(&space, Runs::Image(&self.image_name()?))?;
+        self.record(&space, Artifact::Image(&self.image_name()?))?;
         if file.process.is_some() {
-            self.record(&space, Runs::Process("checked"))?;
+            self.record(&space, Artifact::Process("checked"))?;
         }
         if file.release.first().is_some_and(String::is_empty) {
-            return Err(self.wrong("release[0] is empty, expected a program"));
+            return Err(self.error("release[0] is empty, expected a program"));
         }
         if file
             .command
             .as_ref()
             .is_some_and(|words| words.first().is_none_or(String::is_empty))
         {
-            return Err(self.wrong("command is empty, expected a program and its arguments"));
+            return Err(self.error("command is empty, expected a program and its arguments"));
         }
         self.check_callers()?;
         let Some(path) = &file.health else {
             return Ok(());
         };
         if !path.starts_with('/') || !path.bytes().all(|byte| byte.is_ascii_graphic()) {
-            return Err(self.wrong(&format!(
+            return Err(self.error(&format!(
                 "health is {path:?}, expected a path such as /healthz"
             )));
         }
         if !file.is_http() && self.application.is_none() {
             return Err(
-                self.wrong("health is set, expected none: only the contract http has paths")
+                self.error("health is set, but only the http contract supports health checks")
             );
         }
         Ok(())
     }
 
-    /// The record's own check names the bound of `scaling.min`, but not where it comes from.
+    /// Reports `min > max` explicitly. The record's own validation states the bound without mentioning `scaling.max`.
     fn check_scaling(&self) -> Result<(), Failure> {
         let bound = |name: &str| self.file.scaling.as_ref()?.get(name)?.as_u64();
         match (bound("min"), bound("max")) {
-            (Some(min), Some(max)) if (1..min).contains(&max) => Err(self.wrong(&format!(
+            (Some(min), Some(max)) if (1..min).contains(&max) => Err(self.error(&format!(
                 "scaling.min is {min}, expected at most scaling.max, which is {max}"
             ))),
             _ => Ok(()),
         }
     }
 
-    /// The ID of the function.
     pub(crate) fn id(&self) -> &FunctionId {
         &self.id
     }
@@ -350,7 +347,7 @@ impl Manifest {
         self.file.is_durable()
     }
 
-    /// Whether a trial would run the function's handler, although the file does not ask for that.
+    /// Whether the deploy check would run the function's handler without the manifest asking for it.
     pub(crate) fn has_default_trial(&self) -> bool {
         let file = &self.file;
         let has_health_endpoint = file.health.is_some() && file.takes_requests();
@@ -364,16 +361,16 @@ impl Manifest {
             Some(VersionCheck::Health(path) | VersionCheck::Responds(path)) if file.payload.is_some() => {
                 format!("payload is ignored, because the function is checked with GET {path}")
             }
-            None if file.trial == Some(true) => "trial is ignored, because a workflow is only tried with a `payload`".to_owned(),
+            None if file.trial == Some(true) => "trial is ignored, because testing a workflow requires a `payload`".to_owned(),
             None if file.trial.is_none() && file.health.is_some() => {
                 "health is ignored, because the check would run this scheduled job; `trial = true` allows that".to_owned()
             }
             _ => return None,
         };
-        Some(self.wrong(&message).message)
+        Some(self.error(&message).message)
     }
 
-    /// How a new version is tried, unless the file switches that off.
+    /// Returns how to check a new version, or `None` if it is not checked.
     pub(crate) fn version_check(&self) -> Option<VersionCheck> {
         let file = &self.file;
         let is_raw = file.event_format.as_deref() == Some("raw") && file.is_http();
@@ -382,7 +379,8 @@ impl Manifest {
         } else if let Some(path) = &file.health {
             Some(VersionCheck::Health(path.clone()))
         } else if file.is_durable() && self.application.is_some() {
-            // A release waits for the end of the execution. Only the author knows a payload with which it does not wait for days.
+            // A release waits for the execution to finish, and only the author knows a payload that will not wait for
+            // days.
             file.payload.clone().map(VersionCheck::Invoke)
         } else if !file.domains.is_empty() || (is_raw && file.payload.is_none()) {
             Some(VersionCheck::Responds("/".to_owned()))
@@ -400,8 +398,8 @@ impl Manifest {
     pub(crate) fn process(&self) -> Result<&Process, Failure> {
         self.file.process.as_ref().ok_or_else(|| {
             let mut failure = self
-                .wrong("process is missing, expected process.command, a program and its arguments");
-            if let Some(lacking) = self.lacking_as_process() {
+                .error("process is missing, expected process.command, a program and its arguments");
+            if let Some(lacking) = self.process_limitations() {
                 failure =
                     failure.hint(format!("this function needs a container engine; {lacking}"));
             }
@@ -412,18 +410,22 @@ impl Manifest {
     /// The record to register.
     ///
     /// # Errors
-    /// When the API would refuse a value, which the message names.
-    pub(crate) fn record(&self, space: &Space, runs: Runs<'_>) -> Result<Vec<u8>, Failure> {
+    /// When the API would reject a value, which the message names.
+    pub(crate) fn record(&self, space: &Space, runs: Artifact<'_>) -> Result<Vec<u8>, Failure> {
         let record = self.record_fields(space, runs)?;
         Ok(Value::Object(record).to_string().into_bytes())
     }
 
-    fn record_fields(&self, space: &Space, runs: Runs<'_>) -> Result<Map<String, Value>, Failure> {
+    fn record_fields(
+        &self,
+        space: &Space,
+        runs: Artifact<'_>,
+    ) -> Result<Map<String, Value>, Failure> {
         let file = &self.file;
         let mut env = file.env.clone();
         let mut provider = Map::new();
         let type_name = match runs {
-            Runs::Image(image) => {
+            Artifact::Image(image) => {
                 provider.insert("image".to_owned(), json!(image));
                 if let Some(port) = file.port {
                     provider.insert("port".to_owned(), json!(port));
@@ -433,7 +435,7 @@ impl Manifest {
                 }
                 "container"
             }
-            Runs::Process(build) => {
+            Artifact::Process(build) => {
                 let process = self.process()?;
                 provider.insert("command".to_owned(), json!(self.command(process)?));
                 env.extend(process.env.clone());
@@ -448,14 +450,14 @@ impl Manifest {
         if let Some(secrets) = &file.secrets {
             let items = secrets.as_array();
             if !items.is_some_and(|items| items.iter().all(Value::is_object)) {
-                return Err(self.wrong(
+                return Err(self.error(
                     "secrets is not an array of tables, expected one such as [{ name = \"db\", env = \"DATABASE_URL\" }]",
                 ));
             }
             provider.insert("secrets".to_owned(), secrets.clone());
         }
         let mut metadata = file.metadata.clone();
-        // The file of a single function must not replace a function of an application.
+        // Leave application functions unmarked, so that a single-function manifest cannot replace them.
         if self.application.is_none() {
             metadata.insert(MADE_BY.0.to_owned(), MADE_BY.1.to_owned());
         }
@@ -487,14 +489,14 @@ impl Manifest {
         self.add_volume_fields(&mut record, runs);
         let text = serde_json::to_vec(&record).expect("a JSON object has a JSON form");
         Function::parse(space.as_str(), None, &text)
-            .map_err(|error| self.wrong(&own_names(&error.to_string())))?;
+            .map_err(|error| self.error(&translate_field_names(&error.to_string())))?;
         Ok(record)
     }
 
     fn command(&self, process: &Process) -> Result<Vec<String>, Failure> {
         if process.command.first().is_none_or(String::is_empty) {
             return Err(
-                self.wrong("process.command is empty, expected a program and its arguments")
+                self.error("process.command is empty, expected a program and its arguments")
             );
         }
         self.in_directory(&process.command)
@@ -503,7 +505,7 @@ impl Manifest {
     fn in_directory(&self, command: &[String]) -> Result<Vec<String>, Failure> {
         let dir = self.dir.to_str().ok_or_else(|| {
             Failure::usage(format!(
-                "the path {} is not UTF-8, so a record cannot contain it",
+                "the path {} is not valid UTF-8",
                 self.dir.display()
             ))
         })?;
@@ -511,27 +513,27 @@ impl Manifest {
         Ok(words.chain(command.iter().cloned()).collect())
     }
 
-    /// The failure for a message about the function, which usually begins with one of its fields.
-    fn wrong(&self, what: &str) -> Failure {
+    /// Builds an error about this function with its file and line. The message should start with a field name.
+    fn error(&self, what: &str) -> Failure {
         if self.application.is_none() {
-            return self.locator.wrong(what);
+            return self.locator.error(what);
         }
         let first = what.split(['.', '[', ':', ' ']).next().unwrap_or_default();
         let is_field = fields::<File>().contains(&first);
         let separator = if is_field { "." } else { ": " };
         self.locator
-            .wrong(&format!("functions.{}{separator}{what}", self.id))
+            .error(&format!("functions.{}{separator}{what}", self.id))
     }
 }
 
-/// The nearest file of an application in the parents of a directory.
+/// Finds the nearest application manifest above `dir`.
 fn application_above(dir: &Path) -> Option<PathBuf> {
     let dir = dir.canonicalize().ok()?;
     let mut files = dir.ancestors().skip(1).map(|parent| parent.join(FILE));
     files.find(|file| read_values(file).is_some_and(|values| values.contains_key("app")))
 }
 
-/// The directories of an application's functions that are not below that of its manifest. Empty if the file cannot be read.
+/// Returns the function directories that lie outside the manifest's directory. Empty if the manifest cannot be read.
 pub fn outside_function_dirs(dir: &Path) -> Vec<PathBuf> {
     let (Some(values), Ok(dir)) = (read_values(&dir.join(FILE)), dir.canonicalize()) else {
         return Vec::new();
@@ -574,8 +576,8 @@ pub(crate) fn is_ours(function: &Value) -> bool {
     function["metadata"][MADE_BY.0] == MADE_BY.1
 }
 
-/// Changes the field names in a message of the API to those of the file, which has the provider's fields at the top level.
-fn own_names(message: &str) -> String {
+/// Translates field names in an API error to the manifest's, where provider fields are at the top level.
+fn translate_field_names(message: &str) -> String {
     let message = message.trim_start_matches("unable to load function provider config: ");
     let message = message.replace("provider.", "");
     describe_unknown(&message)
@@ -607,7 +609,7 @@ fn describe_unknown(message: &str) -> Option<String> {
 pub(crate) fn image_part(id: &str) -> String {
     let id = id.to_ascii_lowercase();
     let words: Vec<_> = id
-        .split(|it: char| !it.is_ascii_alphanumeric())
+        .split(|c: char| !c.is_ascii_alphanumeric())
         .filter(|word| !word.is_empty())
         .collect();
     if words.is_empty() {
@@ -621,9 +623,11 @@ pub(crate) fn image_part(id: &str) -> String {
 /// Whether the text is an image name without a tag. The first part may be a registry with a port.
 fn is_image_name(name: &str) -> bool {
     let is_part = |part: &str| {
-        let is_within = |it: u8| it.is_ascii_lowercase() || it.is_ascii_digit();
+        let is_within = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
         !part.is_empty()
-            && part.bytes().all(|it| is_within(it) || b"._-".contains(&it))
+            && part
+                .bytes()
+                .all(|byte| is_within(byte) || b"._-".contains(&byte))
             && part.bytes().next().is_some_and(is_within)
             && part.bytes().last().is_some_and(is_within)
     };
@@ -632,7 +636,7 @@ fn is_image_name(name: &str) -> bool {
     let rest: Vec<_> = parts.collect();
     let is_registry = || {
         first.rsplit_once(':').is_some_and(|(host, port)| {
-            is_part(host) && !port.is_empty() && port.bytes().all(|it| it.is_ascii_digit())
+            is_part(host) && !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit())
         })
     };
     rest.iter().all(|part| is_part(part)) && (is_part(first) || (!rest.is_empty() && is_registry()))

@@ -25,32 +25,29 @@ use self::endpoint::{Endpoint, Source, Target};
 use self::function::VersionNumbers;
 use self::plan::Plan;
 use crate::api::Api;
+use crate::api::paths::lambda;
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::options::Options;
 use crate::warnings::Warnings;
 
-const FUNCTIONS: &str = "/2015-03-31/functions";
-
-/// The subcommands of `hearth migrate`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum MigrateCommand {
     /// Copy Lambda functions, layers, aliases and event sources from an AWS account; without --apply, only show the plan
     Aws(AwsArgs),
 }
 
-/// Arguments of `hearth migrate aws`.
 #[derive(Debug, Clone, Args)]
 pub struct AwsArgs {
     /// Names of the functions to copy [default: all functions and layers]
     #[arg(value_name = "FUNCTION")]
     functions: Vec<String>,
 
-    /// Carry out the plan
+    /// Apply the plan
     #[arg(long)]
     apply: bool,
 
-    /// Enable the copies of enabled event source mappings, so that Hearth takes messages from their queues
+    /// Enable the event source mappings that are enabled on AWS, so that Hearth consumes their queues
     #[arg(long)]
     enable_event_sources: bool,
 
@@ -65,7 +62,7 @@ struct Migration<'a> {
     target: Target,
     plan: Plan,
     warnings: &'a Warnings,
-    /// The ARNs of layer versions here, by their ARNs in the account.
+    /// Maps layer version ARNs on AWS to their ARNs in Hearth.
     layers: BTreeMap<String, String>,
     /// The account's event source mappings.
     mappings: Vec<Value>,
@@ -85,7 +82,7 @@ pub(crate) async fn run(
     check_space(options)?;
     let connect = options
         .connect_account
-        .ok_or_else(|| Failure::usage("this program was built without the feature aws"))?;
+        .ok_or_else(|| Failure::usage("this binary was built without the `aws` feature"))?;
     let mut migration = Migration {
         args,
         source: Source(connect(&args.account).map_err(Failure::usage)?),
@@ -99,21 +96,19 @@ pub(crate) async fn run(
         mappings: Vec::new(),
         copied: BTreeMap::new(),
     };
-    migration
-        .target
-        .require(&format!("{FUNCTIONS}?MaxItems=1"))
-        .await?;
+    let probe = format!("{}?MaxItems=1", lambda::FUNCTIONS);
+    migration.target.require(&probe).await?;
     migration.mappings = migration
         .source
-        .list(mappings::MAPPINGS, "EventSourceMappings")
+        .list(lambda::MAPPINGS, "EventSourceMappings")
         .await?;
     let mut names = args.functions.clone();
     if names.is_empty() {
-        migration
+        migration.source.require(&probe).await?;
+        let all = migration
             .source
-            .require(&format!("{FUNCTIONS}?MaxItems=1"))
+            .list(lambda::FUNCTIONS, "Functions")
             .await?;
-        let all = migration.source.list(FUNCTIONS, "Functions").await?;
         names.extend(
             all.iter()
                 .map(|function| text(&function["FunctionName"]).to_owned()),
@@ -128,12 +123,12 @@ pub(crate) async fn run(
         let copied = Box::pin(migration.copy_function(name)).await;
         migration.plan.check(&format!("function {name}"), copied);
     }
-    // After all functions, since one may be the destination of another.
+    // Copy destinations after all functions, because one function may be another's destination.
     for name in &names {
         let copied = Box::pin(migration.copy_event_invoke_configs(name)).await;
         migration.plan.check(&format!("retries {name}"), copied);
     }
-    // After the older versions that functions use, so that they get the higher numbers.
+    // Copy the newest layers last, so that they get higher numbers than the older versions that functions use.
     if args.functions.is_empty() {
         let copied = migration.copy_newest_layers().await;
         migration.plan.check("layers", copied);
@@ -141,18 +136,18 @@ pub(crate) async fn run(
     migration.plan.print(args.apply, options, console)
 }
 
-/// AWS's API has no parameter for a space, so functions must not end up in another one than the selected.
+/// Checks that the selected space is the credential's, because the Lambda API has no space parameter.
 fn check_space(options: &Options) -> Result<(), Failure> {
     let own = options.login.as_ref().and_then(|login| login.space.clone());
     if options.space == own.unwrap_or_else(Space::default_space) {
         return Ok(());
     }
     let message = format!(
-        "the space is {}, expected none: functions are copied to the space of the credential",
+        "cannot select space {}: functions are copied to the space of the credential",
         options.space
     );
     Err(Failure::usage(message).hint(
-        "use a key of `hearth key create --only-space SPACE` with --token-file, without --space",
+        "create a key with `hearth key create --only-space SPACE`, and pass it with --token-file instead of --space",
     ))
 }
 
@@ -166,7 +161,7 @@ fn items(value: &Value) -> &[Value] {
     value.as_array().map_or(&[], Vec::as_slice)
 }
 
-/// An object with those of the members that have content.
+/// Returns an object with only the listed fields, omitting empty ones.
 fn pick(object: &Value, members: &[&str]) -> Value {
     let present = members.iter().filter(|member| !is_empty(&object[**member]));
     present
@@ -184,7 +179,7 @@ fn is_empty(value: &Value) -> bool {
     }
 }
 
-/// The members of `wanted` that `present` lacks, or has with another value.
+/// Returns the fields of `wanted` that are missing or different in `present`.
 fn differences<'a>(wanted: &'a Value, present: &Value) -> Vec<&'a str> {
     let is_same = |one: &Value, other: &Value| one == other || is_empty(one) && is_empty(other);
     let members = wanted.as_object().into_iter().flatten();

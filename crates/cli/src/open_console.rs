@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 use clap::Args;
 use serde_json::json;
 
-use crate::api::{Api, Call};
+use crate::api::{Api, paths};
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::options::Options;
@@ -17,15 +17,14 @@ const OPENER: &str = if cfg!(target_os = "macos") {
     "xdg-open"
 };
 
-/// Arguments of `hearth console`.
 #[derive(Debug, Clone, Args)]
 pub struct ConsoleArgs {
-    /// Only print the address, as when the output is no terminal
+    /// Print the URL without opening a browser; implied if the output is not a terminal
     #[arg(long)]
     no_browser: bool,
 }
 
-/// Prints the address of the console, and opens it. The address has no credential, since browsers keep their history.
+/// Prints and opens the console URL. The URL contains no credentials, because it ends up in the browser history.
 ///
 /// # Errors
 /// When the node cannot be reached.
@@ -35,7 +34,7 @@ pub(crate) async fn run(
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     let api = Api::config(options)?;
-    api.call(Call::get(&["v1", "status"])).await?;
+    api.call(paths::status().get()).await?;
     let mut url = format!("{}/console/", api.base().origin().ascii_serialization());
     if let Some(space) = &options.selected_space {
         url = format!("{url}#/overview?space={space}");
@@ -52,7 +51,7 @@ pub(crate) async fn run(
 
 /// Opens a URL in the user's browser, or warns that it cannot.
 pub(crate) fn open_browser(url: &str, console: &mut Console<'_>) -> Result<(), Failure> {
-    // Not waited for: it may run as long as the browser does.
+    // Do not wait for the opener, which may run as long as the browser does.
     let opened = Command::new(OPENER)
         .arg(url)
         .stdin(Stdio::null())

@@ -14,7 +14,7 @@ pub(crate) use yaml::YamlWriter;
 /// The format of the output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum OutputFormat {
-    /// Tables and text for people
+    /// Human-readable tables and text
     Table,
     /// The API's JSON response
     Json,
@@ -35,7 +35,7 @@ impl OutputFormat {
                     _ => "table",
                 };
                 let message = format!("--json and --output {name} select different formats");
-                Err(Failure::usage(message).hint("leave out one of them"))
+                Err(Failure::usage(message).hint("remove one of them"))
             }
             (true, _) => Ok(Self::Json),
             (false, format) => Ok(format.unwrap_or(Self::Table)),

@@ -6,7 +6,7 @@ use clap::Args;
 use reqwest::StatusCode;
 use tokio::time::Instant;
 
-use crate::api::{Answer, Api, Call};
+use crate::api::{Api, ApiResponse, paths};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::options::{self, Options};
@@ -14,10 +14,9 @@ use crate::options::{self, Options};
 /// The pause between two requests of `--wait`: short enough for scripts, and long enough to cost almost nothing.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Arguments of `hearth ready`.
 #[derive(Debug, Clone, Args)]
 pub struct ReadyArgs {
-    /// Wait until the node is ready, for at most this time, such as `30s`
+    /// Wait up to this long for the node to become ready, such as `30s`
     #[arg(long, value_name = "DURATION", value_parser = options::duration)]
     wait: Option<Duration>,
 }
@@ -39,8 +38,8 @@ pub(crate) async fn run(
             None => check(&api).await,
             Some(moment) => match tokio::time::timeout_at(moment, check(&api)).await {
                 Ok(outcome) => outcome,
-                // An attempt that the end of the wait cuts short says less than the one before.
-                Err(_) => Err(last_failure.take().unwrap_or_else(|| api.no_answer())),
+                // The previous error is more informative than an attempt cut short by the deadline.
+                Err(_) => Err(last_failure.take().unwrap_or_else(|| api.no_response())),
             },
         };
         match (outcome, give_up) {
@@ -52,11 +51,11 @@ pub(crate) async fn run(
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
             (outcome, _) => {
-                let answer = outcome?;
+                let response = outcome?;
                 let shown = if options.json {
-                    console.json(&answer.text())
+                    console.json(&response.text())
                 } else {
-                    console.text(&describe(&answer))
+                    console.text(&describe(&response))
                 };
                 return Ok(shown?);
             }
@@ -64,26 +63,24 @@ pub(crate) async fn run(
     }
 }
 
-fn describe(answer: &Answer) -> String {
-    let body: serde_json::Value = answer.json().unwrap_or_default();
+fn describe(response: &ApiResponse) -> String {
+    let body: serde_json::Value = response.json().unwrap_or_default();
     match body["warning"].as_str() {
         Some(warning) => format!("ready, but {warning}"),
         None => "ready".to_owned(),
     }
 }
 
-async fn check(api: &Api) -> Result<Answer, Failure> {
-    let answer = api
-        .call(Call::get(&["v1", "ready"]).query("etcd=true"))
-        .await?;
-    if answer.status == StatusCode::SERVICE_UNAVAILABLE {
-        let mut failure = answer.failure();
+async fn check(api: &Api) -> Result<ApiResponse, Failure> {
+    let response = api.call(paths::ready().get().query("etcd=true")).await?;
+    if response.status == StatusCode::SERVICE_UNAVAILABLE {
+        let mut failure = response.failure();
         failure.message = format!("not ready: {}", failure.message);
         // The hint of the Retry-After header would only repeat what `--wait` does.
         failure.hints.clear();
         return Err(failure);
     }
-    answer.accept()
+    response.accept()
 }
 
 #[cfg(test)]

@@ -1,49 +1,42 @@
-//! Lists, prints and deletes the records of a space, for all kinds of records.
+//! Shared helpers that list, print and delete records.
 
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::api::{Api, Call};
+use crate::api::{Api, ApiPath, ApiResponse, Call};
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::options::Options;
 use crate::table::table;
 
 /// How to list records of one kind.
-pub(crate) struct List<'a, const N: usize> {
-    /// The path of the list.
-    pub(crate) path: &'a [&'a str],
-    /// The member of the response that has the records.
+pub(crate) struct List<const N: usize> {
+    pub(crate) path: ApiPath,
+    /// The response field that contains the records.
     pub(crate) member: &'static str,
     /// The message when there are no records.
     pub(crate) none: String,
-    /// The names of the columns.
     pub(crate) heading: [&'static str; N],
-    /// Returns the cells of a record, also for a type that this version does not know.
+    /// Formats a record's cells. Must tolerate record types that this version does not know.
     pub(crate) row: fn(&Value) -> [String; N],
 }
 
-impl<const N: usize> List<'_, N> {
+impl<const N: usize> List<N> {
     /// Prints a sorted table with one line per record.
-    ///
-    /// # Errors
-    /// When the request fails, or the response cannot be printed.
     pub(crate) async fn print(
         self,
         options: &Options,
         console: &mut Console<'_>,
     ) -> Result<(), Failure> {
-        let call = Call::get(self.path);
-        let answer = Api::config(options)?.call(call).await?.accept()?;
+        let call = self.path.get();
+        let response = Api::config(options)?.request(call).await?;
         if options.json {
-            return Ok(console.json(&answer.text())?);
+            return Ok(console.json(&response.text())?);
         }
-        self.print_records(&answer.list(self.member)?, console)
+        self.print_records(&response.list(self.member)?, console)
     }
 
     /// Prints the table for records that were read.
-    ///
-    /// # Errors
-    /// When it cannot be printed.
     pub(crate) fn print_records(
         &self,
         records: &[Value],
@@ -59,34 +52,56 @@ impl<const N: usize> List<'_, N> {
     }
 }
 
-/// Sends a request and prints the response as JSON.
-///
-/// # Errors
-/// When the request fails, or the node refuses it.
-pub(crate) async fn get(
+/// Sends a request to the config API and parses the response. With `--json`, prints the response verbatim instead
+/// and returns `None`, so that the output includes fields that this version does not know.
+pub(crate) async fn fetch_or_print<T: DeserializeOwned>(
     options: &Options,
-    call: Call<'_>,
+    call: Call<T>,
+    console: &mut Console<'_>,
+) -> Result<Option<T>, Failure> {
+    let response = Api::config(options)?.request(call).await?;
+    if options.json {
+        console.json(&response.text())?;
+        return Ok(None);
+    }
+    response.json().map(Some)
+}
+
+/// Prints the response verbatim with `--json`, and `message` otherwise.
+pub(crate) fn confirm(
+    options: &Options,
+    response: &ApiResponse,
+    message: &str,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let answer = Api::config(options)?.call(call).await?.accept()?;
-    Ok(console.json(&answer.text())?)
+    if options.json {
+        return Ok(console.json(&response.text())?);
+    }
+    Ok(console.text(message)?)
+}
+
+/// Sends a request and prints the response as JSON.
+pub(crate) async fn get<T>(
+    options: &Options,
+    call: Call<T>,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    let response = Api::config(options)?.request(call).await?;
+    Ok(console.json(&response.text())?)
 }
 
 /// Deletes the record with this ID, and prints a confirmation.
-///
-/// # Errors
-/// When the request fails, or the node refuses it.
 pub(crate) async fn delete(
     options: &Options,
-    call: Call<'_>,
+    call: Call,
     id: &str,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let answer = Api::config(options)?.call(call).await?.accept()?;
+    let response = Api::config(options)?.request(call).await?;
     let confirmation = format!("deleted {id} from space {}", options.space);
     if options.json {
         writeln!(console.err, "{confirmation}")?;
-        return Ok(console.text(&answer.text())?);
+        return Ok(console.text(&response.text())?);
     }
     Ok(console.text(&confirmation)?)
 }

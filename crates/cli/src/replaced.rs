@@ -4,7 +4,7 @@ use std::io;
 
 use serde_json::Value;
 
-use crate::api::{Answer, Api, Call};
+use crate::api::{Api, ApiPath, ApiResponse};
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::options::Options;
@@ -13,35 +13,32 @@ use crate::options::Options;
 const DERIVED: [&str; 5] = ["next", "last", "previous", "revision", "updatedAtMs"];
 
 /// A record before its update; `null` if it does not exist, or the caller may not read it.
-pub(crate) struct Previous(pub(crate) Value);
+pub(crate) struct PreviousRecord(pub(crate) Value);
 
-/// The paths of the fields that have lost their values, such as `provider.env.MODE`.
+/// The paths of changed and removed fields, such as `provider.env.MODE`.
 #[derive(Default)]
 pub(crate) struct FieldChanges {
     changed: Vec<String>,
     removed: Vec<String>,
 }
 
-impl Previous {
+impl PreviousRecord {
     /// Reads a record from the config API.
     ///
     /// # Errors
     /// When the node does not respond.
-    pub(crate) async fn read(options: &Options, path: &[&str]) -> Result<Self, Failure> {
-        let answer = Api::config(options)?.call(Call::get(path)).await?;
-        let record = answer.accept().and_then(|answer| answer.json());
+    pub(crate) async fn read(options: &Options, path: &ApiPath) -> Result<Self, Failure> {
+        let response = Api::config(options)?.call(path.get()).await?;
+        let record = response.accept().and_then(|response| response.json());
         Ok(Self(record.unwrap_or_default()))
     }
 
-    /// Compares it with the response to the update, which also has the fields that the node has kept or filled in.
-    ///
-    /// # Errors
-    /// When the write fails.
+    /// Reports differences from the update's response, which includes fields that the node kept or defaulted.
     pub(crate) fn report(
         &self,
         options: &Options,
         subject: &str,
-        updated: &Answer,
+        updated: &ApiResponse,
         console: &mut Console<'_>,
     ) -> io::Result<()> {
         let Ok(record) = updated.json::<Value>() else {

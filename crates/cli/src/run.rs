@@ -10,12 +10,11 @@ use protocol::one_off::{
     CommandExit, JsonLines, RunCommand, RunInput, RunOutput, TerminalSize, json_line,
 };
 use protocol::{Feature, FunctionId};
-use reqwest::Method;
 use support::terminal::{self, RawMode};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 
-use crate::api::{Api, Call};
+use crate::api::{Api, paths};
 use crate::app::select_environment;
 use crate::capabilities;
 use crate::console::Console;
@@ -23,40 +22,40 @@ use crate::failure::{Exit, Failure};
 use crate::options::Options;
 
 const EXAMPLES: &str = "\
-The command runs in a new instance of the version in service, on any node, and is never repeated. It gets a terminal if input and
-output are one. It is killed when this program ends, and after 24 hours.
+The command runs in a new instance of the live version, on any node, and is never retried. It gets a terminal if both standard \
+input and output are terminals. It is killed when `hearth run` exits, or after 24 hours.
 
 Examples:
   hearth run web -- python manage.py shell
   hearth run web -- sh -c 'psql \"$DATABASE_URL\"' < query.sql
 
 Exit codes:
-  That of the command. If it did not run to its end: 1 refused or failed, 64 invalid usage, 69 no response, 77 not authorised";
+  The command's own exit code. If it did not finish:
+  1 rejected or failed, 64 invalid usage, 69 no response, 77 not authorised";
 
 /// The node sends a line every 10 s.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
-/// How often the terminal is measured.
+/// How often to poll the terminal size.
 const RESIZE_INTERVAL: Duration = Duration::from_millis(200);
 /// After this much silence an empty line keeps proxies from closing the connection.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Arguments of `hearth run`.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct RunArgs {
-    /// The function
+    /// ID of the function
     #[arg(value_name = "FUNCTION")]
     function: FunctionId,
 
-    /// The program and its arguments; they replace the image's entry point
+    /// Program and arguments to run instead of the image's entry point
     #[arg(value_name = "COMMAND", last = true, required = true)]
     command: Vec<String>,
 
-    /// Mount the function's volumes; its instance is stopped until the command ends
+    /// Mount the function's volumes; this stops its instance until the command exits
     #[arg(long)]
     volumes: bool,
 
-    /// Environment of ./hearth.toml, whose space is used
+    /// Use the space of this environment from ./hearth.toml
     #[arg(long, value_name = "NAME")]
     pub(crate) environment: Option<String>,
 }
@@ -79,19 +78,12 @@ pub(crate) async fn run(
     });
     let lines = stream::iter([first]).chain(input_lines(terminal)?);
     let body = reqwest::Body::wrap_stream(lines.map(Ok::<_, io::Error>));
-    let path = [
-        "v1",
-        "spaces",
-        options.space.as_str(),
-        "functions",
-        args.function.as_str(),
-        "run",
-    ];
+    let path = paths::run_command(&options.space, &args.function);
     let api = Api::config(options)?;
-    let call = Call::new(Method::POST, &path, None).body("application/x-ndjson", body);
+    let call = path.post().body("application/x-ndjson", body);
     let response = match api.open(call).await {
         Ok(response) => response,
-        Err(failure) => return Err(name_earlier_version(options, failure).await),
+        Err(failure) => return Err(hint_at_old_node(options, failure).await),
     };
     let _raw = terminal.map(|_| RawMode::enter()).transpose()?;
     let CommandExit { code, reason } = print_output(&api, response, console).await?;
@@ -102,15 +94,15 @@ pub(crate) async fn run(
     Err(Failure::new(exit, reason.unwrap_or_default()))
 }
 
-/// Adds a hint if a node does not know the route, or takes no commands from its peers.
-async fn name_earlier_version(options: &Options, failure: Failure) -> Failure {
+/// Adds a hint if any node is too old to run one-off commands.
+async fn hint_at_old_node(options: &Options, failure: Failure) -> Failure {
     let wanted = Feature::OneOffInstances.name();
     if failure.exit == Exit::Failed
         && let Ok(capabilities) = capabilities::read(options).await
         && !capabilities.features.iter().any(|name| name == wanted)
     {
         return failure
-            .hint("a node is of an earlier version, which runs no commands; see `hearth cluster`");
+            .hint("a node runs an earlier version that does not support `hearth run`; see `hearth cluster`");
     }
     failure
 }
@@ -123,9 +115,9 @@ async fn print_output(
     let lost = |why: &str| {
         Failure::new(
             Exit::Unreachable,
-            format!("the command's output broke off: {why}"),
+            format!("the command's output was interrupted: {why}"),
         )
-        .hint("the command may have run in part; it is not repeated")
+        .hint("the command may have partially run; it will not be retried")
     };
     let mut lines = JsonLines::default();
     loop {
@@ -146,12 +138,12 @@ async fn print_output(
     }
 }
 
-/// The lines for standard input, and for changes of the terminal's size.
+/// Streams stdin and terminal resize events as JSON lines.
 fn input_lines(
     size: Option<TerminalSize>,
 ) -> io::Result<impl Stream<Item = Bytes> + Send + 'static> {
     let (sender, receiver) = mpsc::channel(4);
-    // The runtime would wait for a blocking task of its own, and so for a key, before the program could end.
+    // Use a plain thread: the runtime would wait for a blocking task, and so for a key press, before exiting.
     std::thread::Builder::new().spawn(move || {
         let mut buffer = [0; 16 * 1024];
         while let Ok(length @ 1..) = io::stdin().read(&mut buffer) {

@@ -9,10 +9,10 @@ use base64::engine::general_purpose::STANDARD;
 use clap::{Args, Subcommand};
 use protocol::SecretName;
 use protocol::id::InvalidId;
-use reqwest::{Method, StatusCode};
+use reqwest::StatusCode;
 use serde_json::{Value, json};
 
-use crate::api::{Answer, Api, Call};
+use crate::api::{Api, ApiResponse, Call, paths};
 use crate::console::{Console, shown};
 use crate::failure::Failure;
 use crate::options::Options;
@@ -23,26 +23,26 @@ mod env_file;
 #[cfg(test)]
 mod tests;
 
-/// The node starts an instance of each function with `health` or a domain before it answers.
+/// Before responding, the node starts a test instance of each function with `health` or a domain.
 const SET_TIMEOUT: Duration = Duration::from_secs(900);
 
 /// A `.env` file must fit into one request.
 const ENV_FILE_BYTES_MAX: u64 = 1024 * 1024;
 
 const IMPORT_EXAMPLES: &str = "\
-Each line NAME=VALUE sets the secret NAME; empty values are skipped. All are set, or none.
+Each line NAME=VALUE sets the secret NAME; empty values are skipped. The import is atomic.
 
 Examples:
   hearth secret import .env.production
 
 Exit codes:
-  0 success, 1 refused, 64 invalid usage or file, 69 no response, 77 not authorised";
+  0 success, 1 rejected, 64 invalid usage or file, 69 no response, 77 not authorised";
 
 const EXAMPLES: &str = "\
 Examples:
   # Prompt for the value on the terminal, without echo.
   hearth secret set db-password
-  # The value has all bytes of the input, including a final line break.
+  # The input is stored exactly as is, including any trailing newline.
   printf %s \"$PASSWORD\" | hearth secret set db-password --file -
   hearth secret set tls-key --file tls.key
   # Pass both to a function: one as a variable, the other as the file
@@ -51,25 +51,23 @@ Examples:
     --secret db-password=env:DB_PASSWORD --secret tls-key
 
 Exit codes:
-  0 success, 1 refused, 64 invalid usage or value, 69 no response, 77 not authorised";
+  0 success, 1 rejected, 64 invalid usage or value, 69 no response, 77 not authorised";
 
-/// Subcommands of `hearth secret`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum SecretCommand {
-    /// Set a secret; functions that use it get new instances
+    /// Set a secret, and replace the instances that use it
     Set(SetArgs),
 
-    /// Set all secrets of a .env file
+    /// Import secrets from a .env file
     Import(ImportArgs),
 
-    /// List the secrets of the space, without their values
+    /// List the secrets in the space, without their values
     List,
 
     /// Delete a secret, unless a function uses it
     Delete(DeleteArgs),
 }
 
-/// Arguments of `hearth secret set`.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct SetArgs {
@@ -77,7 +75,7 @@ pub struct SetArgs {
     #[arg(value_name = "NAME")]
     name: String,
 
-    /// Values given by mistake, which the parser's own error would show
+    /// Catches values passed by mistake, which clap would echo in its own error
     #[arg(value_name = "VALUE", hide = true)]
     values: Vec<String>,
 
@@ -89,11 +87,10 @@ pub struct SetArgs {
     check: CheckArgs,
 }
 
-/// Arguments of `hearth secret import`.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = IMPORT_EXAMPLES)]
 pub struct ImportArgs {
-    /// The file, `-` for standard input
+    /// Path to the .env file, or `-` for standard input
     #[arg(value_name = "FILE")]
     file: PathBuf,
 
@@ -103,54 +100,47 @@ pub struct ImportArgs {
 
 #[derive(Debug, Clone, Args)]
 struct CheckArgs {
-    /// Apply at once, without a trial of the functions first
+    /// Apply immediately, without first checking that functions start with the new value
     #[arg(long)]
     force: bool,
 }
 
 impl CheckArgs {
-    async fn send(&self, options: &Options, call: Call<'_>) -> Result<Answer, Failure> {
-        let call = if self.force {
-            call.query("force=true")
-        } else {
-            call
-        };
-        let answer = Api::config(options)?
-            .call(call.timeout(SET_TIMEOUT))
-            .await?;
-        let answer = answer.accept().map_err(|failure| {
+    async fn send(&self, options: &Options, call: Call) -> Result<ApiResponse, Failure> {
+        let call = call.force(self.force).timeout(SET_TIMEOUT);
+        let response = Api::config(options)?.call(call).await?;
+        let response = response.accept().map_err(|failure| {
             if failure.message.contains("no secret was changed") {
                 return failure
-                    .hint("`hearth logs FUNCTION` has the output of the trial; --force stores the value without one");
+                    .hint("run `hearth logs FUNCTION` to see why the check failed, or skip it with --force");
             }
             failure
         })?;
         if !self.force {
-            warn_of_untried_workers(options, &answer);
+            warn_of_untested_workers(options, &response);
         }
-        Ok(answer)
+        Ok(response)
     }
 }
 
-/// Names the workers of the answer, which is one secret or a list of them.
-fn warn_of_untried_workers(options: &Options, answer: &Answer) {
-    let said: Value = serde_json::from_str(&answer.text()).unwrap_or_default();
-    let listed = said["secrets"].as_array().into_iter().flatten();
+/// Warns about each worker in the response, which is either one secret or a list.
+fn warn_of_untested_workers(options: &Options, response: &ApiResponse) {
+    let body: Value = serde_json::from_str(&response.text()).unwrap_or_default();
+    let listed = body["secrets"].as_array().into_iter().flatten();
     let workers: BTreeSet<&str> = listed
-        .chain([&said])
+        .chain([&body])
         .filter_map(|secret| secret["workers"].as_array())
         .flatten()
         .filter_map(Value::as_str)
         .collect();
     for worker in workers {
         options.warnings.add(&format!(
-            "worker {worker} restarts with the new value, which was not tried on it; check it with `hearth logs {worker} --space {}`",
+            "worker {worker} restarts with the new value without testing it first; check it with `hearth logs {worker} --space {}`",
             options.space
         ));
     }
 }
 
-/// Arguments of `hearth secret delete`.
 #[derive(Debug, Clone, Args)]
 pub struct DeleteArgs {
     /// Name of the secret
@@ -162,10 +152,6 @@ pub(crate) fn name(text: &str) -> Result<SecretName, InvalidId> {
     text.parse()
 }
 
-/// Runs one of the subcommands.
-///
-/// # Errors
-/// The subcommand's.
 pub(crate) async fn run(
     options: &Options,
     command: &SecretCommand,
@@ -177,8 +163,8 @@ pub(crate) async fn run(
         SecretCommand::List => list(options, console).await,
         SecretCommand::Delete(args) => {
             let name = args.name.as_str();
-            let path = one(options, name);
-            records::delete(options, Call::delete(&path), name, console).await
+            let path = paths::secret(&options.space, name);
+            records::delete(options, path.delete(), name, console).await
         }
     }
 }
@@ -208,9 +194,8 @@ async fn set(options: &Options, args: &SetArgs, console: &mut Console<'_>) -> Re
         Ok(text) => json!({ "value": text }),
         Err(error) => json!({ "base64": STANDARD.encode(error.as_bytes()) }),
     };
-    let path = one(options, name);
-    let call = Call::new(Method::PUT, &path, Some(body.to_string().into_bytes()));
-    let answer = args.check.send(options, call).await?;
+    let call = paths::secret(&options.space, name).put().json(&body);
+    let response = args.check.send(options, call).await?;
     if let Some(encoding) = encoding {
         options.warnings.add(&format!("the value of {name} {encoding}, and functions get it unchanged; if it is text, save it as UTF-8 without a byte order mark"));
     }
@@ -220,23 +205,23 @@ async fn set(options: &Options, args: &SetArgs, console: &mut Console<'_>) -> Re
         ));
     }
     if options.json {
-        return Ok(console.json(&answer.text())?);
+        return Ok(console.json(&response.text())?);
     }
-    let is_new = answer.status == StatusCode::CREATED;
-    let said: Value = answer.json()?;
-    let functions = functions(&said);
+    let is_new = response.status == StatusCode::CREATED;
+    let body: Value = response.json()?;
+    let functions = functions(&body);
     let space = &options.space;
-    let told = match (is_new, functions.as_str()) {
+    let message = match (is_new, functions.as_str()) {
         (true, _) => format!("created {name} in space {space}"),
         (false, "") => format!("updated {name} in space {space}"),
         (false, functions) => {
             format!("updated {name} in space {space}; new instances of {functions} use it")
         }
     };
-    Ok(console.text(&told)?)
+    Ok(console.text(&message)?)
 }
 
-/// Says if a value looks like text as Windows saves it. It is not converted, since a binary key may begin with the same bytes.
+/// Detects Windows text encodings. The value is not converted, because a binary key may start with the same bytes.
 fn describe_encoding(value: &[u8]) -> Option<&'static str> {
     match value {
         [0xEF, 0xBB, 0xBF, ..] => Some("begins with a byte order mark"),
@@ -276,11 +261,10 @@ async fn import(
         .iter()
         .map(|(name, value)| (name.as_str(), json!({ "value": value })))
         .collect();
-    let path = all(options);
-    let call = Call::new(Method::PATCH, &path, Some(body.to_string().into_bytes()));
-    let answer = args.check.send(options, call).await?;
+    let call = paths::secrets(&options.space).patch().json(&body);
+    let response = args.check.send(options, call).await?;
     if options.json {
-        return Ok(console.json(&answer.text())?);
+        return Ok(console.json(&response.text())?);
     }
     let names: Vec<_> = values.keys().map(SecretName::as_str).collect();
     Ok(console.text(&format!(
@@ -292,7 +276,7 @@ async fn import(
 
 async fn list(options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {
     let list = List {
-        path: &all(options),
+        path: paths::secrets(&options.space),
         member: "secrets",
         none: format!(
             "space {} has no secrets; `hearth secret set` creates one",
@@ -318,12 +302,4 @@ fn functions(secret: &Value) -> String {
     let named = secret["functions"].as_array().into_iter().flatten();
     let named: Vec<&str> = named.filter_map(Value::as_str).collect();
     named.join(", ")
-}
-
-fn all(options: &Options) -> [&str; 4] {
-    ["v1", "spaces", options.space.as_str(), "secrets"]
-}
-
-fn one<'a>(options: &'a Options, name: &'a str) -> [&'a str; 5] {
-    ["v1", "spaces", options.space.as_str(), "secrets", name]
 }

@@ -1,31 +1,28 @@
 //! `hearth space …`: lists spaces, and shows and changes the settings of one.
 
 use clap::{Args, Subcommand};
-use reqwest::Method;
-use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use crate::api::{Api, Call};
+use crate::api::types::SpaceList;
+use crate::api::{Api, paths};
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::options::Options;
 use crate::records;
-use crate::replaced::Previous;
+use crate::replaced::PreviousRecord;
 
-/// Subcommands of `hearth space`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum SpaceCommand {
-    /// List the spaces that have records and that you may read
+    /// List the non-empty spaces that you can access
     List,
 
-    /// Print the event access, the limits, the groups and the allowed domains of the space as JSON
+    /// Print the space's event access, limits, groups and allowed domains as JSON
     Get,
 
-    /// Change the event access, the limits, the groups and the allowed domains of the space
+    /// Change the space's event access, limits, groups and allowed domains
     Set(SetArgs),
 }
 
-/// Arguments of `hearth space set`.
 #[derive(Debug, Clone, Args)]
 pub struct SetArgs {
     /// Who may emit events to the space: anyone (`open`) or only its members (`authenticated`)
@@ -39,23 +36,25 @@ pub struct SetArgs {
     #[arg(long, value_name = "N")]
     functions: Option<u32>,
 
-    /// Maximum number of queued events and invocations of the space
+    /// Maximum number of queued events and invocations in the space
     #[arg(long, value_name = "N")]
     queued: Option<u32>,
 
-    /// Maximum size of all volumes of the space together, in MiB
+    /// Maximum total size of the space's volumes, in MiB
     #[arg(long, value_name = "N")]
     volumes_mb: Option<u32>,
 
-    /// Host names that members may take as domains, such as `shop.org,*.example.com`; replaces the list, and '' empties it
+    /// Host names that members may use as domains, such as `shop.org,*.example.com`; replaces the list, and '' clears
+    /// it
     #[arg(long, value_name = "HOSTS", value_delimiter = ',')]
     domains: Option<Vec<String>>,
 
-    /// Groups of the identity provider whose people become members at their next sign-in, such as `dev,ops`; repeat the option for LDAP names; replaces the list, and '' empties it
+    /// Identity provider groups whose users become members at their next sign-in, such as `dev,ops`; repeat the option
+    /// for LDAP names. Replaces the list, and '' clears it
     #[arg(long, value_name = "GROUPS")]
     member_groups: Option<Vec<String>>,
 
-    /// Groups whose people become viewers, like --member-groups
+    /// Groups whose users become viewers; same format as --member-groups
     #[arg(long, value_name = "GROUPS")]
     viewer_groups: Option<Vec<String>>,
 }
@@ -63,15 +62,15 @@ pub struct SetArgs {
 /// Limits of a space (invocations) or a user (requests). Together they replace all previous limits.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct LimitArgs {
-    /// Maximum calls per second, on all nodes together
+    /// Maximum calls per second across the cluster
     #[arg(long, value_name = "N")]
     rate: Option<u32>,
 
-    /// Burst size for --rate, which is the number of calls at once after a pause [default: one second's worth]
+    /// Number of calls that --rate allows in a burst [default: one second's worth]
     #[arg(long, value_name = "N", requires = "rate")]
     burst: Option<u32>,
 
-    /// Maximum concurrent calls, on all nodes together
+    /// Maximum concurrent calls across the cluster
     #[arg(long, value_name = "N")]
     concurrent: Option<u32>,
 
@@ -81,7 +80,7 @@ pub(crate) struct LimitArgs {
 }
 
 impl LimitArgs {
-    /// The member `limits` of the request, including the limits in `more`; `None` when no limit changes.
+    /// Builds the request's `limits` field, including `more`. Returns `None` if no limit changes.
     pub(crate) fn change(&self, more: &[(&str, Option<u32>)]) -> Option<Value> {
         let mut limits = Map::new();
         if let Some(per_second) = self.rate {
@@ -97,10 +96,6 @@ impl LimitArgs {
     }
 }
 
-/// Runs one of the subcommands.
-///
-/// # Errors
-/// The subcommand's.
 pub(crate) async fn run(
     options: &Options,
     command: &SpaceCommand,
@@ -109,21 +104,16 @@ pub(crate) async fn run(
     match command {
         SpaceCommand::List => list(options, console).await,
         SpaceCommand::Get => {
-            let path = one(options);
-            records::get(options, Call::get(&path), console).await
+            let path = paths::space(&options.space);
+            records::get(options, path.get(), console).await
         }
         SpaceCommand::Set(args) => set(options, args, console).await,
     }
 }
 
 async fn list(options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {
-    #[derive(Deserialize)]
-    struct Listed {
-        spaces: Vec<String>,
-    }
-    let call = Call::get(&["v1", "spaces"]);
-    let answer = Api::config(options)?.call(call).await?.accept()?;
-    let Listed { mut spaces } = answer.json()?;
+    let call = paths::spaces().get();
+    let SpaceList { mut spaces } = Api::config(options)?.fetch(call).await?;
     if let Some(only) = options.explicit_space() {
         spaces.retain(|space| space == only.as_str());
     }
@@ -169,21 +159,20 @@ async fn set(options: &Options, args: &SetArgs, console: &mut Console<'_>) -> Re
             "no change given: see hearth space set --help",
         ));
     }
-    let body = Value::from(body).to_string().into_bytes();
-    let path = one(options);
-    let call = Call::new(Method::PATCH, &path, Some(body));
-    let previous = Previous::read(options, &path).await?;
-    let answer = Api::config(options)?.call(call).await?.accept()?;
+    let path = paths::space(&options.space);
+    let call = path.patch().json(&body);
+    let previous = PreviousRecord::read(options, &path).await?;
+    let response = Api::config(options)?.request(call).await?;
     previous.report(
         options,
         &format!("space {}", options.space),
-        &answer,
+        &response,
         console,
     )?;
     if options.json {
-        return Ok(console.json(&answer.text())?);
+        return Ok(console.json(&response.text())?);
     }
-    let set: Value = answer.json()?;
+    let set: Value = response.json()?;
     let events = set["events"].as_str().unwrap_or_default();
     let limits = shown(&set["limits"]);
     let lists: String = lists
@@ -196,14 +185,9 @@ async fn set(options: &Options, args: &SetArgs, console: &mut Console<'_>) -> Re
     ))?)
 }
 
-/// Limits as text.
 pub(crate) fn shown(limits: &Value) -> String {
     match limits.as_object() {
         Some(_) => limits.to_string(),
         None => "default".to_owned(),
     }
-}
-
-fn one(options: &Options) -> [&str; 3] {
-    ["v1", "spaces", options.space.as_str()]
 }

@@ -5,7 +5,7 @@ use protocol::{Subscription, SubscriptionId};
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::api::Call;
+use crate::api::paths;
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::options::Options;
@@ -13,16 +13,15 @@ use crate::records::{self, List, text};
 
 mod create;
 
-/// Subcommands of `hearth subscription`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum SubscriptionCommand {
     /// Subscribe a function to an event
     Create(Box<create::CreateArgs>),
 
-    /// List the subscriptions of the space
+    /// List the subscriptions in the space
     List,
 
-    /// Print the record of a subscription as JSON
+    /// Print a subscription as JSON
     Get(SubscriptionArgs),
 
     /// Delete a subscription, but not its function
@@ -37,10 +36,6 @@ pub struct SubscriptionArgs {
     id: String,
 }
 
-/// Runs one of the subcommands.
-///
-/// # Errors
-/// The subcommand's.
 pub(crate) async fn run(
     options: &Options,
     command: &SubscriptionCommand,
@@ -50,13 +45,11 @@ pub(crate) async fn run(
         SubscriptionCommand::Create(args) => create::run(options, args, console).await,
         SubscriptionCommand::List => list(options, console).await,
         SubscriptionCommand::Get(args) => {
-            let path = path(options);
-            let call = Call::get(&path).escaped(&args.id);
+            let call = paths::subscription(&options.space, &args.id).get();
             records::get(options, call, console).await
         }
         SubscriptionCommand::Delete(args) => {
-            let path = path(options);
-            let call = Call::delete(&path).escaped(&args.id);
+            let call = paths::subscription(&options.space, &args.id).delete();
             records::delete(options, call, &args.id, console).await
         }
     }
@@ -64,7 +57,7 @@ pub(crate) async fn run(
 
 async fn list(options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {
     let list = List {
-        path: &path(options),
+        path: paths::subscriptions(&options.space),
         member: "subscriptions",
         none: format!(
             "space {} has no subscriptions; `hearth subscription create` creates one",
@@ -111,11 +104,7 @@ fn row(record: &Value) -> [String; 6] {
     ]
 }
 
-fn path(options: &Options) -> [&str; 4] {
-    ["v1", "spaces", options.space.as_str(), "subscriptions"]
-}
-
-/// Parses an ID. It goes into the URL without escaping, so characters that are not valid there are refused.
+/// Parses an ID. It goes into the URL without escaping, so characters that are not valid there are rejected.
 fn subscription_id(text: &str) -> Result<String, String> {
     // The ID of a typed subscription has no comma, and differs from its key.
     let is_ours = text.contains(',') || SubscriptionId::from_url(text).key() != text;
@@ -126,7 +115,7 @@ fn subscription_id(text: &str) -> Result<String, String> {
     if is_id {
         Ok(text.to_owned())
     } else {
-        Err("expected an id as `hearth subscription list` prints it".to_owned())
+        Err("expected an ID as shown by `hearth subscription list`".to_owned())
     }
 }
 

@@ -1,4 +1,4 @@
-//! The files that `hearth new` creates, by language. The program contains them; their sources are in `crates/cli/templates`.
+//! The project templates for `hearth new`, embedded from `crates/cli/templates`.
 
 use clap::ValueEnum;
 use protocol::FunctionId;
@@ -6,13 +6,13 @@ use protocol::FunctionId;
 /// A language with a template.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Language {
-    /// Static program; the image contains nothing else
+    /// Static binary in an otherwise empty image
     Rust,
-    /// HTTP server of the standard library
+    /// HTTP server using the standard library
     Python,
-    /// HTTP server and test runner of Node.js
+    /// HTTP server and tests using only Node.js built-ins
     Node,
-    /// HTTP server of the standard library; the image contains only the program
+    /// HTTP server using the standard library, in an otherwise empty image
     Go,
 }
 
@@ -33,7 +33,8 @@ macro_rules! files {
     };
 }
 
-// Files that tools would pick up in this repository have another name here. The Rust server is the one of the examples.
+// Files that tools would pick up in this repository are stored under other names. The Rust server comes from
+// `examples/`.
 const RUST: &[File] = files!("rust":
     "hearth.toml" from "hearth.toml",
     "src/main.rs" from "src/main.rs",
@@ -103,7 +104,7 @@ const NODE_WORKFLOW: &[File] = files!("node-workflow":
 );
 
 impl Language {
-    /// The files of the template of a workflow, if the language has one. The second is for the user's code.
+    /// Returns the workflow template, if the language has one. Its second file holds the user's code.
     pub(crate) fn workflow_files(self) -> Option<&'static [File]> {
         match self {
             Self::Python => Some(PYTHON_WORKFLOW),
@@ -112,7 +113,6 @@ impl Language {
         }
     }
 
-    /// The files of the template.
     pub(crate) fn files(self) -> &'static [File] {
         match self {
             Self::Rust => RUST,
@@ -238,7 +238,10 @@ mod tests {
     #[test]
     fn images_do_not_run_as_root() {
         for language in Language::value_variants() {
-            let dockerfile = language.files().iter().find(|it| it.path == "Dockerfile");
+            let dockerfile = language
+                .files()
+                .iter()
+                .find(|file| file.path == "Dockerfile");
             let text = dockerfile.unwrap().text;
             let last = text.rsplit("FROM ").next().unwrap();
             assert!(last.contains("\nUSER 65532:65532\n"), "{language:?}");

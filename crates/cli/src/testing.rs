@@ -17,7 +17,7 @@ pub(crate) mod node;
 
 /// The command line of the binary, without the subcommands that run a node.
 #[derive(Debug, Parser)]
-#[command(name = "hearth")]
+#[command(name = "hearth", r#defer = crate::customize_help)]
 pub(crate) struct Hearth {
     #[command(flatten)]
     pub(crate) options: Options,
@@ -71,7 +71,7 @@ pub(crate) fn run_line(line: &str, input: &str, is_terminal: bool) -> Outcome {
     run_adjusted(line, input, is_terminal, |_| {})
 }
 
-/// Runs a command line after a change of its options.
+/// Runs a command line after adjusting its parsed options.
 pub(crate) fn run_adjusted(
     line: &str,
     input: &str,
@@ -169,7 +169,7 @@ impl Server {
                 kept.lock().push(request);
                 match answers[at.min(answers.len() - 1)].as_str() {
                     "" => silent.push(stream),
-                    answer => stream.write_all(answer.as_bytes()).unwrap(),
+                    response => stream.write_all(response.as_bytes()).unwrap(),
                 }
             }
         });
@@ -186,7 +186,7 @@ impl Server {
         self.requests.lock().clone()
     }
 
-    /// The last request, after any that only read.
+    /// Returns the last request, and asserts that all earlier ones were `GET`s.
     pub(crate) fn last_request(&self) -> Request {
         let mut requests = self.requests();
         let last = requests.pop().expect("a request");

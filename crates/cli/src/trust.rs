@@ -1,26 +1,24 @@
-//! `hearth trust …`: manages the rules by which CI jobs get a token of a space.
+//! `hearth trust …`: manages the rules that let CI jobs obtain tokens for a space.
 
 use clap::{Args, Subcommand};
 use protocol::TrustRule;
-use reqwest::Method;
 use serde_json::{Value, json};
 
-use crate::api::{Api, Call, default_audience};
+use crate::api::{Api, default_audience, paths};
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::options::Options;
-use crate::records::{self, List, text};
+use crate::records::{self, List, confirm, text};
 
-/// Subcommands of `hearth trust`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum TrustCommand {
-    /// Let the jobs of a repository act as members of the space; for admins
+    /// Let a repository's CI jobs act as members of the space (admins only)
     Add(AddArgs),
 
-    /// List the trust rules of the space
+    /// List the space's trust rules
     List,
 
-    /// Remove a trust rule, and end its tokens; for admins
+    /// Remove a trust rule and revoke its tokens (admins only)
     Remove {
         /// Name of the rule
         #[arg(value_name = "NAME")]
@@ -28,7 +26,6 @@ pub enum TrustCommand {
     },
 }
 
-/// Arguments of `hearth trust add`.
 #[derive(Debug, Clone, Args)]
 pub struct AddArgs {
     /// Name of the rule
@@ -39,23 +36,23 @@ pub struct AddArgs {
     #[arg(long, value_name = "ISSUER")]
     issuer: String,
 
-    /// Audience of the jobs' tokens [default: the URL of the config API, as this command reaches it]
+    /// Required token audience [default: the config API URL that this command uses]
     #[arg(long, value_name = "AUDIENCE")]
     audience: Option<String>,
 
-    /// Number of the repository or project; needs --branch, --tag or --environment
+    /// Numeric ID of the repository or project; requires --branch, --tag or --environment
     #[arg(long, value_name = "ID", required_unless_present = "subject")]
     repository_id: Option<String>,
 
-    /// Branch of the job
+    /// Allow only jobs on this branch
     #[arg(long, value_name = "NAME", conflicts_with = "tag")]
     branch: Option<String>,
 
-    /// Tag of the job; a final `*` matches any rest
+    /// Allow only jobs on this tag; a trailing `*` matches any suffix
     #[arg(long, value_name = "NAME")]
     tag: Option<String>,
 
-    /// Deployment environment of the job
+    /// Allow only jobs in this deployment environment
     #[arg(long, value_name = "NAME")]
     environment: Option<String>,
 
@@ -64,38 +61,28 @@ pub struct AddArgs {
     subject: Option<String>,
 }
 
-/// Runs one of the subcommands.
-///
-/// # Errors
-/// The subcommand's.
 pub(crate) async fn run(
     options: &Options,
     command: &TrustCommand,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let space = options.space.as_str();
-    let path = ["v1", "spaces", space, "trust-rules"];
+    let space = &options.space;
+    let path = paths::trust_rules(space);
     match command {
         TrustCommand::Add(args) => {
             let rule = args.clone().into_rule(options);
             rule.check().map_err(Failure::usage)?;
-            let call = Call::new(
-                Method::POST,
-                &path,
-                Some(json!(rule).to_string().into_bytes()),
-            );
-            let answer = Api::config(options)?.call(call).await?.accept()?;
-            if options.json {
-                return Ok(console.json(&answer.text())?);
-            }
-            Ok(console.text(&format!(
+            let call = path.post().json(&json!(rule));
+            let response = Api::config(options)?.request(call).await?;
+            let message = format!(
                 "added {} to space {space}, for tokens with the audience {}",
                 rule.name, rule.audience
-            ))?)
+            );
+            confirm(options, &response, &message, console)
         }
         TrustCommand::List => {
             let list = List {
-                path: &path,
+                path,
                 member: "trustRules",
                 none: format!("space {space} has no trust rules; `hearth trust add` adds one"),
                 heading: ["NAME", "ISSUER", "AUDIENCE", "JOBS"],
@@ -104,8 +91,8 @@ pub(crate) async fn run(
             list.print(options, console).await
         }
         TrustCommand::Remove { name } => {
-            let path = [&path[..], &[name]].concat();
-            records::delete(options, Call::delete(&path), name, console).await
+            let path = paths::trust_rule(space, name);
+            records::delete(options, path.delete(), name, console).await
         }
     }
 }

@@ -1,18 +1,18 @@
-//! `hearth up`: deploys an application, or builds a single function, registers it and invokes it.
-//! A function in service is replaced after the new version has answered.
+//! `hearth up`: deploys an application, or builds, registers and invokes a single function. A live function is replaced
+//! only after the new version responds successfully.
 
 use std::time::{Duration, SystemTime};
 
 use clap::Args;
 use protocol::{Feature, Function, FunctionId, Space};
+use reqwest::StatusCode;
 use reqwest::header::{ETAG, HeaderMap, HeaderValue};
-use reqwest::{Method, StatusCode};
 use serde_json::Value;
 use tokio::process::Command;
 use tokio::time::Instant;
 
 use self::trial::Trial;
-use crate::api::{Api, Call, is_loopback};
+use crate::api::{Api, ApiPath, is_loopback, paths};
 use crate::build::{self, ImageOptions, Source};
 use crate::capabilities;
 use crate::console::Console;
@@ -21,7 +21,7 @@ use crate::failure::{Exit, Failure};
 use crate::function::{has_volumes, invoke};
 use crate::image::progress::Progress;
 use crate::image::send;
-use crate::manifest::{Manifest, Project, Runs, is_ours};
+use crate::manifest::{Artifact, Manifest, Project, is_ours};
 use crate::options::Options;
 use crate::replaced::FieldChanges;
 use crate::{placement, program};
@@ -38,21 +38,22 @@ Examples:
   hearth up
   # Without a container engine, on a local node that allows local commands.
   hearth up --process
-  # An application: what a deploy to staging would change, and the deploy.
+  # Preview a deploy to staging, then run it.
   hearth up --environment staging --dry-run
   hearth up --environment staging
   hearth up --payload '{\"name\": \"Ada\"}'
-  # For a remote cluster, which is sent the layers that it lacks.
+  # Deploy to a remote cluster, uploading only the missing layers.
   hearth up --api https://node1.example.com:4001
-  # The nodes pull the image from a registry instead.
+  # Push the image to a registry instead, for the nodes to pull.
   hearth up --push registry.example.com/team/hello \\
     --api https://node1.example.com:4001 --no-invoke
 
-An application switches to a new release after all its new versions have passed their checks. The release goes on if the command is stopped.
+An application switches to a new release after all its new versions have passed their checks. The release continues even if you interrupt the command.
 
-If a single function exists, the new version replaces it after it has answered an invocation. If it fails, the old one stays in service.
+A single function is replaced only after its new version handles a test invocation. If the test fails, the old version keeps serving.
 
-A single durable function is tried until its workflow first waits. That execution goes on if the function is new, and is stopped otherwise. Its image is published as a version, which running executions keep.
+A single durable function is tested until its workflow first waits. The test execution keeps running if the function is new, and is \
+cancelled otherwise. The image is published as a version, so running executions keep their code.
 
 The function's result goes to standard output. Details of the build and the invocation go to standard error.
 
@@ -61,7 +62,6 @@ Exit codes:
   69 no container engine or no response from the node, 77 not authorised,
   130 stopped by Ctrl-C, the old version stays in service";
 
-/// Arguments of `hearth up`.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct UpArgs {
@@ -71,27 +71,27 @@ pub struct UpArgs {
     #[command(flatten)]
     how: ImageOptions,
 
-    /// Run functions as local commands, from `process` in hearth.toml, and not as containers
+    /// Run functions as local processes instead of containers, using `process` in hearth.toml
     #[arg(long, conflicts_with = "push")]
     process: bool,
 
-    /// Payload of the invocation of a single function, any JSON [default: the payload in hearth.toml]
+    /// JSON payload to test a single function with [default: the payload in hearth.toml]
     #[arg(long, value_name = "JSON", allow_hyphen_values = true)]
     payload: Option<String>,
 
-    /// Do not try new versions: existing functions are replaced at once
+    /// Replace existing functions immediately, without testing the new versions
     #[arg(long, conflicts_with = "payload")]
     no_invoke: bool,
 
-    /// Replace functions with these IDs even if `hearth up` did not register them, or not for this application
+    /// Replace functions with the same IDs even if `hearth up` did not create them for this application
     #[arg(long)]
     replace: bool,
 
-    /// Environment of the application, a table below `environments` in hearth.toml
+    /// Deploy this environment from the `environments` table in hearth.toml
     #[arg(long, value_name = "NAME")]
     environment: Option<String>,
 
-    /// Print what a deploy of the application would change and invoke, and change nothing in the cluster
+    /// Show what deploying the application would change and invoke, without changing the cluster
     #[arg(long)]
     dry_run: bool,
 
@@ -99,7 +99,7 @@ pub struct UpArgs {
     #[arg(long)]
     localhost: bool,
 
-    /// Wait up to a minute if another release is under way
+    /// Wait up to a minute if another release is in progress
     #[arg(long)]
     wait: bool,
 }
@@ -142,7 +142,7 @@ pub(crate) async fn run(
         None if args.no_invoke => None,
         None => manifest.version_check().map(Trial::from),
     };
-    // If the node does not respond or refuses access, the command should fail before the build.
+    // If the node does not respond or denies access, the command should fail before the build.
     let before = existing(options, &manifest, args.replace).await?;
     if args.payload.is_none() && trial.is_some() {
         if let Some(warning) = manifest.ignored_check_field() {
@@ -162,7 +162,7 @@ pub(crate) async fn run(
         Trial::Invoke(payload) if manifest.is_durable() => Trial::Workflow {
             payload,
             // Otherwise each change under `hearth dev` would leave another execution.
-            goes_on: before.is_none(),
+            keeps_running: before.is_none(),
         },
         trial => trial,
     });
@@ -170,7 +170,7 @@ pub(crate) async fn run(
         compile(&manifest, args.source.build_timeout, console).await?;
         let build = humantime::format_rfc3339_millis(SystemTime::now()).to_string();
         (
-            manifest.record(&options.space, Runs::Process(&build))?,
+            manifest.record(&options.space, Artifact::Process(&build))?,
             None,
         )
     } else {
@@ -185,10 +185,10 @@ pub(crate) async fn run(
             console,
         ))
         .await?;
-        let record = manifest.record(&options.space, Runs::Image(&image))?;
+        let record = manifest.record(&options.space, Artifact::Image(&image))?;
         (record, args.how.push.is_none().then_some(image))
     };
-    // A node of this machine usually has the image in its engine, but loopback may also be a tunnel to a cluster.
+    // A local node usually shares our engine and already has the image, but a loopback address could also be a tunnel.
     if let Some(image) = unsent.take_if(|_| !is_loopback(&options.api)) {
         send_image(options, args, &image, console).await?;
     }
@@ -215,33 +215,34 @@ pub(crate) async fn run(
 /// Whether schedules are the only triggers of a single function. Its manifest cannot list triggers, so the cluster is asked.
 async fn is_scheduled_job(options: &Options, id: &FunctionId) -> Result<bool, Failure> {
     let api = Api::config(options)?;
-    let has = async |kind: &'static str| -> Result<bool, Failure> {
-        let answer = api
-            .call(Call::get(&["v1", "spaces", options.space.as_str(), kind]))
-            .await?;
+    let has = async |path: ApiPath, kind: &'static str| -> Result<bool, Failure> {
+        let response = api.call(path.get()).await?;
         // A node of an earlier version may not have this kind of record.
-        if answer.status == StatusCode::NOT_FOUND {
+        if response.status == StatusCode::NOT_FOUND {
             return Ok(false);
         }
-        let records = answer.accept()?.list(kind)?;
+        let records = response.accept()?.list(kind)?;
         Ok(records
             .iter()
             .any(|record| record["functionId"] == id.as_str()))
     };
-    Ok(has("schedules").await? && !has("subscriptions").await? && !has("domains").await?)
+    let space = &options.space;
+    Ok(has(paths::schedules(space), "schedules").await?
+        && !has(paths::subscriptions(space), "subscriptions").await?
+        && !has(paths::domains(space), "domains").await?)
 }
 
-/// A function that is built.
+/// A built function that is ready to register.
 #[derive(Clone, Copy)]
 struct Deployment<'a> {
     manifest: &'a Manifest,
-    before: Option<&'a Existing>,
+    before: Option<&'a LiveFunction>,
     record: &'a [u8],
     trial: Option<&'a Trial>,
     is_process: bool,
 }
 
-/// Sends an image to the space. Returns false if the cluster is of a version that takes none.
+/// Uploads an image to the space. Returns false if the cluster is too old to store images.
 async fn send_image(
     options: &Options,
     args: &UpArgs,
@@ -301,25 +302,25 @@ async fn deploy(
         return Ok(());
     };
     let invocation = trial.run(options, id).await?;
-    if let Some(failure) = invocation.failure(|answer| invoke::failure(options, id, answer)) {
+    if let Some(failure) = invocation.failure(|response| invoke::failure(options, id, response)) {
         output::print(options, id, id, &failure, console).await;
         return Err(failure);
     }
     invocation.print(options, console)
 }
 
-/// The record that is in service.
-struct Existing {
+/// The currently deployed record.
+struct LiveFunction {
     revision: HeaderValue,
     record: Value,
 }
 
-impl Existing {
-    /// Whether the record to register is the same one, so that its instances stay.
+impl LiveFunction {
+    /// Whether the new record is equivalent, in which case the instances keep running.
     fn is_same(&self, space: &Space, record: &[u8]) -> bool {
         let mut existing = self.record.clone();
         if let Some(provider) = existing["provider"].as_object_mut() {
-            // The node adds it.
+            // The node adds the digest at registration.
             provider.remove("digest");
         }
         let parse = |record: &[u8]| Function::parse(space.as_str(), None, record).ok();
@@ -341,22 +342,22 @@ async fn existing(
     options: &Options,
     manifest: &Manifest,
     may_replace: bool,
-) -> Result<Option<Existing>, Failure> {
-    let space = options.space.as_str();
+) -> Result<Option<LiveFunction>, Failure> {
+    let space = &options.space;
     let id = manifest.id();
-    let path = ["v1", "spaces", space, "functions", id.as_str()];
-    let answer = Api::config(options)?.call(Call::get(&path)).await?;
-    if answer.status == StatusCode::NOT_FOUND {
+    let path = paths::function(space, id);
+    let response = Api::config(options)?.call(path.get()).await?;
+    if response.status == StatusCode::NOT_FOUND {
         return Ok(None);
     }
-    let answer = answer.accept()?;
-    let record = answer.json()?;
+    let response = response.accept()?;
+    let record = response.json()?;
     if has_volumes(&record) {
         let message = format!(
             "function {id} in space {space} has volumes, and this hearth.toml would run it without them"
         );
         return Err(Failure::new(Exit::Failed, message)
-            .hint("only the file of an application has `volumes`"));
+            .hint("`volumes` can only be declared in an application's hearth.toml"));
     }
     if !may_replace && !is_ours(&record) {
         let message =
@@ -364,13 +365,13 @@ async fn existing(
         return Err(Failure::new(Exit::Failed, message)
             .hint("replace it with --replace, or keep it and use another functionId in hearth.toml or another --space"));
     }
-    Ok(Some(Existing {
-        revision: revision(&answer.headers),
+    Ok(Some(LiveFunction {
+        revision: revision(&response.headers),
         record,
     }))
 }
 
-/// The revision of a record. Nodes always send it. Without one, any revision matches.
+/// Returns a record's `ETag`. Nodes always send one; the fallback matches any revision.
 fn revision(headers: &HeaderMap) -> HeaderValue {
     let any = || HeaderValue::from_static("*");
     headers.get(ETAG).cloned().unwrap_or_else(any)
@@ -400,27 +401,26 @@ async fn compile(
 async fn register(
     options: &Options,
     id: &FunctionId,
-    before: Option<&Existing>,
+    before: Option<&LiveFunction>,
     record: Vec<u8>,
 ) -> Result<HeaderValue, Failure> {
-    let space = options.space.as_str();
-    let functions = ["v1", "spaces", space, "functions"];
-    let function = ["v1", "spaces", space, "functions", id.as_str()];
+    let space = &options.space;
+    let function = paths::function(space, id);
     let call = match before {
-        Some(Existing { revision, .. }) => {
-            Call::new(Method::PUT, &function, Some(record)).header("if-match", revision)
+        Some(LiveFunction { revision, .. }) => {
+            function.put().raw_json(record).header("if-match", revision)
         }
-        None => Call::new(Method::POST, &functions, Some(record)),
+        None => paths::functions(space).post().raw_json(record),
     };
-    let answer = Api::config(options)?.call(call).await?;
-    if answer.status.is_success() {
-        if let (Some(before), Ok(stored)) = (before, answer.json::<Value>()) {
+    let response = Api::config(options)?.call(call).await?;
+    if response.status.is_success() {
+        if let (Some(before), Ok(stored)) = (before, response.json::<Value>()) {
             FieldChanges::between(&before.record, &stored)
                 .warn_of_removed(options, &format!("function {id} in space {space}"));
         }
-        return Ok(revision(&answer.headers));
+        return Ok(revision(&response.headers));
     }
-    let failure = answer.failure();
+    let failure = response.failure();
     let says = |text: &str| failure.message.contains(text);
     Err(if says("--allow-process") {
         failure.hint("use a node on this machine that allows local commands: `hearth dev`, or `hearth node --allow-process`")
@@ -433,7 +433,7 @@ async fn register(
     })
 }
 
-/// If the API misses a secret, adds the command that sets it.
+/// If the API reports a missing secret, suggests the command that sets it.
 fn hint_at_secret(options: &Options, failure: Failure) -> Failure {
     let missing = failure
         .message

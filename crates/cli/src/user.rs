@@ -3,18 +3,16 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use reqwest::Method;
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::json;
 
-use crate::api::{Answer, Api, Call};
+use crate::api::{Api, ApiResponse, Call, paths};
 use crate::console::Console;
 use crate::credentials;
 use crate::failure::Failure;
 use crate::options::Options;
 use crate::password::{PasswordArgs, read_new_password};
 
-/// Subcommands of `hearth user`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum UserCommand {
     /// Create an account
@@ -23,14 +21,13 @@ pub enum UserCommand {
     /// Print the email address and the ID of the current user
     Me,
 
-    /// Change your password and end all your sessions
+    /// Change your password and revoke all your sessions
     Password(ChangeArgs),
 
     /// Delete your account and all your functions
     Delete,
 }
 
-/// Arguments of `hearth user sign-up`.
 #[derive(Debug, Clone, Args)]
 pub struct SignUpArgs {
     /// Email address of the new account
@@ -41,21 +38,16 @@ pub struct SignUpArgs {
     password: PasswordArgs,
 }
 
-/// Arguments of `hearth user password`.
 #[derive(Debug, Clone, Args)]
 pub struct ChangeArgs {
     #[command(flatten)]
     password: PasswordArgs,
 
-    /// File whose first line is the new password [default: prompt on the terminal]
+    /// Read the new password from the first line of a file [default: prompt]
     #[arg(long, value_name = "FILE")]
     new_password_file: Option<PathBuf>,
 }
 
-/// Runs one of the subcommands.
-///
-/// # Errors
-/// The subcommand's.
 pub(crate) async fn run(
     options: &Options,
     command: &UserCommand,
@@ -65,15 +57,15 @@ pub(crate) async fn run(
         UserCommand::SignUp(args) => {
             let password = args.password.read_new(console)?;
             let body = json!({ "email": args.email, "password": password });
-            let answer = send(options, Method::POST, &[], Some(&body)).await?;
-            print_message(options, &answer, console)
+            let response = send(options, paths::accounts().post().json(&body)).await?;
+            print_message(options, &response, console)
         }
         UserCommand::Me => me(options, console).await,
         UserCommand::Password(args) => change_password(options, args, console).await,
         UserCommand::Delete => {
-            let answer = send(options, Method::DELETE, &["me"], None).await?;
+            let response = send(options, paths::me().delete()).await?;
             credentials::forget(options)?;
-            print_message(options, &answer, console)
+            print_message(options, &response, console)
         }
     }
 }
@@ -81,17 +73,17 @@ pub(crate) async fn run(
 /// The current user.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Me {
+pub(crate) struct CurrentUser {
     pub(crate) user_id: String,
     email: String,
 }
 
 async fn me(options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {
-    let answer = send(options, Method::GET, &["me"], None).await?;
+    let response = send(options, paths::me().get()).await?;
     if options.json {
-        return Ok(console.json(&answer.text())?);
+        return Ok(console.json(&response.text())?);
     }
-    let Me { user_id, email } = answer.json()?;
+    let CurrentUser { user_id, email } = response.json()?;
     Ok(console.text(&format!("{email} {user_id}"))?)
 }
 
@@ -103,27 +95,19 @@ async fn change_password(
     let password = args.password.read(console)?;
     let new = read_new_password(args.new_password_file.as_deref(), "new password", console)?;
     let body = json!({ "password": password, "newPassword": new });
-    let answer = send(options, Method::POST, &["me", "password"], Some(&body)).await?;
+    let response = send(options, paths::password().post().json(&body)).await?;
     credentials::forget(options)?;
-    print_message(options, &answer, console)
+    print_message(options, &response, console)
 }
 
-async fn send(
-    options: &Options,
-    method: Method,
-    below: &[&str],
-    body: Option<&Value>,
-) -> Result<Answer, Failure> {
-    let path = [&["api", "v1", "users"], below].concat();
-    let body = body.map(|body| body.to_string().into_bytes());
-    let call = Call::new(method, &path, body);
-    Api::functions(options)?.call(call).await?.accept()
+async fn send(options: &Options, call: Call) -> Result<ApiResponse, Failure> {
+    Api::functions(options)?.request(call).await
 }
 
 /// Prints the message of the API's response.
 pub(crate) fn print_message(
     options: &Options,
-    answer: &Answer,
+    response: &ApiResponse,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     #[derive(Deserialize)]
@@ -131,8 +115,8 @@ pub(crate) fn print_message(
         message: String,
     }
     if options.json {
-        return Ok(console.json(&answer.text())?);
+        return Ok(console.json(&response.text())?);
     }
-    let ApiMessage { message } = answer.json()?;
+    let ApiMessage { message } = response.json()?;
     Ok(console.text(&message)?)
 }

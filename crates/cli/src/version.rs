@@ -3,11 +3,10 @@
 use clap::{Args, Subcommand};
 use protocol::id::InvalidId;
 use protocol::{FunctionId, Version};
-use reqwest::{Method, StatusCode};
-use serde::Deserialize;
+use reqwest::StatusCode;
 use serde_json::{Value, json};
 
-use crate::api::{Api, Call};
+use crate::api::{Api, paths};
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::function::function_id;
@@ -18,14 +17,12 @@ const EXAMPLES: &str = "\
 Examples:
   hearth version publish hello --description 'greets politely'
   hearth function invoke hello:3 --payload '{\"name\": \"Ada\"}'
-  # An alias for the version, which can later select another version or be
-  # rolled back.
+  # Point an alias at the version, so that you can switch or roll back later.
   hearth alias set hello prod --version 3
 
 Exit codes:
-  0 success, 1 refused, 64 invalid usage or value, 69 no response, 77 not authorised";
+  0 success, 1 rejected, 64 invalid usage or value, 69 no response, 77 not authorised";
 
-/// Subcommands of `hearth version`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum VersionCommand {
     /// Publish the current state of a function as a new version, unless nothing has changed
@@ -34,11 +31,10 @@ pub enum VersionCommand {
     /// List the versions of a function
     List(ListArgs),
 
-    /// Delete a version, unless an alias uses it; its instances stop after their last invocation
+    /// Delete a version that no alias uses; running invocations finish first
     Delete(DeleteArgs),
 }
 
-/// Arguments of `hearth version publish`.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct PublishArgs {
@@ -51,7 +47,6 @@ pub struct PublishArgs {
     description: Option<String>,
 }
 
-/// Arguments of `hearth version list`.
 #[derive(Debug, Clone, Args)]
 pub struct ListArgs {
     /// ID of the function
@@ -59,7 +54,6 @@ pub struct ListArgs {
     function: FunctionId,
 }
 
-/// Arguments of `hearth version delete`.
 #[derive(Debug, Clone, Args)]
 pub struct DeleteArgs {
     /// ID of the function
@@ -75,10 +69,6 @@ pub(crate) fn number(text: &str) -> Result<Version, InvalidId> {
     text.parse()
 }
 
-/// Runs one of the subcommands.
-///
-/// # Errors
-/// The subcommand's.
 pub(crate) async fn run(
     options: &Options,
     command: &VersionCommand,
@@ -92,9 +82,6 @@ pub(crate) async fn run(
 }
 
 /// Prints the version of this program, like `--version`.
-///
-/// # Errors
-/// When the write fails.
 pub(crate) fn print_own(options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {
     let version = env!("CARGO_PKG_VERSION");
     if options.json {
@@ -108,38 +95,30 @@ async fn publish(
     args: &PublishArgs,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let id = args.function.as_str();
-    let body = match &args.description {
-        Some(text) => json!({ "description": text }),
-        None => json!({}),
+    let id = &args.function;
+    let body = protocol::api::PublishVersion {
+        description: args.description.clone(),
     };
-    let path = all(options, id);
-    let call = Call::new(Method::POST, &path, Some(body.to_string().into_bytes()));
-    let answer = Api::config(options)?.call(call).await?.accept()?;
-    let is_new = answer.status == StatusCode::CREATED;
+    let call = paths::new_version(&options.space, id).post().json(&body);
+    let response = Api::config(options)?.request(call).await?;
+    let is_new = response.status == StatusCode::CREATED;
     if !is_new && args.description.is_some() {
         options
             .warnings
             .add("--description was ignored, because no new version was published");
     }
     if options.json {
-        return Ok(console.json(&answer.text())?);
+        return Ok(console.json(&response.text())?);
     }
-    let said: Value = answer.json()?;
-    let version = &said["version"];
+    let published: Value = response.json()?;
+    let version = &published["version"];
     let space = &options.space;
-    let told = if is_new {
+    let message = if is_new {
         format!("published {id}:{version} in space {space}")
     } else {
         format!("{id} in space {space} has not changed since {id}:{version}")
     };
-    Ok(console.text(&told)?)
-}
-
-/// The response. Elements are parsed one by one, so that one with unknown fields does not hide the others.
-#[derive(Deserialize)]
-struct Listed {
-    versions: Vec<Value>,
+    Ok(console.text(&message)?)
 }
 
 async fn list(
@@ -147,12 +126,12 @@ async fn list(
     id: &FunctionId,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let path = all(options, id.as_str());
-    let answer = Api::config(options)?.get(&path).await?;
+    let path = paths::versions(&options.space, id);
+    let response = Api::config(options)?.request(path.get()).await?;
     if options.json {
-        return Ok(console.json(&answer.text())?);
+        return Ok(console.json(&response.text())?);
     }
-    let Listed { versions } = answer.json()?;
+    let versions = response.list("versions")?;
     if versions.is_empty() {
         writeln!(
             console.err,
@@ -180,17 +159,10 @@ async fn delete(
     args: &DeleteArgs,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let id = args.function.as_str();
-    let version = args.version.to_string();
-    let [root, spaces, space, functions, _, versions] = all(options, id);
-    let path = [root, spaces, space, functions, id, versions, &version];
-    let call = Call::new(Method::DELETE, &path, None);
+    let id = &args.function;
+    let version = args.version;
+    let call = paths::version(&options.space, id, version).delete();
     crate::records::delete(options, call, &format!("{id}:{version}"), console).await
-}
-
-fn all<'a>(options: &'a Options, id: &'a str) -> [&'a str; 6] {
-    let space = options.space.as_str();
-    ["v1", "spaces", space, "functions", id, "versions"]
 }
 
 #[cfg(test)]
@@ -203,7 +175,7 @@ mod tests {
 
     #[test]
     fn a_version_is_published_once() {
-        for (status, words, sent, told) in [
+        for (status, words, sent, message) in [
             (
                 "201 Created",
                 "version publish hello --description polite",
@@ -218,7 +190,7 @@ mod tests {
             ),
         ] {
             let server = Server::new(&[(status, &[], VERSION)]);
-            check_ok(&server.run(words), told);
+            check_ok(&server.run(words), message);
             let request = server.request();
             let line = "POST /v1/spaces/default/functions/hello/versions";
             assert_eq!(request.line, line);
@@ -243,8 +215,8 @@ mod tests {
                 .contains("`hearth version publish f` publishes one")
         );
         let server = Server::new(&[("204 No Content", &[], "")]);
-        let told = "deleted hello:3 from space default\n";
-        check_ok(&server.run("version delete hello 3"), told);
+        let message = "deleted hello:3 from space default\n";
+        check_ok(&server.run("version delete hello 3"), message);
         let line = "DELETE /v1/spaces/default/functions/hello/versions/3";
         assert_eq!(server.request().line, line);
     }

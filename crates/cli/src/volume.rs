@@ -5,101 +5,93 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use protocol::VolumeName;
 use protocol::api::{VolumePassword, VolumeRestore, VolumeState};
-use reqwest::Method;
 use serde_json::json;
 
-use crate::api::{Api, Call};
+use crate::api::{Api, paths};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::options::Options;
 use crate::password::read_secret;
 use crate::records;
+use crate::records::fetch_or_print;
 
 mod list;
 mod operation;
 
-pub(crate) use list::of_cluster;
+pub(crate) use list::list_all;
 pub(crate) use operation::wait_for_backups;
 
-const PASSWORD: [&str; 4] = ["v1", "cluster", "backups", "password"];
-
-/// Subcommands of `hearth volume`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum VolumeCommand {
-    /// List the volumes of the space, with their use and the age of their last backups
+    /// List the volumes in the space, with their disk usage and latest backup
     List {
-        /// List those of all spaces, as an admin
+        /// List volumes in all spaces (admins only)
         #[arg(long)]
         all: bool,
     },
-    /// Back up a volume and the others of its function now, to the destination of `hearth cluster backup schedule`
+    /// Back up a volume and its function's other volumes to the destination set by `hearth cluster backup schedule`
     Backup {
         /// Name of the volume
         name: VolumeName,
     },
-    /// List the backups of a volume, also of a deleted one
+    /// List a volume's backups, even if it was deleted
     Backups {
         /// Name of the volume
         name: VolumeName,
     },
-    /// Restore a volume and the others of its function; the replaced data stays under another name
+    /// Restore a volume and its function's other volumes; the replaced data is kept under another name
     Restore(RestoreArgs),
-    /// Move a volume and the others of its function to another node; the function is down during the copy
+    /// Move a volume and its function's other volumes to another node; the function is unavailable during the copy
     Move {
         /// Name of the volume
         name: VolumeName,
-        /// Name of the node
+        /// Name of the destination node
         node: String,
     },
-    /// Delete a volume that no function uses, with its data; its backups stay
+    /// Delete an unused volume and its data; backups are kept
     Delete {
         /// Name of the volume
         name: VolumeName,
-        /// Confirm that the data is deleted
+        /// Confirm that you want to delete the data
         #[arg(long)]
         yes: bool,
-        /// Delete it although its node is away
+        /// Delete the volume even if its node is down
         #[arg(long)]
         force: bool,
     },
-    /// Print the password of the backups of all volumes; keep a copy, since it is in no backup
+    /// Print the password that encrypts volume backups; keep a copy, because backups do not include it
     Password {
-        /// Give the cluster the password in this file instead, as after a recovery; - for standard input
+        /// Set the password from a file, for example after a recovery; `-` for standard input
         #[arg(long, value_name = "FILE")]
         set: Option<PathBuf>,
-        /// Use that password from now on, even if the cluster has another; changes no repository
+        /// Replace the cluster's current password; existing backup repositories are not re-encrypted
         #[arg(long, requires = "set")]
         force: bool,
     },
 }
 
-/// Arguments of `hearth volume restore`.
 #[derive(Debug, Clone, Args)]
 pub struct RestoreArgs {
     /// Name of the volume
     #[arg(required_unless_present = "all")]
     name: Option<VolumeName>,
-    /// Restore every volume of the node that is off, in all spaces unless --space names one
+    /// Restore every volume of the node given by --node-is-off, in all spaces unless you pass --space
     #[arg(long, requires = "node_is_off", conflicts_with_all = ["name", "backup", "new_name"])]
     pub(crate) all: bool,
-    /// Number of the backup, as `hearth volume backups` shows it [default: the newest]
+    /// Backup number, as shown by `hearth volume backups` [default: the newest]
     #[arg(long, value_name = "N")]
     backup: Option<u64>,
-    /// Restore into a new volume of this name, and leave the volume itself as it is
+    /// Restore into a new volume with this name, leaving the original unchanged
     #[arg(long = "as", value_name = "NAME", conflicts_with = "node_is_off")]
     pub(crate) new_name: Option<VolumeName>,
-    /// Node that gets the data [default: that of the volume, or else the one with the most room]
+    /// Node to restore to [default: the volume's node, otherwise the one with the most free disk space]
     #[arg(long)]
     node: Option<String>,
-    /// Confirm that the machine of the volume's node is switched off, and remove it from the cluster
+    /// Confirm that the volume's node is powered off, and remove it from the cluster
     #[arg(long, value_name = "NODE")]
     node_is_off: Option<String>,
 }
 
-/// Runs one of the subcommands.
-///
-/// # Errors
-/// The subcommand's.
 pub(crate) async fn run(
     options: &Options,
     command: &VolumeCommand,
@@ -110,7 +102,8 @@ pub(crate) async fn run(
         VolumeCommand::List { all } => list::volumes(options, *all, console).await,
         VolumeCommand::Backups { name } => list::backups(options, name, console).await,
         VolumeCommand::Backup { name } => {
-            operation::run(options, (space, name), "backups", None, console).await
+            let call = paths::back_up_volume(space, name).post();
+            operation::run(options, space, call, console).await
         }
         VolumeCommand::Restore(args) => restore(options, args, console).await,
         VolumeCommand::Move { name, node } => {
@@ -118,14 +111,9 @@ pub(crate) async fn run(
                 console.err,
                 "moving volume {name} in space {space} to node {node}"
             )?;
-            operation::run(
-                options,
-                (space, name),
-                "move",
-                Some(json!({ "node": node })),
-                console,
-            )
-            .await
+            let body = protocol::api::VolumeMove { node: node.clone() };
+            let call = paths::move_volume(space, name).post().json(&body);
+            operation::run(options, space, call, console).await
         }
         VolumeCommand::Delete {
             name, yes: false, ..
@@ -134,14 +122,9 @@ pub(crate) async fn run(
         ))
         .hint("confirm with --yes")),
         VolumeCommand::Delete { name, force, .. } => {
-            let path = ["v1", "spaces", space.as_str(), "volumes", name.as_str()];
-            records::delete(
-                options,
-                forced(Call::delete(&path), *force),
-                name.as_str(),
-                console,
-            )
-            .await
+            let path = paths::volume(space, name);
+            let call = path.delete().force(*force);
+            records::delete(options, call, name.as_str(), console).await
         }
         VolumeCommand::Password { set: None, .. } => show_password(options, console).await,
         VolumeCommand::Password {
@@ -164,12 +147,12 @@ async fn restore(
         node_is_off,
         ..
     } = args.clone();
-    let body = Some(json!(VolumeRestore {
+    let body = json!(VolumeRestore {
         backup,
         new_name,
         node,
         node_is_off
-    }));
+    });
     if let Some(name) = &name {
         let space = &options.space;
         match &args.new_name {
@@ -182,30 +165,32 @@ async fn restore(
                 "restoring volume {name} in space {space}, with any other volumes of its function"
             )?,
         }
-        return operation::run(options, (&options.space, name), "restore", body, console).await;
+        let call = paths::restore_volume(space, name).post().json(&body);
+        return operation::run(options, space, call, console).await;
     }
     let node = args.node_is_off.as_deref().unwrap_or_default();
-    let mut lost = of_cluster(&Api::config(options)?).await?;
-    lost.retain(|it| {
-        it.node == node
-            && it.state == VolumeState::Away
+    let mut lost = list_all(&Api::config(options)?).await?;
+    lost.retain(|volume| {
+        volume.node == node
+            && volume.state == VolumeState::Away
             && options
                 .explicit_space()
-                .is_none_or(|space| it.space == *space)
+                .is_none_or(|space| volume.space == *space)
     });
     if lost.is_empty() {
-        return Err(
-            Failure::new(Exit::Failed, format!("no volume is away on node {node}"))
-                .hint("`hearth volume list --all` shows the nodes of volumes"),
-        );
+        return Err(Failure::new(
+            Exit::Failed,
+            format!("no volumes are unavailable on node {node}"),
+        )
+        .hint("run `hearth volume list --all` to see which node stores each volume"));
     }
-    // Those of functions come first, and one of each function stands for all.
-    lost.sort_by_key(|it| {
+    // Restore attached volumes first, and only one per function, because that restores its other volumes too.
+    lost.sort_by_key(|volume| {
         (
-            it.function_id.is_none(),
-            it.space.clone(),
-            it.function_id.clone(),
-            it.last_backup.is_none(),
+            volume.function_id.is_none(),
+            volume.space.clone(),
+            volume.function_id.clone(),
+            volume.last_backup.is_none(),
         )
     });
     lost.dedup_by(|a, b| {
@@ -217,14 +202,9 @@ async fn restore(
         if !options.json {
             console.text(&format!("{name}:"))?;
         }
-        if let Err(failure) = operation::run(
-            options,
-            (&volume.space, &volume.name),
-            "restore",
-            body.clone(),
-            console,
-        )
-        .await
+        let call = paths::restore_volume(&volume.space, &volume.name).post();
+        if let Err(failure) =
+            operation::run(options, &volume.space, call.json(&body), console).await
         {
             writeln!(console.err, "{failure}")?;
             failed.push(name);
@@ -241,18 +221,15 @@ async fn restore(
 
 async fn show_password(options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {
     console.out.make_private();
-    let answer = Api::config(options)?
-        .call(Call::new(Method::POST, &PASSWORD, None))
-        .await?
-        .accept()?;
-    if options.json {
-        return Ok(console.json(&answer.text())?);
-    }
+    let call = paths::volume_password().post();
+    let Some(VolumePassword { password }) = fetch_or_print(options, call, console).await? else {
+        return Ok(());
+    };
     writeln!(
         console.err,
-        "keep it away from the cluster and its backups: without it, no backup of a volume can be read"
+        "store this password outside the cluster and its backups: volume backups cannot be restored without it"
     )?;
-    Ok(console.text(&answer.json::<VolumePassword>()?.password)?)
+    Ok(console.text(&password)?)
 }
 
 async fn set_password(
@@ -262,18 +239,10 @@ async fn set_password(
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     let body = json!({ "password": read_secret(Some(file), "password", console)?.trim() });
-    let call = Call::new(Method::PUT, &PASSWORD, Some(body.to_string().into_bytes()));
-    Api::config(options)?
-        .call(forced(call, force))
-        .await?
-        .accept()?;
-    Ok(writeln!(console.err, "the cluster has the password")?)
-}
-
-fn forced(call: Call<'_>, force: bool) -> Call<'_> {
-    if force {
-        call.query("force=true")
-    } else {
-        call
-    }
+    let call = paths::volume_password().put().json(&body);
+    Api::config(options)?.request(call.force(force)).await?;
+    Ok(writeln!(
+        console.err,
+        "set the password for volume backups"
+    )?)
 }

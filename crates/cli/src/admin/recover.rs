@@ -1,4 +1,4 @@
-//! `hearth admin recover`: gets an admin back, by a one-time token in the data directory of a running node.
+//! `hearth admin recover`: restores admin access by writing a one-time token into a running node's data directory.
 
 use std::fs;
 use std::io::{self, ErrorKind, Write};
@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use protocol::api::RECOVERY_TOKEN_FILE;
-use reqwest::{Method, StatusCode};
+use reqwest::StatusCode;
 use serde_json::json;
 use support::files::NewFile;
 
-use crate::api::{Api, Call};
+use crate::api::{Api, paths};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::local::SERVICE_DATA_DIR;
@@ -19,21 +19,21 @@ use crate::options::Options;
 use crate::password::PasswordArgs;
 use crate::user::print_message;
 
-pub(super) const AFTER_HELP: &str = "\
-Run it on the machine of a node while the node runs, as root or as the node's user. It finds the node by its settings file; an address or a \
-context must name that node, not a load balancer. The account is created if it is missing, and becomes an admin without limits. Its sessions end, and the keys of a member are revoked.";
+pub(super) const AFTER_HELP: &str = "Run this command on the machine of a running node, as root or as the node's user. It finds the node through \
+ its settings file. If you pass an address or a context, it must point to that node, not to a load \
+ balancer.\n\nThe account is created if necessary, and becomes an admin without limits. Its sessions are \
+ revoked, as are its API keys if it was a member.";
 
 /// A file that every node has in its data directory.
 const NODE_ID_FILE: &str = "node-id";
 
-/// Arguments of `hearth admin recover`.
 #[derive(Debug, Clone, Args)]
 pub struct RecoverArgs {
     /// Email address of the admin
     #[arg(value_name = "EMAIL")]
     email: String,
 
-    /// Data directory of the node [default: that of the node's settings file, otherwise /var/lib/hearth]
+    /// The node's data directory [default: from the node's settings file, otherwise /var/lib/hearth]
     #[arg(
         long,
         value_name = "DIR",
@@ -49,7 +49,7 @@ pub struct RecoverArgs {
 /// Sets the password of an account and makes it an admin.
 ///
 /// # Errors
-/// When the directory cannot be written, or the node refuses the request.
+/// When the directory cannot be written, or the node rejects the request.
 pub(super) async fn run(
     options: &Options,
     args: &RecoverArgs,
@@ -69,23 +69,22 @@ pub(super) async fn run(
     let file = dir.join(RECOVERY_TOKEN_FILE);
     write_token(&file, &token, &node).map_err(|error| unusable(dir, &error))?;
     let body = json!({ "token": token, "email": args.email, "password": password });
-    let path = ["api", "v1", "admin", "recover"];
-    let call = Call::new(Method::POST, &path, Some(body.to_string().into_bytes()));
-    let answer = api.call(call).await;
-    // A node that accepted the token has removed it, and one that stays expires.
+    let call = paths::recover_admin().post().json(&body);
+    let response = api.call(call).await;
+    // The node deletes the file if it accepts the token. A leftover token expires.
     let _ = fs::remove_file(file);
-    let answer = answer?;
-    if answer.status == StatusCode::FORBIDDEN {
+    let response = response?;
+    if response.status == StatusCode::FORBIDDEN {
         let url = api.base();
         let dir = dir.display();
         let message = format!("the node at {url} did not find the token in {dir}");
-        let hint = "name one node with both --functions-api URL and --data-dir DIR";
+        let hint = "point --functions-api URL and --data-dir DIR at the same node";
         return Err(Failure::new(Exit::Unauthorised, message).hint(hint));
     }
-    print_message(options, &answer.accept()?, console)
+    print_message(options, &response.accept()?, console)
 }
 
-/// Writes the token for the owner of the node's files: the node could not read a private file of root.
+/// Writes the token file with the node's user as its owner, because the node cannot read root's private files.
 fn write_token(file: &Path, token: &str, node: &fs::Metadata) -> io::Result<()> {
     let new = NewFile::begin(file)?;
     new.file().write_all(token.as_bytes())?;

@@ -61,8 +61,8 @@ fn aliases_are_listed_shown_and_deleted() {
     let line = "GET /v1/spaces/default/functions/hello/aliases/prod";
     assert_eq!(server.request().line, line);
     let server = Server::new(&[("204 No Content", &[], "")]);
-    let told = "deleted hello:prod from space default\n";
-    check_ok(&server.run("alias delete hello prod"), told);
+    let text = "deleted hello:prod from space default\n";
+    check_ok(&server.run("alias delete hello prod"), text);
 }
 
 #[test]
@@ -84,7 +84,10 @@ fn invalid_arguments_are_refused_without_a_request() {
     }
     for (words, expected) in [
         ("a --version 1 --weight 1=0.5", "weights has version 1"),
-        ("a --version $LATEST --weight 1=0.5", "expected a number"),
+        (
+            "a --version $LATEST --weight 1=0.5",
+            "require a version number",
+        ),
         (
             "a --version 1 --canary-header =1:2",
             "canary.header is \"\"",

@@ -1,4 +1,4 @@
-//! The credential of a CI job: its OIDC token, exchanged for a token of the space whenever a request needs a fresh one.
+//! Authenticates CI jobs by exchanging their OIDC token for a space token, which is renewed as needed.
 
 use std::fmt;
 use std::sync::Arc;
@@ -7,24 +7,24 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use http_client::UrlSource;
 use protocol::Space;
-use reqwest::Method;
 use reqwest::header::HeaderValue;
 use serde::Deserialize;
 use serde_json::json;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use super::{Api, Call, Endpoint, discover, token};
+use super::types::ExchangedToken;
+use super::{Api, Endpoint, discover, paths, token};
 use crate::failure::{Exit, Failure};
 use crate::options::Options;
 
 const GITHUB_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long a failed exchange is not repeated.
+/// How long a failed exchange is cached before it is retried.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 const RULES_HINT: &str =
     "`hearth trust list` shows the rules of a space, and an admin adds one with `hearth trust add`";
 
-/// A job that can show an OIDC token.
+/// A CI job that can obtain an OIDC token.
 pub(crate) struct CiJob {
     source: Source,
     last: Mutex<Option<Exchange>>,
@@ -46,18 +46,12 @@ struct Exchange {
 }
 
 #[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct Exchanged {
-    token: String,
-    expires_in_seconds: u32,
-}
-
-#[derive(Deserialize)]
 struct GitHubToken {
     value: String,
 }
 
-/// The audience that names a cluster. It is not the node's to choose, or it could ask for a token of another service.
+/// Returns the OIDC audience for the cluster. The node must not choose it, or it could obtain a token for another
+/// service.
 pub(crate) fn default_audience(options: &Options) -> String {
     variable("HEARTH_OIDC_AUDIENCE").unwrap_or_else(|| options.api.origin().ascii_serialization())
 }
@@ -89,7 +83,7 @@ impl CiJob {
         }))
     }
 
-    /// The value of `Authorization`. Boxed, since the exchange is a request too.
+    /// Returns the `Authorization` header. The future is boxed because the exchange recursively sends a request.
     pub(super) fn authorization<'a>(
         &'a self,
         options: &'a Options,
@@ -98,15 +92,15 @@ impl CiJob {
             let mut last = self.last.lock().await;
             if let Some(last) = last
                 .as_ref()
-                .filter(|it| it.space == options.space && Instant::now() < it.renew_at)
+                .filter(|last| last.space == options.space && Instant::now() < last.renew_at)
             {
                 return last.authorization.clone();
             }
             let exchanged = self.exchange(options).await;
-            let pause = exchanged.as_ref().map_or(RETRY_INTERVAL, |it| {
-                Duration::from_secs(it.expires_in_seconds.into()) / 2
+            let pause = exchanged.as_ref().map_or(RETRY_INTERVAL, |issued| {
+                Duration::from_secs(issued.expires_in_seconds.into()) / 2
             });
-            let authorization = exchanged.and_then(|it| token::of_login(&it.token));
+            let authorization = exchanged.and_then(|issued| token::of_login(&issued.token));
             *last = Some(Exchange {
                 space: options.space.clone(),
                 authorization: authorization.clone(),
@@ -116,12 +110,12 @@ impl CiJob {
         })
     }
 
-    async fn exchange(&self, options: &Options) -> Result<Exchanged, Failure> {
+    async fn exchange(&self, options: &Options) -> Result<ExchangedToken, Failure> {
         let audience = default_audience(options);
         let (token, hint) = match &self.source {
             Source::Variable(token) => (
                 token.clone(),
-                "the token is that of HEARTH_ID_TOKEN".to_owned(),
+                "the token was read from HEARTH_ID_TOKEN".to_owned(),
             ),
             Source::GitHub { url, credential } => {
                 let token = request_from_github(url, credential, &audience)
@@ -130,7 +124,7 @@ impl CiJob {
                         Failure::new(
                             Exit::Unauthorised,
                             format!(
-                                "GitHub gives this job no OIDC token: {}",
+                                "cannot get an OIDC token from GitHub: {}",
                                 support::root_cause(&error.without_url())
                             ),
                         )
@@ -138,36 +132,34 @@ impl CiJob {
                 (
                     token,
                     format!(
-                        "the token has the audience {audience}; HEARTH_OIDC_AUDIENCE sets another"
+                        "the token has the audience {audience}; set HEARTH_OIDC_AUDIENCE to change it"
                     ),
                 )
             }
         };
         // A command may send requests before it has read its space from `hearth.toml`.
         let space = Some(&options.space).filter(|space| **space != Space::default_space());
-        let body = json!({"token": token, "space": space})
-            .to_string()
-            .into_bytes();
-        let call = Call::new(Method::POST, &["api", "v1", "oidc", "exchange"], Some(body));
+        let body = json!({"token": token, "space": space});
+        let call = paths::oidc_exchange().post().json(&body);
         let mut options = options.clone();
         if options.assumed.contains(&Endpoint::Functions) {
             discover(&mut options).await?;
         }
-        let answer = Api::functions(&options)?
+        let response = Api::functions(&options)?
             .call(call)
             .await?
             .accept()
             .map_err(|failure| {
                 let mut refusal = Failure::new(
                     failure.exit,
-                    format!("the job's OIDC token is refused: {}", failure.message),
+                    format!("the job's OIDC token was rejected: {}", failure.message),
                 );
                 refusal
                     .hints
                     .extend(failure.message.contains("audience").then_some(hint));
                 refusal.hint(RULES_HINT)
             })?;
-        answer.json()
+        response.json()
     }
 }
 
@@ -176,8 +168,8 @@ async fn request_from_github(
     credential: &str,
     audience: &str,
 ) -> reqwest::Result<String> {
-    let client = http_client::build(&UrlSource::Operator, |it| {
-        it.timeout(GITHUB_TIMEOUT).build()
+    let client = http_client::build(&UrlSource::Operator, |builder| {
+        builder.timeout(GITHUB_TIMEOUT).build()
     })?;
     let request = client
         .get(url)

@@ -1,31 +1,32 @@
-//! Finds the functions API and the events API of the node whose config API the user named.
+//! Discovers a node's functions and events APIs from its config API.
 
 use std::time::Duration;
 
 use reqwest::StatusCode;
 use url::Url;
 
-use super::{Api, Call, Endpoint, is_loopback};
+use super::{Api, Endpoint, is_loopback, paths};
 use crate::context::Node;
 use crate::failure::{Exit, Failure};
 use crate::options::{CONFIG_PORT, Options};
 
-/// Longer than the timeout of a connection, whose error says more.
+/// Longer than the connect timeout, which produces a more useful error.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Replaces the assumed addresses of the options with those that the node reports. They stay assumed if it reports none, like an earlier
-/// version.
+/// Replaces guessed addresses with the ones that the node reports. Older nodes report none, so the guesses remain.
 ///
 /// # Errors
 /// When the address is wrong, so that the default ports may belong to another node.
 pub(crate) async fn discover(options: &mut Options) -> Result<(), Failure> {
     let api = Api::new(&options.anonymous(), Endpoint::Config, &options.api)?;
-    let call = Call::get(&["v1", "addresses"]).timeout(DISCOVERY_TIMEOUT);
-    let answer = match api.call(call).await {
-        // The port wants TLS.
-        Ok(answer) if answer.status == StatusCode::BAD_REQUEST => return Err(answer.failure()),
-        Ok(answer) => answer,
-        // A firewall may admit clients to the other ports only.
+    let call = paths::addresses().get().timeout(DISCOVERY_TIMEOUT);
+    let response = match api.call(call).await {
+        // The port requires TLS.
+        Ok(response) if response.status == StatusCode::BAD_REQUEST => {
+            return Err(response.failure());
+        }
+        Ok(response) => response,
+        // A firewall may expose only the other ports to clients.
         Err(failure)
             if failure.exit == Exit::Unreachable && options.api.port() == Some(CONFIG_PORT) =>
         {
@@ -33,25 +34,28 @@ pub(crate) async fn discover(options: &mut Options) -> Result<(), Failure> {
         }
         Err(failure) => return Err(failure),
     };
-    let Ok(reported) = answer.accept().and_then(|answer| answer.json::<Node>()) else {
+    let Ok(reported) = response
+        .accept()
+        .and_then(|response| response.json::<Node>())
+    else {
         return Ok(());
     };
     for endpoint in std::mem::take(&mut options.assumed) {
-        if let Some(url) = beside(&options.api, &reported, endpoint) {
+        if let Some(url) = sibling_url(&options.api, &reported, endpoint) {
             options.set_url(endpoint, url);
         }
     }
     Ok(())
 }
 
-/// The address of another API of the same node, with the port that it has by default.
+/// Returns the address of another API on the same host, assuming its default port.
 pub(crate) fn with_default_port(api: &Url, endpoint: Endpoint) -> Url {
     on_same_host(api, api.scheme(), Some(endpoint.default_port()))
 }
 
-/// The address of another API. The host is always that of `api`, so that no response can send a token elsewhere. `None` behind a
-/// proxy, whose ports the node does not know.
-fn beside(api: &Url, reported: &Node, endpoint: Endpoint) -> Option<Url> {
+/// Returns the address of another API on the same host as `api`, so that a response cannot redirect tokens elsewhere.
+/// Returns `None` behind a proxy, whose ports the node does not know.
+fn sibling_url(api: &Url, reported: &Node, endpoint: Endpoint) -> Option<Url> {
     let is_direct = reported.api.scheme() == api.scheme() && reported.api.port() == api.port();
     if !is_direct {
         return None;
@@ -77,7 +81,7 @@ mod tests {
 
     #[test]
     fn only_port_and_scheme_are_taken_from_the_node() {
-        for (named, api, functions, expected) in [
+        for (configured, api, functions, expected) in [
             ("http://a:1", "http://b:1", "http://b:2", "http://a:2/"),
             ("http://a:1", "http://a:1", "https://a:2", "https://a:2/"),
             ("https://a:1", "https://a:1", "http://a:2", "https://a:2/"),
@@ -88,9 +92,9 @@ mod tests {
                 functions_api: functions.parse().unwrap(),
                 events_api: functions.parse().unwrap(),
             };
-            let found = beside(&named.parse().unwrap(), &reported, Endpoint::Functions);
+            let found = sibling_url(&configured.parse().unwrap(), &reported, Endpoint::Functions);
             let found = found.as_ref().map_or("-", Url::as_str);
-            assert_eq!(found, expected, "{named} {api} {functions}");
+            assert_eq!(found, expected, "{configured} {api} {functions}");
         }
     }
 }

@@ -7,11 +7,11 @@ use reqwest::header::CONTENT_TYPE;
 use reqwest::{Method, Response};
 use url::Url;
 
-use super::{Api, Call, Endpoint, WARNING, is_loopback, token};
+use super::{Api, Endpoint, Request, WARNING, is_loopback, paths, token};
 use crate::context::Node;
 use crate::failure::Failure;
 
-/// The nodes that one run of a command may use, in the order in which it tries them. Without any, it uses the addresses of its options.
+/// The failover order for one command. If it is empty, the command uses the addresses in its options.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Nodes(Arc<Mutex<Vec<Node>>>);
 
@@ -25,16 +25,16 @@ impl Nodes {
         self.0.lock().first().cloned()
     }
 
-    /// The addresses to try for the API that the user knows as `named`; at least one.
-    pub(super) fn bases(&self, endpoint: Endpoint, named: &Url) -> Vec<Url> {
+    /// Returns the addresses to try for the API at `configured`. Never empty.
+    pub(super) fn bases(&self, endpoint: Endpoint, configured: &Url) -> Vec<Url> {
         let nodes = self.0.lock();
         let urls = nodes.iter().map(|node| node.url(endpoint));
         let mut urls: Vec<_> = urls
-            .filter(|url| may_replace(named, url))
+            .filter(|url| may_replace(configured, url))
             .cloned()
             .collect();
         if urls.is_empty() {
-            urls.push(named.clone());
+            urls.push(configured.clone());
         }
         urls
     }
@@ -45,10 +45,11 @@ impl Nodes {
     }
 }
 
-/// Whether a request for `named` may go to an address that a node reported: it must not lose TLS, and another machine's loopback is not ours.
-pub(crate) fn may_replace(named: &Url, other: &Url) -> bool {
-    (named.scheme() == "http" || other.scheme() == "https")
-        && (is_loopback(named) || !is_loopback(other))
+/// Whether a request for `configured` may fail over to `other`. Failover must not downgrade TLS, or follow a remote node's
+/// loopback address.
+pub(crate) fn may_replace(configured: &Url, other: &Url) -> bool {
+    (configured.scheme() == "http" || other.scheme() == "https")
+        && (is_loopback(configured) || !is_loopback(other))
 }
 
 impl Api {
@@ -58,24 +59,28 @@ impl Api {
     }
 
     fn bases(&self) -> Vec<Url> {
-        self.nodes.bases(self.endpoint, &self.named)
+        self.nodes.bases(self.endpoint, &self.configured)
     }
 
-    pub(super) async fn send(&self, call: Call<'_>) -> Result<Response, Failure> {
+    pub(super) async fn send(&self, mut call: Box<Request>) -> Result<Response, Failure> {
         let is_stream = matches!(&call.body, Some((_, body)) if body.as_bytes().is_none());
         if is_stream && self.bases().len() > 1 {
-            // A stream can be sent only once, so a read finds the node.
-            Box::pin(self.send_in_turn(Call::get(&["v1", "status"]))).await?;
+            // A streamed body cannot be replayed, so find a reachable node with a `GET` first.
+            Box::pin(self.send_in_turn(paths::status().get().0)).await?;
         }
         if let Some(session) = &self.session {
             let value = token::of_login(&session.token().await?)?;
-            return Box::pin(self.send_in_turn(call.header("authorization", &value))).await;
+            call.headers.push(("authorization", value));
+            return Box::pin(self.send_in_turn(call)).await;
         }
         let Some((job, options)) = &self.ci_job else {
             return Box::pin(self.send_in_turn(call)).await;
         };
         match job.authorization(options).await {
-            Ok(value) => Box::pin(self.send_in_turn(call.header("authorization", &value))).await,
+            Ok(value) => {
+                call.headers.push(("authorization", value));
+                Box::pin(self.send_in_turn(call)).await
+            }
             // The node, or this request, may need no credential.
             Err(failure) => match Box::pin(self.send_in_turn(call)).await? {
                 response if response.status() == reqwest::StatusCode::UNAUTHORIZED => Err(failure),
@@ -84,14 +89,14 @@ impl Api {
         }
     }
 
-    async fn send_in_turn(&self, mut call: Call<'_>) -> Result<Response, Failure> {
+    async fn send_in_turn(&self, mut call: Box<Request>) -> Result<Response, Failure> {
         let bases = self.bases();
         let mut request = self.http.request(call.method.clone(), call.url(&bases[0]));
         if let Some((content_type, body)) = call.body.take() {
             request = request.header(CONTENT_TYPE, content_type).body(body);
         }
         for (name, value) in &call.headers {
-            request = request.header(*name, *value);
+            request = request.header(*name, value);
         }
         let request = request.build();
         let mut next = Some(request.map_err(|error| self.unreachable(&bases[0], &error))?);
@@ -107,7 +112,7 @@ impl Api {
                     self.collect_warnings(&response, base, &failures);
                     return Ok(response);
                 }
-                // Any other request may have arrived.
+                // Only these are safe to retry: the node may already have executed any other request.
                 Err(error) if error.is_connect() || call.method == Method::GET => {
                     self.nodes.demote(self.endpoint, base);
                     failures.push(self.unreachable(base, &error));
@@ -138,7 +143,7 @@ mod tests {
 
     #[test]
     fn reported_address_neither_drops_tls_nor_leads_to_loopback() {
-        for (named, other, expected) in [
+        for (configured, other, expected) in [
             ("https://a", "https://b", true),
             ("https://a", "http://b", false),
             ("http://a", "http://b", true),
@@ -147,8 +152,8 @@ mod tests {
             ("https://a", "https://localhost", false),
             ("http://localhost", "http://127.0.0.2", true),
         ] {
-            let found = may_replace(&named.parse().unwrap(), &other.parse().unwrap());
-            assert_eq!(found, expected, "{named} {other}");
+            let found = may_replace(&configured.parse().unwrap(), &other.parse().unwrap());
+            assert_eq!(found, expected, "{configured} {other}");
         }
     }
 }

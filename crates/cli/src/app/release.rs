@@ -1,13 +1,13 @@
-//! Begins a release, by a deploy or a rollback, and follows it to its end.
+//! Starts a release for a deploy or rollback, and waits for it to finish.
 
 use std::time::Duration;
 
 use protocol::application::{RecordChange, ReleasePlan, ReleaseStatus, ReleaseView};
 use protocol::{ApplicationName, FunctionId};
-use reqwest::{Method, StatusCode};
+use reqwest::StatusCode;
 use tokio::time::{Instant, sleep};
 
-use crate::api::{Api, Call};
+use crate::api::{Api, Call, paths};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::image::send::UNKNOWN_PATH;
@@ -18,36 +18,25 @@ const BEGIN_TIMEOUT: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// After this time, the next request goes to another node of the context.
 const POLL_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long polls may fail in a row: a node may restart, or not know the release yet.
+/// How long polling tolerates consecutive failures. A node may be restarting, or not have seen the release yet.
 const FAILING_MAX: Duration = Duration::from_secs(60);
 /// How long the command waits for a release.
 const WAIT_MAX: Duration = Duration::from_secs(2 * 60 * 60);
-/// How many lines are printed after a failed check. A check is repeated, and so is the traceback that it causes.
+/// Maximum lines printed after a failed check. Checks are retried, so their tracebacks repeat.
 const CHECK_LINES_MAX: usize = 40;
 
-/// Posts to `releases` or `rollback` of an application.
-///
-/// # Errors
-/// When the API refuses the request, or does not respond.
-pub(crate) async fn post(
+/// Sends a deploy or rollback request, and returns the resulting plan.
+pub(crate) async fn begin(
     options: &Options,
-    name: &ApplicationName,
-    action: &str,
-    query: Option<&str>,
-    body: Vec<u8>,
+    call: Call<ReleasePlan>,
 ) -> Result<ReleasePlan, Failure> {
-    let space = options.space.as_str();
-    let path = ["v1", "spaces", space, "applications", name.as_str(), action];
-    let mut call = Call::new(Method::POST, &path, Some(body)).timeout(BEGIN_TIMEOUT);
-    if let Some(query) = query {
-        call = call.query(query);
-    }
-    let answer = Api::config(options)?.call(call).await?;
-    if answer.status == StatusCode::NOT_FOUND && answer.text().trim_end() == UNKNOWN_PATH {
-        let message = "the node is of an earlier version, which has no applications";
+    let call = call.timeout(BEGIN_TIMEOUT);
+    let response = Api::config(options)?.call(call).await?;
+    if response.status == StatusCode::NOT_FOUND && response.text().trim_end() == UNKNOWN_PATH {
+        let message = "the node runs an earlier version that does not support applications";
         return Err(Failure::new(Exit::Failed, message).hint("upgrade all nodes of the cluster"));
     }
-    answer.accept()?.json()
+    response.accept()?.json()
 }
 
 /// Prints the changes of a plan, waits for its release if it has one, and prints the result.
@@ -73,7 +62,7 @@ pub(crate) async fn finish(
         {
             writeln!(
                 console.err,
-                "warning: {} {} loses its {guard}, so it admits requests that it refused before",
+                "warning: {} {} loses its {guard}, so it will accept requests that it used to reject",
                 change.kind, change.name
             )?;
         }
@@ -136,21 +125,13 @@ async fn follow(
     mut release: ReleaseView,
     console: &mut Console<'_>,
 ) -> Result<ReleaseView, Failure> {
-    let space = options.space.as_str();
+    let space = &options.space;
     let app = name.as_str();
-    let number = release.number.to_string();
-    let path = [
-        "v1",
-        "spaces",
-        space,
-        "applications",
-        app,
-        "releases",
-        number.as_str(),
-    ];
+    let number = release.number;
+    let path = paths::release(space, name, number);
     let unknown_end = |failure: Failure| {
         failure.hint(format!(
-            "release {number} does not need this command; `hearth releases {app} --space {space}` shows how it ends"
+            "release {number} continues in the cluster; check its status with `hearth releases {app} --space {space}`"
         ))
     };
     let api = Api::config(options)?;
@@ -164,12 +145,11 @@ async fn follow(
         }
         if began.elapsed() >= WAIT_MAX {
             let limit = humantime::format_duration(WAIT_MAX);
-            let message = format!("release {number} of {app} has not ended within {limit}");
+            let message = format!("release {number} of {app} did not finish within {limit}");
             return Err(unknown_end(Failure::new(Exit::Failed, message)));
         }
         sleep(POLL_INTERVAL).await;
-        let answer = api.call(Call::get(&path).timeout(POLL_TIMEOUT)).await;
-        match answer.and_then(|answer| answer.accept()?.json::<ReleaseView>()) {
+        match api.fetch(path.get().timeout(POLL_TIMEOUT)).await {
             Ok(read) => {
                 release = read;
                 answered = Instant::now();
@@ -185,7 +165,7 @@ async fn follow(
     Ok(release)
 }
 
-/// Prints the last output of the release command, or of what has failed.
+/// Prints the last output of the release command or of the failed step.
 fn print_output(release: &ReleaseView, console: &mut Console<'_>) {
     let error = release.error.as_deref().unwrap_or_default();
     let lines = output_lines(release.output.as_deref().unwrap_or_default(), error);
@@ -203,12 +183,12 @@ fn output_lines<'a>(output: &'a str, error: &str) -> Vec<&'a str> {
     });
     if error.contains(".check: ") && lines.len() > CHECK_LINES_MAX {
         lines = lines.split_off(lines.len() - CHECK_LINES_MAX);
-        lines.insert(0, "(`hearth logs FUNCTION` has the earlier lines)");
+        lines.insert(0, "(run `hearth logs FUNCTION` to see earlier lines)");
     }
     lines
 }
 
-/// The error without the output that it quotes, if all of that is printed before it.
+/// Strips the output quoted in an error if all of it has already been printed.
 fn without_printed_output<'a>(error: &'a str, output: &str) -> &'a str {
     let Some((cause, quoted)) = error.split_once("; the end of its output: ") else {
         return error;
@@ -223,7 +203,7 @@ fn without_printed_output<'a>(error: &'a str, output: &str) -> &'a str {
 
 fn failure_of(name: &ApplicationName, release: &ReleaseView) -> Failure {
     let number = release.number;
-    let why = release.error.as_deref().unwrap_or("no reason is stored");
+    let why = release.error.as_deref().unwrap_or("unknown error");
     let why = without_printed_output(why, release.output.as_deref().unwrap_or_default());
     // The API nests the record in `function`; hearth.toml does not.
     let why = why.replacen(".function.worker: ", ".worker: ", 1);

@@ -1,4 +1,4 @@
-//! The zip archives of a backup, and the blobs of its images. They are files in a directory beside its document, named by their digest.
+//! Exports and imports zip archives and image blobs. They are stored by digest in a directory next to the export file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{DirBuilder, File};
@@ -11,34 +11,33 @@ use indicatif::ProgressBar;
 use protocol::image::{StoredImage, format_digest, owner, parse_digest};
 use protocol::package::Digest;
 use protocol::{Function, PublishedVersion, Record, Space};
-use reqwest::Method;
 use serde::Deserialize;
 use serde_json::Value;
 use serde_json::value::RawValue;
 use support::files::NewFile;
 
-use crate::api::{Api, Call};
+use crate::api::{Api, ApiPath, paths};
 use crate::failure::{Exit, Failure};
 use crate::image::send::{blob_path, upload_blob};
 
-/// Twice the default of `packages.transfer_timeout`: to the node, and from there to its peers.
+/// Twice the default `packages.transfer_timeout`: one transfer to the node, and one from there to its peers.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(600);
 /// Eight times the default of `packages.unpacked_max`, which limits an archive on the node.
 const ARCHIVE_BYTES_MAX: u64 = 2_000 << 20;
 
-/// The archives and blobs that a document names.
+/// The archives and blobs that an export references.
 #[derive(Debug)]
-pub(super) struct Code {
-    archives: Vec<Listed>,
+pub(super) struct CodeFiles {
+    archives: Vec<ArchiveRef>,
     blobs: BTreeSet<(Option<Space>, Digest)>,
     images: Vec<StoredImage>,
-    /// The spaces whose functions or versions run an image, by its digest.
+    /// Maps each image digest to the spaces whose functions or versions use it.
     users: BTreeMap<Digest, BTreeSet<Space>>,
 }
 
-/// An archive or an image that the cluster did not deliver.
+/// An archive or image that could not be downloaded.
 #[derive(Debug)]
-pub(super) struct Missing {
+pub(super) struct MissingCode {
     pub(super) message: String,
     /// Whether a function, a version or a layer needs it.
     pub(super) is_needed: bool,
@@ -46,28 +45,28 @@ pub(super) struct Missing {
 
 /// How many archives and complete images were uploaded.
 #[derive(Debug, Default)]
-pub(super) struct Sent {
+pub(super) struct UploadCounts {
     pub(super) archives: usize,
     pub(super) images: usize,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Document {
-    archives: Vec<Listed>,
+struct Export {
+    archives: Vec<ArchiveRef>,
     records: BTreeMap<String, Box<RawValue>>,
 }
 
 #[derive(Debug, Deserialize)]
-struct Listed {
+struct ArchiveRef {
     space: Space,
     sha256: Digest,
 }
 
-impl Code {
-    /// An invalid document lists none: the node says what is wrong with it.
+impl CodeFiles {
+    /// Collects the references in an export. An invalid export yields none, and the node reports the error on import.
     pub(super) fn of(document: &[u8]) -> Self {
-        let Document { archives, records } = serde_json::from_slice(document).unwrap_or_default();
+        let Export { archives, records } = serde_json::from_slice(document).unwrap_or_default();
         let mut blobs = BTreeSet::new();
         let mut images = Vec::new();
         let mut users = BTreeMap::<Digest, BTreeSet<Space>>::new();
@@ -95,31 +94,33 @@ impl Code {
         self.archives.is_empty() && self.blobs.is_empty()
     }
 
-    /// Downloads all that the cluster delivers, and returns the rest.
-    pub(super) async fn download(&self, api: &Api, dir: &Path) -> Result<Vec<Missing>, Failure> {
+    /// Downloads everything that is available, and returns what is missing.
+    pub(super) async fn download(
+        &self,
+        api: &Api,
+        dir: &Path,
+    ) -> Result<Vec<MissingCode>, Failure> {
         let failed = |error: io::Error| unwritable(dir, &error);
         DirBuilder::new().mode(0o700).create(dir).map_err(failed)?;
         let zip_file = |sha256: Digest| dir.join(format!("{sha256}.zip"));
         let blob_file = |sha256: Digest| dir.join(format!("{sha256}.blob"));
         let mut errors = BTreeMap::new();
-        for Listed { space, sha256 } in &self.archives {
+        for ArchiveRef { space, sha256 } in &self.archives {
             let file = zip_file(*sha256);
-            let sha256 = sha256.to_string();
-            let path = ["v1", "spaces", space.as_str(), "archives", &sha256];
+            let path = paths::archive(space, *sha256);
             download(api, &path, file, &mut errors).await?;
         }
         for (space, sha256) in &self.blobs {
             let file = blob_file(*sha256);
-            let sha256 = sha256.to_string();
-            let path = blob_path(space.as_ref(), &sha256);
+            let path = blob_path(space.as_ref(), *sha256);
             download(api, &path, file, &mut errors).await?;
         }
         support::files::sync_parent(dir).map_err(failed)?;
 
         let mut missing = Vec::new();
-        for Listed { space, sha256 } in &self.archives {
+        for ArchiveRef { space, sha256 } in &self.archives {
             if let Some(why) = errors.get(&zip_file(*sha256)) {
-                missing.push(Missing {
+                missing.push(MissingCode {
                     message: format!("the export lacks archive {sha256} of space {space}: {why}"),
                     is_needed: true,
                 });
@@ -130,7 +131,7 @@ impl Code {
             if let Some(why) = blobs.find_map(|blob| errors.get(&blob_file(blob.sha256))) {
                 let digest = format_digest(image.sha256);
                 let space = owner(image.space.as_ref());
-                missing.push(Missing {
+                missing.push(MissingCode {
                     message: format!("the export lacks image {digest} of space {space}: {why}"),
                     is_needed: self.is_used(image),
                 });
@@ -145,25 +146,23 @@ impl Code {
         users.any(|spaces| image.space.as_ref().is_none_or(|own| spaces.contains(own)))
     }
 
-    /// Uploads the archives, and the blobs that the directory has.
-    pub(super) async fn upload(&self, api: &Api, dir: &Path) -> Result<Sent, Failure> {
-        for Listed { space, sha256 } in &self.archives {
-            let sha256 = sha256.to_string();
+    /// Uploads the archives, and any blobs that exist in `dir`.
+    pub(super) async fn upload(&self, api: &Api, dir: &Path) -> Result<UploadCounts, Failure> {
+        for ArchiveRef { space, sha256 } in &self.archives {
             let file = dir.join(format!("{sha256}.zip"));
             let bytes = support::input::read_bytes(&file, ARCHIVE_BYTES_MAX).map_err(|error| {
                 Failure::new(Exit::Failed, format!("cannot read {}: {error}", file.display()))
-                    .hint("keep the directory FILE.code that `hearth export --out FILE` wrote beside FILE")
+                    .hint("`hearth export --out FILE` also creates the directory FILE.code, which must be next to FILE")
             })?;
-            let path = ["v1", "spaces", space.as_str(), "archives", &sha256];
-            let call =
-                Call::new(Method::PUT, &path, None).body("application/octet-stream", bytes.into());
-            api.call(call.timeout(TRANSFER_TIMEOUT)).await?.accept()?;
+            let path = paths::archive(space, *sha256);
+            let call = path.put().body("application/octet-stream", bytes.into());
+            api.request(call.timeout(TRANSFER_TIMEOUT)).await?;
         }
         let mut uploaded = BTreeSet::new();
         for (space, sha256) in &self.blobs {
             let file = dir.join(format!("{sha256}.blob"));
             let content = match File::open(&file) {
-                // The nodes may still have it. They warn if they do not.
+                // The nodes may still store the blob, and will warn if they do not.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                 content => content.map_err(|error| {
                     Failure::new(
@@ -186,14 +185,14 @@ impl Code {
             let mut blobs = image.blobs().into_iter();
             blobs.all(|blob| uploaded.contains(&blob.sha256))
         });
-        Ok(Sent {
+        Ok(UploadCounts {
             archives: self.archives.len(),
             images: images.count(),
         })
     }
 }
 
-/// The image and the space of a function or a version. Reads no other field, since the node may be of a later version.
+/// Returns the image digest and space of a function or version. Ignores other fields, because the node may be newer.
 fn image_use(key: &str, record: &RawValue) -> Option<(Digest, Space)> {
     let pointer = if key.starts_with(Function::PREFIX) {
         ""
@@ -208,10 +207,11 @@ fn image_use(key: &str, record: &RawValue) -> Option<(Digest, Space)> {
     Some((sha256, function["space"].as_str()?.parse::<Space>().ok()?))
 }
 
-/// Downloads a file, unless another space had the same. If the node responds but does not deliver it, `errors` gets the reason.
+/// Downloads a file unless it was already saved for another space. If the node cannot supply it, records why in
+/// `errors`.
 async fn download(
     api: &Api,
-    path: &[&str],
+    path: &ApiPath,
     file: PathBuf,
     errors: &mut BTreeMap<PathBuf, String>,
 ) -> Result<(), Failure> {
@@ -219,7 +219,7 @@ async fn download(
         return Ok(());
     }
     let failed = |error: io::Error| unwritable(&file, &error);
-    let undelivered = match api.open(Call::get(path).timeout(TRANSFER_TIMEOUT)).await {
+    let undelivered = match api.open(path.get().timeout(TRANSFER_TIMEOUT)).await {
         Ok(mut response) => {
             let new = NewFile::begin(&file).map_err(failed)?;
             loop {
@@ -245,7 +245,7 @@ fn unwritable(path: &Path, error: &io::Error) -> Failure {
     Failure::new(Exit::Failed, message)
 }
 
-/// The directory of the archives of a document.
+/// Returns the directory that stores the code for an export file.
 pub(super) fn directory(document: &Path) -> PathBuf {
     document.with_added_extension("code")
 }
@@ -278,7 +278,7 @@ mod tests {
         let requests = server.requests();
         let sent = requests[3..5]
             .iter()
-            .map(|it| format!("{} {}", it.line, it.body));
+            .map(|request| format!("{} {}", request.line, request.body));
         let expected = [
             format!("PUT /v1/spaces/team/blobs/{config} conf"),
             format!("PUT /v1/spaces/team/blobs/{layer} code"),

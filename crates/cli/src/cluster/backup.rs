@@ -1,4 +1,4 @@
-//! `hearth cluster backup`: schedules backups, takes one now, and shows how the last one went.
+//! `hearth cluster backup`: schedules backups, runs them on demand, and shows their status.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -6,24 +6,19 @@ use bytesize::ByteSize;
 use clap::{Args, Subcommand};
 use protocol::api::{BackupReport, BackupSchedule, BackupStatus};
 use protocol::time::duration_ms;
-use reqwest::Method;
 use tokio::time::{Instant, sleep};
 
-use crate::api::{Answer, Api, Call};
+use crate::api::{Api, ApiResponse, paths};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::options::{Options, duration};
 use crate::volume;
-
-const BACKUPS: [&str; 3] = ["v1", "cluster", "backups"];
-const SCHEDULE: [&str; 4] = ["v1", "cluster", "backups", "schedule"];
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 const KEEP_DEFAULT: u32 = 7;
 const NOT_SCHEDULED: &str = "no backups are scheduled";
 
-/// Arguments of `hearth cluster backup`.
 #[derive(Debug, Clone, Args)]
 pub(super) struct BackupArgs {
     #[command(subcommand)]
@@ -32,12 +27,12 @@ pub(super) struct BackupArgs {
 
 #[derive(Debug, Clone, Subcommand)]
 enum BackupCommand {
-    /// Take backups of the store, code, images and volumes regularly; they contain the cluster's keys
+    /// Schedule backups of the store, code, images and volumes; backups contain the cluster's keys
     Schedule {
-        /// Absolute directory on the nodes, or s3://BUCKET/PREFIX
+        /// Absolute path of a directory on the nodes, or s3://BUCKET/PREFIX
         destination: String,
 
-        /// Time between two backups, at least 1m
+        /// Interval between backups, at least 1m
         #[arg(long, value_name = "DURATION", default_value = "6h", value_parser = interval)]
         every: Duration,
 
@@ -45,11 +40,11 @@ enum BackupCommand {
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1000))]
         keep: Option<u32>,
     },
-    /// Stop taking backups, and leave the existing ones
+    /// Stop scheduled backups; existing backups are kept
     Unschedule,
-    /// Take a backup to the scheduled destination, and wait for it
+    /// Back up to the scheduled destination now, and wait for the result
     Now {
-        /// Time limit for the wait; the backup continues after it
+        /// How long to wait; the backup continues after a timeout
         #[arg(long, value_name = "DURATION", default_value = "30m", value_parser = duration)]
         wait: Duration,
     },
@@ -65,14 +60,14 @@ pub(super) async fn run(
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     let api = Api::config(options)?;
-    let answer = match &args.command {
-        None => api.get(&BACKUPS).await?,
+    let response = match &args.command {
+        None => api.request(paths::backups().get()).await?,
         Some(BackupCommand::Schedule {
             destination,
             every,
             keep,
         }) => {
-            let previous = api.get(&BACKUPS).await?.json::<BackupReport>()?.status;
+            let previous = api.fetch(paths::backups().get()).await?.status;
             // A lower default would delete backups that nobody asked to delete.
             let keep_default = previous
                 .as_ref()
@@ -82,9 +77,8 @@ pub(super) async fn run(
                 every_ms: Some(duration_ms(*every)),
                 keep: Some(keep.unwrap_or(keep_default)),
             };
-            let body = serde_json::to_vec(&schedule).expect("a schedule has string keys only");
-            let call = Call::new(Method::PUT, &SCHEDULE, Some(body));
-            let answer = api.call(call).await?.accept()?;
+            let call = paths::backup_schedule().put().json(&schedule);
+            let response = api.request(call).await?;
             if let Some(previous) = &previous {
                 writeln!(
                     console.err,
@@ -92,35 +86,44 @@ pub(super) async fn run(
                     describe_schedule(previous)
                 )?;
             }
-            answer
+            response
         }
         Some(BackupCommand::Unschedule) => {
-            let answer = api.call(Call::delete(&SCHEDULE)).await?.accept()?;
-            if answer.is_unchanged() {
+            let response = api.request(paths::backup_schedule().delete()).await?;
+            if response.is_unchanged() {
                 writeln!(console.err, "nothing changed: there was no schedule")?;
             }
-            api.get(&BACKUPS).await?
+            api.request(paths::backups().get()).await?
         }
         Some(BackupCommand::Now { wait }) => Box::pin(back_up(&api, *wait, console)).await?,
     };
     if options.json {
-        return Ok(console.json(&answer.text())?);
+        return Ok(console.json(&response.text())?);
     }
-    let status = answer.json::<BackupReport>()?.status;
+    let status = response.json::<BackupReport>()?.status;
     let text = status.as_ref().map(describe);
     Ok(console.text(text.as_deref().unwrap_or(NOT_SCHEDULED))?)
 }
 
 /// Requests a backup, and returns the status after it has succeeded.
-async fn back_up(api: &Api, wait: Duration, console: &mut Console<'_>) -> Result<Answer, Failure> {
+async fn back_up(
+    api: &Api,
+    wait: Duration,
+    console: &mut Console<'_>,
+) -> Result<ApiResponse, Failure> {
     let deadline = Instant::now() + wait;
-    let unscheduled = || Failure::new(Exit::Failed, "the schedule was removed meanwhile");
-    let request = Call::new(Method::POST, &BACKUPS, None);
-    let accepted: BackupReport = api.call(request).await?.accept()?.json()?;
+    let unscheduled = || {
+        Failure::new(
+            Exit::Failed,
+            "the schedule was removed while waiting for the backup",
+        )
+    };
+    let request = paths::backups().post();
+    let accepted = api.fetch(request).await?;
     let requested = accepted.status.ok_or_else(unscheduled)?.requested;
     loop {
-        let answer = api.get(&BACKUPS).await?;
-        let status = answer.json::<BackupReport>()?.status;
+        let response = api.request(paths::backups().get()).await?;
+        let status = response.json::<BackupReport>()?.status;
         let status = status.filter(|status| status.requested >= requested);
         let status = status.ok_or_else(unscheduled)?;
         if status.served >= requested {
@@ -131,14 +134,14 @@ async fn back_up(api: &Api, wait: Duration, console: &mut Console<'_>) -> Result
                 )),
                 None => volume::wait_for_backups(api, requested, deadline, console)
                     .await
-                    .map(|()| answer),
+                    .map(|()| response),
             };
         }
         if Instant::now() >= deadline {
             let wait = humantime::format_duration(wait);
-            let message = format!("the backup has not ended within {wait}");
+            let message = format!("the backup did not finish within {wait}");
             return Err(Failure::new(Exit::Failed, message)
-                .hint("it continues, and `hearth cluster backup` shows its result"));
+                .hint("the backup continues; check its status with `hearth cluster backup`"));
         }
         sleep(POLL_INTERVAL).await;
     }
@@ -221,7 +224,7 @@ mod tests {
             (taken, 0, "1970-01-01T00:00:01Z by node n1"),
             (failed, 1, "the backup failed: disk full"),
             (r#"{"status":null}"#, 1, "the schedule was removed"),
-            (WAITING, 1, "has not ended within 1ms"),
+            (WAITING, 1, "did not finish within 1ms"),
         ] {
             let answers = [
                 ("202 Accepted", &[][..], WAITING),

@@ -1,35 +1,31 @@
-//! `hearth cluster drain` and `undrain`: empties a node for maintenance, and lets it take work again.
+//! `hearth cluster drain` and `undrain`: takes a node out of service for maintenance, and puts it back.
 
 use std::time::Duration;
 
 use clap::Args;
 use protocol::api::{Cluster, DrainRequested};
-use reqwest::Method;
 use serde_json::json;
 use tokio::time::{Instant, sleep_until};
 
-use crate::api::{Api, Call};
+use crate::api::{Api, paths};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::options::{Options, duration};
 
-/// How often the command asks whether the node is empty.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-pub(super) const AFTER_HELP: &str = "\
-The node keeps running, and keeps its member of etcd. Other nodes take over its instances, schedules and SQS mappings, and get copies of its \
-code. It reports that it is not ready, and forwards the calls that still arrive. It stays drained, also across restarts, until `hearth \
-cluster undrain`. Functions with a volume on it are down until then.
+pub(super) const AFTER_HELP: &str = "The node and its etcd member keep running. Other nodes take over its instances, schedules and SQS mappings, \
+ and replicate its code. The node fails its readiness check and forwards any calls that still arrive. It stays \
+ drained, even across restarts, until you run `hearth cluster undrain`. Functions with a volume on the node are \
+ unavailable until then.\n\nIf the drain takes longer than --wait, the command exits with code 1 and the drain \
+ continues.";
 
-If the node is not empty within --wait, the command exits with code 1 and the drain goes on.";
-
-/// Arguments of `hearth cluster drain`.
 #[derive(Debug, Clone, Args)]
 pub(super) struct DrainArgs {
-    /// Name of the node, as `hearth cluster` shows it
+    /// Name of the node, as shown by `hearth cluster`
     node: String,
 
-    /// Time limit for the node to become empty
+    /// How long to wait for the drain to finish
     #[arg(long, value_name = "DURATION", default_value = "15m", value_parser = duration)]
     wait: Duration,
 
@@ -38,7 +34,6 @@ pub(super) struct DrainArgs {
     force: bool,
 }
 
-/// Arguments of `hearth cluster undrain`.
 #[derive(Debug, Clone, Args)]
 pub(super) struct UndrainArgs {
     /// Name of the node
@@ -67,9 +62,6 @@ pub(super) async fn run(
 }
 
 /// Deletes the drain mark of a node.
-///
-/// # Errors
-/// When the request fails.
 pub(super) async fn undrain(
     options: &Options,
     args: &UndrainArgs,
@@ -90,30 +82,24 @@ pub(super) async fn undrain(
     Ok(())
 }
 
-/// Lets a node take work again. Returns whether it was marked as drained.
-///
-/// # Errors
-/// When the request fails.
+/// Returns a node to service, and reports whether it had been drained.
 pub(super) async fn delete_mark(api: &Api, node: &str) -> Result<bool, Failure> {
-    let path = ["v1", "cluster", "nodes", node, "drain"];
-    let answer = api.call(Call::delete(&path)).await?.accept()?;
-    Ok(!answer.is_unchanged())
+    let response = api.request(paths::drain(node).delete()).await?;
+    Ok(!response.is_unchanged())
 }
 
 /// Whether a live node reports a drain, finished or not.
-///
-/// # Errors
-/// When the request fails.
 pub(super) async fn is_drained(api: &Api, name: &str) -> Result<bool, Failure> {
-    let cluster: Cluster = api.get(&["v1", "cluster"]).await?.json()?;
+    let cluster = api.fetch(paths::cluster().get()).await?;
     let mut nodes = cluster.nodes.iter();
     Ok(nodes.any(|node| node.name == name && node.drain.is_some()))
 }
 
-/// Marks a node as drained, and waits until it is empty and other nodes have its code. Prints the progress to standard error.
+/// Marks a node as drained, and waits until its work and code have moved to other nodes. Prints progress to stderr.
 ///
 /// # Errors
-/// When the drain is refused, the node is dead, or it is not empty within `wait`. In the last two cases it stays marked.
+/// When the drain is rejected, the node is dead, or it is not empty within `wait`. In the last two cases it stays
+/// marked.
 pub(crate) async fn drain_and_wait(
     api: &Api,
     node: &str,
@@ -121,22 +107,18 @@ pub(crate) async fn drain_and_wait(
     wait: Duration,
     console: &mut Console<'_>,
 ) -> Result<DrainRequested, Failure> {
-    let path = ["v1", "cluster", "nodes", node, "drain"];
-    let mut call = Call::new(Method::PUT, &path, None);
-    if force {
-        call = call.query("force=true");
-    }
-    let requested: DrainRequested = api.call(call).await?.accept()?.json()?;
+    let call = paths::drain(node).put().force(force);
+    let requested = api.fetch(call).await?;
     for volume in &requested.volumes {
         writeln!(
             console.err,
-            "volume {volume} is down until the node is undrained, or `hearth volume move` takes it to another"
+            "volume {volume} is down until you undrain the node or run `hearth volume move`"
         )?;
     }
     let until = Instant::now() + wait;
     let mut shown = String::new();
     loop {
-        let cluster: Cluster = api.get(&["v1", "cluster"]).await?.json()?;
+        let cluster = api.fetch(paths::cluster().get()).await?;
         let Some(work) = waiting_for(&cluster, &requested)? else {
             return Ok(requested);
         };
@@ -144,7 +126,7 @@ pub(crate) async fn drain_and_wait(
             let wait = humantime::format_duration(wait);
             let message = format!("node {node} is not empty after {wait}: it waits for {work}");
             return Err(Failure::new(Exit::Failed, message).hint(format!(
-                "the drain goes on: run this command again, or end it with `hearth cluster undrain {node}`"
+                "the drain continues; rerun this command to keep waiting, or cancel it with `hearth cluster undrain {node}`"
             )));
         }
         if work != shown {
@@ -155,7 +137,7 @@ pub(crate) async fn drain_and_wait(
     }
 }
 
-/// What keeps the node from being empty; `None` once it is.
+/// Describes what is blocking the drain. Returns `None` once the node is empty.
 fn waiting_for(cluster: &Cluster, requested: &DrainRequested) -> Result<Option<String>, Failure> {
     let name = &requested.node;
     let mut nodes = cluster.nodes.iter();

@@ -1,57 +1,52 @@
-//! `hearth cluster machines`, `remove` and the replacement of credentials, for a cluster that `hearth cluster init` made.
+//! `hearth cluster machines`, `remove` and credential rotation, for clusters created by `hearth cluster init`.
 
 use std::time::Duration;
 
 use clap::Args;
 use protocol::api::{AdminToken, Cluster, EtcdRole, Machines, VolumeState};
-use reqwest::Method;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::drain::{delete_mark, drain_and_wait, is_drained};
-use crate::api::{Api, Call};
+use crate::api::{Api, paths};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::options::{Options, duration};
+use crate::records::fetch_or_print;
 use crate::table::table;
 use crate::volume;
 
-const PATH: [&str; 3] = ["v1", "cluster", "machines"];
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// For new credentials, which take about ten seconds, and for the new voter to copy the data.
+/// Allows time to rotate credentials (about ten seconds), and for a new etcd voter to catch up.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(300);
 
-const NEW_AUTHORITY: &str = "Join tokens have ended. Give clients the new ca.pem of any node; contexts fetch it themselves. The old one still works \
-                             for a client, but then whoever has the old key can pose as a node to it. Backups from before have the \
-                             old authority, so take one with `hearth cluster backup now`.";
+const NEW_AUTHORITY: &str = "All join tokens were revoked. Give clients the new ca.pem from any node; contexts update automatically. The \
+ old CA certificate still works, but anyone with the old key can impersonate a node to clients that trust it. \
+ Existing backups contain the old CA, so take a new one with `hearth cluster backup now`.";
 
-/// Arguments of `hearth cluster remove`.
 #[derive(Debug, Clone, Args)]
 pub(super) struct RemoveArgs {
-    /// Name of the node, as `hearth cluster machines` shows it
+    /// Name of the node, as shown by `hearth cluster machines`
     node: String,
 
-    /// Time limit for a running node to become empty
+    /// How long to wait for a running node to drain
     #[arg(long, value_name = "DURATION", default_value = "15m", value_parser = duration)]
     wait: Duration,
 
-    /// Do not drain a running node, and give up code that no other node has
+    /// Skip the drain, and accept losing any code that is stored only on this node
     #[arg(long)]
     force: bool,
 }
 
 /// Prints the machines.
-///
-/// # Errors
-/// When the request fails.
 pub(super) async fn list(options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {
     let api = Api::config(options)?;
-    let answer = api.get(&PATH).await?;
+    let response = api.request(paths::machines().get()).await?;
     if options.json {
-        return Ok(console.json(&answer.text())?);
+        return Ok(console.json(&response.text())?);
     }
-    let machines: Machines = answer.json()?;
-    let cluster: Cluster = api.get(&["v1", "cluster"]).await?.json()?;
+    let machines: Machines = response.json()?;
+    let cluster = api.fetch(paths::cluster().get()).await?;
     let rows = machines.machines.iter().map(|machine| {
         let state = match (machine.is_up, machine.is_healthy) {
             (false, _) => "down",
@@ -69,7 +64,7 @@ pub(super) async fn list(options: &Options, console: &mut Console<'_>) -> Result
     console.text(&table(["NODE", "HOST", "ETCD", "STATE"], rows))?;
     let rotation = machines
         .is_rotating
-        .then_some("The cluster is replacing its secret and its authority.");
+        .then_some("The cluster is rotating its secret and CA.");
     for line in machines.resilience().into_iter().chain(rotation) {
         console.text(line)?;
     }
@@ -79,7 +74,7 @@ pub(super) async fn list(options: &Options, console: &mut Console<'_>) -> Result
 /// Drains a running machine, removes it, and waits until it is locked out and replaced in etcd.
 ///
 /// # Errors
-/// When the cluster refuses, or does not finish in time.
+/// When the cluster rejects the removal, or does not finish in time.
 pub(super) async fn remove(
     options: &Options,
     args: &RemoveArgs,
@@ -87,7 +82,7 @@ pub(super) async fn remove(
 ) -> Result<(), Failure> {
     let api = Api::config(options)?;
     let node = args.node.as_str();
-    let mut before: Machines = api.get(&PATH).await?.json()?;
+    let mut before = api.fetch(paths::machines().get()).await?;
     if before.is_rotating {
         before = wait_until(&api, |machines| !machines.is_rotating).await?;
     }
@@ -101,7 +96,7 @@ pub(super) async fn remove(
         .machines
         .iter()
         .any(|machine| machine.name == node && machine.is_healthy);
-    // A removal that the cluster will refuse drains nothing.
+    // Skip the drain if the cluster is going to reject the removal.
     let drains = is_running
         && keeps_quorum
         && node != before.node
@@ -111,13 +106,7 @@ pub(super) async fn remove(
     if drains {
         drain_and_wait(&api, node, true, args.wait, console).await?;
     }
-    let path = ["v1", "cluster", "machines", node];
-    let call = Call::delete(&path);
-    let call = if args.force {
-        call.query("force=true")
-    } else {
-        call
-    };
+    let call = paths::machine(node).delete().force(args.force);
     let outcome = api.call(call).await?.accept().map(drop);
     match outcome {
         Err(refusal) if is_own_drain => return Err(undo_drain(&api, node, refusal).await),
@@ -125,7 +114,7 @@ pub(super) async fn remove(
     }
     writeln!(
         console.err,
-        "node {node} is removed; replacing the cluster's secret and authority"
+        "node {node} is removed; rotating the cluster's secret and CA"
     )?;
     let after = wait_until(&api, is_settled).await?;
     if options.json {
@@ -138,30 +127,24 @@ pub(super) async fn remove(
     };
     console.text(&format!("Node {node} is removed, and the cluster has a new secret and a new authority. {access}.\n\n{NEW_AUTHORITY}"))?;
     console.text(
-        "\nIf the machine was stolen: it knew all stored secrets, and could sign users' tokens and derive their access keys. Run \
-         `hearth cluster rotate-keys`.",
+        "\nIf the machine was stolen, run `hearth cluster rotate-keys`: it could read all stored secrets, sign \
+         user tokens and derive access keys.",
     )?;
     Ok(after
         .resilience()
         .map_or(Ok(()), |line| console.text(&format!("\n{line}")))?)
 }
 
-/// Replaces the secret and the authority, and waits for the end.
+/// Rotates the cluster secret and CA, and waits for the rotation to finish.
 ///
 /// # Errors
 /// When the cluster was set up by hand, or does not finish in time.
 pub(super) async fn rotate(options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {
     let api = Api::config(options)?;
-    let answer = api
-        .call(Call::new(
-            Method::POST,
-            &["v1", "cluster", "rotation"],
-            None,
-        ))
-        .await?;
-    answer
+    let response = api.call(paths::rotate_secret().post()).await?;
+    response
         .accept()
-        .map_err(|failure| failure.hint("a cluster that was set up by hand needs --secret-file"))?;
+        .map_err(|failure| failure.hint("a manually configured cluster requires --secret-file"))?;
     wait_until(&api, |machines| !machines.is_rotating).await?;
     Ok(console.text(&format!(
         "replaced the cluster's secret and its authority on all running nodes\n\n{NEW_AUTHORITY}"
@@ -169,31 +152,27 @@ pub(super) async fn rotate(options: &Options, console: &mut Console<'_>) -> Resu
 }
 
 /// Replaces the admin token, and prints the new one.
-///
-/// # Errors
-/// When the request fails.
 pub(super) async fn rotate_admin_token(
     options: &Options,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     console.out.make_private();
-    let call = Call::new(Method::POST, &["v1", "cluster", "admin-token"], None);
-    let answer = Api::config(options)?.call(call).await?.accept()?;
-    if options.json {
-        return Ok(console.json(&answer.text())?);
-    }
+    let call = paths::admin_token().post();
+    let Some(AdminToken { token }) = fetch_or_print(options, call, console).await? else {
+        return Ok(());
+    };
     writeln!(
         console.err,
         "the old admin token no longer works; save this one, since it cannot be shown again"
     )?;
-    Ok(console.text(&answer.json::<AdminToken>()?.token)?)
+    Ok(console.text(&token)?)
 }
 
 async fn has_volumes(api: &Api, node: &str) -> Result<bool, Failure> {
-    let volumes = volume::of_cluster(api).await?;
+    let volumes = volume::list_all(api).await?;
     Ok(volumes
         .iter()
-        .any(|it| it.node == node && it.state != VolumeState::Away))
+        .any(|volume| volume.node == node && volume.state != VolumeState::Away))
 }
 
 /// `draining` or `drained`, if the node is in one of these states.
@@ -204,10 +183,10 @@ fn drain_state<'a>(cluster: &'a Cluster, name: &str) -> Option<&'a str> {
         .find(|state| matches!(*state, "draining" | "drained"))
 }
 
-/// Undrains a node whose removal was refused, and adds the result to the refusal.
+/// Undrains a node whose removal was rejected, and adds the outcome to the error as a hint.
 async fn undo_drain(api: &Api, node: &str, refusal: Failure) -> Failure {
     let hint = match delete_mark(api, node).await {
-        Ok(_) => format!("node {node} was drained for the removal, and takes work again"),
+        Ok(_) => format!("node {node} was drained for the removal, and is now back in service"),
         Err(Failure { message, .. }) => {
             format!("node {node} is still drained ({message}): run `hearth cluster undrain {node}`")
         }
@@ -232,20 +211,17 @@ fn is_settled(machines: &Machines) -> bool {
 async fn wait_until(api: &Api, is_done: impl Fn(&Machines) -> bool) -> Result<Machines, Failure> {
     let deadline = Instant::now() + SETTLE_TIMEOUT;
     while Instant::now() < deadline {
-        let answer = api
-            .get(&PATH)
-            .await
-            .and_then(|answer| answer.json::<Machines>());
-        if let Some(machines) = answer.ok().filter(&is_done) {
+        let response = api.fetch(paths::machines().get()).await;
+        if let Some(machines) = response.ok().filter(&is_done) {
             return Ok(machines);
         }
         sleep(POLL_INTERVAL).await;
     }
     let message = format!(
-        "the cluster has not finished its change within {}",
+        "the cluster did not finish the change within {}",
         humantime::format_duration(SETTLE_TIMEOUT)
     );
     Err(Failure::new(Exit::Failed, message).hint(
-        "it keeps trying; `hearth cluster machines` and `hearth doctor` show what it waits for",
+        "the cluster keeps trying; run `hearth cluster machines` or `hearth doctor` to see what is blocking it",
     ))
 }

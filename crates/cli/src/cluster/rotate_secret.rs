@@ -10,11 +10,10 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use clap::Args;
-use protocol::api::Cluster;
 use protocol::secret_id;
 use tokio::time::{Instant, sleep};
 
-use crate::api::Api;
+use crate::api::{Api, paths};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::options::{Options, duration};
@@ -23,29 +22,27 @@ use crate::options::{Options, duration};
 mod tests;
 
 /// How often the command checks whether all nodes have read the file.
-const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 const WAIT_DEFAULT: &str = "10s";
 
-/// A younger secret is replaced only with `--again`: two operators, or a script that runs twice, usually want one change.
-const FRESH: Duration = Duration::from_secs(60 * 60);
+/// Rotating a younger secret requires `--again`: two operators, or a script that runs twice, usually intend one
+/// rotation.
+const AGE_MIN: Duration = Duration::from_secs(60 * 60);
 
-pub(super) const AFTER_HELP: &str = "\
-A cluster of `hearth cluster init` needs no option: its nodes replace the secret and the authority together. The rest is for other clusters.
+pub(super) const AFTER_HELP: &str = "For a cluster created by `hearth cluster init`, no options are needed: the nodes rotate both the secret and \
+ the CA. The following applies to manually configured clusters.\n\nFILE contains the secrets from \
+ cluster.secret_file, one per line. Nodes encrypt gossip with the first secret and accept all of them. This \
+ command adds a new secret, moves it to the front, and removes the old one. Before each step, it waits until \
+ all nodes have read FILE.\n\nOnly FILE is modified. If the nodes use copies of it, the command stops after \
+ --wait and lists the nodes that are out of date. Copy FILE to those nodes and rerun the command until it \
+ reports that the secret was replaced. In the meantime, FILE.rotating records which secret is new.\n\nRotating \
+ a secret that is less than an hour old requires --again. Otherwise, the command prints when you can retry and \
+ exits with code 1.";
 
-FILE has the secrets of cluster.secret_file, one per line. Nodes encrypt gossip with the first secret and decrypt it with all of them. This \
-command adds a new secret, moves it to the front, and removes the old one. Before each step it waits until all nodes have read FILE.
-
-The command changes FILE only. If the nodes have copies of it, the command stops after --wait and lists the nodes with an old copy. Copy FILE \
-to these nodes and run the same command again, until it reports that the secret was replaced. Until then, FILE.rotating says which secret is \
-new.
-
-A secret that is less than an hour old is replaced only with --again. Without it, the command prints the earliest time and exits with code 1.";
-
-/// Arguments of `hearth cluster rotate-secret`.
 #[derive(Debug, Clone, Args)]
 pub(super) struct RotateSecretArgs {
-    /// File with the cluster's secrets, with the same content as on the nodes; not for a cluster of `hearth cluster init`
+    /// File with the same cluster secrets as on the nodes; only for manually configured clusters
     #[arg(
         long,
         value_name = "FILE",
@@ -54,7 +51,7 @@ pub(super) struct RotateSecretArgs {
     )]
     secret_file: Option<PathBuf>,
 
-    /// Time limit for all nodes to read the file, in each step
+    /// How long to wait at each step for all nodes to read the file
     #[arg(long, value_name = "DURATION", default_value = WAIT_DEFAULT, value_parser = duration)]
     wait: Duration,
 
@@ -66,10 +63,10 @@ pub(super) struct RotateSecretArgs {
 /// The next change to a file that all nodes have read.
 #[derive(Debug, PartialEq, Eq)]
 enum Step {
-    /// Add a new secret, to decrypt with.
+    /// Append a new secret, so that nodes can decrypt with it.
     Add,
-    /// Move the new secret to the front, to encrypt with.
-    Seal(Vec<String>),
+    /// Move the new secret to the front, so that nodes encrypt with it.
+    Promote(Vec<String>),
     /// Remove the old secrets.
     Drop(Vec<String>),
     /// Nothing: the rotation is complete.
@@ -100,56 +97,56 @@ pub(super) async fn run(
     };
     if file.with_file_name("trust.pem").exists() && file.with_file_name("state.json").exists() {
         let message = format!(
-            "the node writes {} itself, since `hearth cluster init` made this cluster",
+            "{} is managed by the node, because this cluster was created by `hearth cluster init`",
             file.display()
         );
-        return Err(Failure::usage(message).hint("leave out --secret-file"));
+        return Err(Failure::usage(message).hint("remove --secret-file"));
     }
     let api = Api::config(options)?;
-    let note = Note::beside(file);
+    let marker = RotationMarker::beside(file);
     loop {
         let secrets = read(file)?;
-        let dead = agree(&api, file, args.wait, &secrets).await?;
-        let begun = note.read();
-        let (secrets, said) = match next(&secrets, begun.as_deref(), args.again, SystemTime::now())?
-        {
-            Step::Add => {
-                let mut secrets = secrets;
-                let new = fresh();
-                note.write(&new)?;
-                secrets.push(new);
-                (secrets, "added a new secret; nodes decrypt with it")
-            }
-            Step::Seal(secrets) => (
-                secrets,
-                "moved the new secret to the front; nodes encrypt with it",
-            ),
-            Step::Drop(secrets) => (
-                secrets,
-                "removed the old secret; nodes no longer decrypt with it",
-            ),
-            Step::Done => {
-                let removed = note.remove();
-                console.text("replaced the cluster's secret on all nodes")?;
-                if !dead.is_empty() {
-                    let dead = dead.join(", ");
-                    console.text(&format!(
-                        "these nodes are dead and need the file before they restart: {dead}"
-                    ))?;
+        let dead = wait_for_nodes(&api, file, args.wait, &secrets).await?;
+        let begun = marker.read();
+        let (secrets, message) =
+            match next(&secrets, begun.as_deref(), args.again, SystemTime::now())? {
+                Step::Add => {
+                    let mut secrets = secrets;
+                    let new = fresh();
+                    marker.write(&new)?;
+                    secrets.push(new);
+                    (secrets, "added a new secret; nodes decrypt with it")
                 }
-                return removed;
-            }
-        };
+                Step::Promote(secrets) => (
+                    secrets,
+                    "moved the new secret to the front; nodes encrypt with it",
+                ),
+                Step::Drop(secrets) => (
+                    secrets,
+                    "removed the old secret; nodes no longer decrypt with it",
+                ),
+                Step::Done => {
+                    let removed = marker.remove();
+                    console.text("replaced the cluster's secret on all nodes")?;
+                    if !dead.is_empty() {
+                        let dead = dead.join(", ");
+                        console.text(&format!(
+                            "these nodes are dead and need the file before they restart: {dead}"
+                        ))?;
+                    }
+                    return removed;
+                }
+            };
         write(file, &secrets)?;
-        console.text(&format!("{}: {said}", file.display()))?;
+        console.text(&format!("{}: {message}", file.display()))?;
     }
 }
 
-/// The file `FILE.rotating`, which names the new secret by its creation time, until the rotation is complete. It tells a run that completes
-/// a rotation from a run that starts another one.
-struct Note(PathBuf);
+/// The `FILE.rotating` marker, which identifies the new secret by its creation time until the rotation completes. This
+/// lets a rerun finish the current rotation instead of starting another.
+struct RotationMarker(PathBuf);
 
-impl Note {
+impl RotationMarker {
     fn beside(file: &Path) -> Self {
         let mut name = file.as_os_str().to_owned();
         name.push(".rotating");
@@ -168,7 +165,7 @@ impl Note {
         })
     }
 
-    /// A file that remains would make the next change look like this one.
+    /// A leftover marker would make the next rotation look like a continuation of this one.
     fn remove(&self) -> Result<(), Failure> {
         fs::remove_file(&self.0).map_err(|error| {
             let shown = self.0.display();
@@ -177,7 +174,7 @@ impl Note {
     }
 }
 
-/// The creation time of a secret of this command, which identifies the secret without revealing it.
+/// Returns a generated secret's timestamp prefix, which identifies the secret without revealing it.
 fn name_of(secret: &str) -> &str {
     secret.rsplit_once('-').map_or("", |(at, _)| at)
 }
@@ -190,29 +187,29 @@ fn next(
     now: SystemTime,
 ) -> Result<Step, Failure> {
     if let [only] = secrets {
-        let Some(at) = made_at(only) else {
+        let Some(at) = created_at(only) else {
             return Ok(Step::Add);
         };
-        // Whoever copies the file by hand may take longer than an hour.
+        // Distributing the file manually may take longer than an hour.
         if begun == Some(name_of(only)) {
             return Ok(Step::Done);
         }
-        let due = at + FRESH;
+        let due = at + AGE_MIN;
         return if due <= now || again {
             Ok(Step::Add)
         } else {
             Err(too_early(at, due))
         };
     }
-    let newest = (0..secrets.len()).max_by_key(|index| made_at(&secrets[*index]));
-    let newest = newest.filter(|index| made_at(&secrets[*index]).is_some());
+    let newest = (0..secrets.len()).max_by_key(|index| created_at(&secrets[*index]));
+    let newest = newest.filter(|index| created_at(&secrets[*index]).is_some());
     match newest {
         Some(0) => Ok(Step::Drop(secrets[..1].to_vec())),
         Some(index) => {
             let mut secrets = secrets.to_vec();
             let newest = secrets.remove(index);
             secrets.insert(0, newest);
-            Ok(Step::Seal(secrets))
+            Ok(Step::Promote(secrets))
         }
         None => Err(Failure::usage(
             "cannot tell which secret is the newest, because none was created by this command: leave only one in the file, on all nodes",
@@ -232,7 +229,7 @@ fn too_early(at: SystemTime, due: SystemTime) -> Failure {
 }
 
 /// Waits until all live nodes have these secrets, in this order, and returns the names of dead nodes.
-async fn agree(
+async fn wait_for_nodes(
     api: &Api,
     file: &Path,
     wait: Duration,
@@ -240,15 +237,14 @@ async fn agree(
 ) -> Result<Vec<String>, Failure> {
     let until = Instant::now() + wait;
     loop {
-        let answer = api.get(&["v1", "cluster"]).await?;
-        let cluster: Cluster = answer.json()?;
+        let cluster = api.fetch(paths::cluster().get()).await?;
         let ids: Vec<String> = secrets
             .iter()
             .map(|secret| secret_id(&cluster.cluster, secret.as_bytes()))
             .collect();
-        let (dead, there): (Vec<_>, Vec<_>) =
+        let (dead, live): (Vec<_>, Vec<_>) =
             cluster.nodes.iter().partition(|node| node.state == "dead");
-        let behind: Vec<&str> = there
+        let behind: Vec<&str> = live
             .iter()
             .filter(|node| node.secrets != ids)
             .map(|node| node.name.as_str())
@@ -264,7 +260,7 @@ async fn agree(
                 "copy the file to their cluster.secret_file, and run the same command again",
             ));
         }
-        sleep(LOOK_INTERVAL).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -277,7 +273,7 @@ fn fresh() -> String {
 }
 
 /// When this command created the secret; `None` for other secrets.
-fn made_at(secret: &str) -> Option<SystemTime> {
+fn created_at(secret: &str) -> Option<SystemTime> {
     let (at, random) = secret.rsplit_once('-')?;
     let is_random = random.len() == 64 && random.bytes().all(|byte| byte.is_ascii_hexdigit());
     humantime::parse_rfc3339(at).ok().filter(|_| is_random)

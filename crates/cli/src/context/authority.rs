@@ -1,23 +1,13 @@
-//! Gets the certificate of a cluster's authority from a node: first by its hash, later over a connection that the previous one verifies.
+//! Fetches a cluster's CA certificate. The first download is verified by hash, and later ones by the previous CA.
 
 use reqwest::StatusCode;
-use serde::Deserialize;
 
-use crate::api::{Api, Call, Certificates, Trust};
+use crate::api::types::ClusterCa;
+use crate::api::{Api, Certificates, Trust, paths};
 use crate::failure::{Exit, Failure};
 use crate::options::Options;
 
-const PATH: [&str; 3] = ["v1", "cluster", "authority"];
-
-#[derive(Deserialize)]
-struct Reported {
-    certificate: Certificates,
-}
-
-/// Fetches the authority that has this hash, and checks that it verifies the node.
-///
-/// # Errors
-/// When the node has no authority or another one.
+/// Fetches the CA certificate, and checks that it matches `hash` and signed the node's certificate.
 pub(super) async fn fetch(options: &Options, hash: &str) -> Result<Certificates, Failure> {
     let url = &options.api;
     if url.scheme() != "https" {
@@ -25,51 +15,51 @@ pub(super) async fn fetch(options: &Options, hash: &str) -> Result<Certificates,
         return Err(Failure::usage(message));
     }
     let api = client(options, Trust::Unverified)?;
-    let answer = api.call(Call::get(&PATH)).await?;
-    // Earlier versions want a token for a path that they do not have.
+    let response = api.call(paths::authority().get()).await?;
+    // Older nodes respond to unknown paths with 401.
     if matches!(
-        answer.status,
+        response.status,
         StatusCode::NOT_FOUND | StatusCode::UNAUTHORIZED
     ) {
-        let message = format!("the cluster at {url} has no authority of its own");
+        let message = format!("the cluster at {url} does not have its own CA");
         return Err(Failure::new(Exit::Failed, message)
             .hint("specify the certificates to trust with --ca-file FILE"));
     }
-    let Reported { certificate } = answer.accept()?.json()?;
+    let ClusterCa { certificate } = response.accept()?.json()?;
     if certificate.hash().as_deref() != Some(hash) {
-        // Without the hash that was found, which a user might copy unchecked.
-        let message = format!("the authority at {url} does not have the hash {hash}");
+        // Omit the actual hash, which a user might copy without verifying it.
+        let message = format!("the CA certificate at {url} does not have the hash {hash}");
         return Err(Failure::new(Exit::Failed, message).hint(
-            "check the address; if `hearth cluster remove` has replaced the authority, use --ca-file with ca.pem of a node",
+            "check the address; if `hearth cluster remove` rotated the CA, use --ca-file with a node's ca.pem",
         ));
     }
     verify(options, &certificate).await?;
     Ok(certificate)
 }
 
-/// The authority that has replaced the one that the options trust, if there is one.
+/// Returns the cluster's new CA certificate if the trusted one has been rotated.
 pub(super) async fn replacement(options: &Options) -> Option<Certificates> {
     let Trust::Authority(trusted) = &options.trust else {
         return None;
     };
-    // A bundle is the user's own choice, and may also be for proxies.
+    // Never replace a bundle: the user chose it, and it may also cover proxies.
     let trusted = trusted.hash()?;
     let api = Api::config(&options.anonymous()).ok()?;
     if api.base().scheme() != "https" {
         return None;
     }
-    let Reported { certificate } = api.get(&PATH).await.ok()?.json().ok()?;
+    let ClusterCa { certificate } = api.fetch(paths::authority().get()).await.ok()?;
     if certificate.hash()? == trusted {
         return None;
     }
-    // A proxy in front of the node may have a certificate of another authority.
+    // A proxy in front of the node may use a certificate from another CA.
     verify(options, &certificate).await.ok()?;
     Some(certificate)
 }
 
 async fn verify(options: &Options, authority: &Certificates) -> Result<(), Failure> {
     let api = client(options, Trust::Authority(authority.clone()))?;
-    api.call(Call::get(&["v1", "status"])).await.map(drop)
+    api.call(paths::status().get()).await.map(drop)
 }
 
 /// A client for the current node only, without a credential.

@@ -2,53 +2,30 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use protocol::api::DeadLetter;
-use reqwest::Method;
-use serde::Deserialize;
+use protocol::Space;
 use serde_json::{Value, json};
 use url::form_urlencoded::byte_serialize;
 
 use super::each::Action;
-use super::{ChosenArgs, DeadLetterCommand, print_list};
-use crate::api::{Api, Call};
+use super::{DeadLetterCommand, SelectionArgs, print_list};
+use crate::api::types::{DeadLetterSearch, MissingNode};
+use crate::api::{Api, paths};
 use crate::bulk;
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::options::Options;
 
-/// The most dead letters that a search returns, and the most IDs that a change takes.
+/// The API's limit on results per search and on IDs per update.
 const PAGE_LEN: usize = 1_000;
 
 /// The dead letters of the selected space.
-struct SpaceLetters<'a> {
+struct SpaceDeadLetters<'a> {
     api: Api,
-    space: &'a str,
+    space: &'a Space,
     /// The nodes that a response did not cover, with the reasons.
     missing: BTreeMap<String, String>,
     /// How many were redriven or purged so far.
     changed: usize,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct Found {
-    total: usize,
-    /// The newest first.
-    dead_letters: Vec<DeadLetter>,
-    missing: Vec<MissingNode>,
-}
-
-#[derive(Deserialize)]
-struct Changed {
-    changed: usize,
-    remaining: usize,
-    missing: Vec<MissingNode>,
-}
-
-#[derive(Deserialize)]
-struct MissingNode {
-    node: String,
-    error: String,
 }
 
 /// Runs one of the subcommands.
@@ -60,9 +37,9 @@ pub(super) async fn run(
     command: &DeadLetterCommand,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let mut letters = SpaceLetters {
+    let mut letters = SpaceDeadLetters {
         api: Api::config(options)?,
-        space: options.space.as_str(),
+        space: &options.space,
         missing: BTreeMap::new(),
         changed: 0,
     };
@@ -80,7 +57,7 @@ pub(super) async fn run(
     outcome
 }
 
-impl SpaceLetters<'_> {
+impl SpaceDeadLetters<'_> {
     async fn list(&mut self, options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {
         let mut letters = BTreeMap::new();
         let mut query = format!("limit={PAGE_LEN}");
@@ -89,7 +66,7 @@ impl SpaceLetters<'_> {
             let older = found.total.saturating_sub(found.dead_letters.len());
             let known = letters.len();
             for letter in found.dead_letters {
-                // Pages overlap, since several may have died in the same millisecond.
+                // Pages overlap, because several dead letters can share a timestamp.
                 query = format!("limit={PAGE_LEN}&until={}", letter.died_at_ms);
                 letters.insert((letter.died_at_ms, letter.id.clone()), letter);
             }
@@ -119,16 +96,16 @@ impl SpaceLetters<'_> {
 
     async fn change(
         &mut self,
-        what: Action,
-        args: &ChosenArgs,
+        action: Action,
+        args: &SelectionArgs,
         console: &mut Console<'_>,
     ) -> Result<(), Failure> {
-        what.announce(self.space, console)?;
+        action.announce(self.space.as_str(), console)?;
         let work = async {
             if args.all {
-                self.change_all(what).await
+                self.change_all(action).await
             } else {
-                self.change_named(what, &args.ids).await
+                self.change_named(action, &args.ids).await
             }
         };
         let outcome = tokio::select! {
@@ -136,26 +113,27 @@ impl SpaceLetters<'_> {
             () = bulk::ctrl_c() => Err(Failure::new(Exit::Interrupted, "stopped by Ctrl-C")
                 .hint("the last request may have changed more dead letters")),
         };
-        console.text(&format!("{}: {}", what.name(), self.changed))?;
+        console.text(&format!("{}: {}", action.name(), self.changed))?;
         outcome
     }
 
-    async fn change_all(&mut self, what: Action) -> Result<(), Failure> {
-        // The time leaves out those that fail again, whatever this machine's clock says.
+    async fn change_all(&mut self, action: Action) -> Result<(), Failure> {
+        // A server-side cutoff excludes deliveries that fail again, regardless of this machine's clock.
         if let Some(newest) = self.search("limit=1").await?.dead_letters.first() {
-            self.change_matching(what, json!({ "untilMs": newest.died_at_ms }))
+            self.change_matching(action, json!({ "untilMs": newest.died_at_ms }))
                 .await?;
         }
         if self.missing.is_empty() {
             return Ok(());
         }
-        Err(Failure::new(Exit::Failed, "some dead letters may remain").hint("repeat the command"))
+        Err(Failure::new(Exit::Failed, "some dead letters may remain")
+            .hint("run the command again"))
     }
 
-    async fn change_named(&mut self, what: Action, ids: &[String]) -> Result<(), Failure> {
+    async fn change_named(&mut self, action: Action, ids: &[String]) -> Result<(), Failure> {
         let ids = Vec::from_iter(BTreeSet::from_iter(ids));
         for ids in ids.chunks(PAGE_LEN) {
-            self.change_matching(what, json!({ "ids": ids })).await?;
+            self.change_matching(action, json!({ "ids": ids })).await?;
         }
         let space = self.space;
         let unknown = ids.len().saturating_sub(self.changed);
@@ -167,32 +145,30 @@ impl SpaceLetters<'_> {
         Err(Failure::new(Exit::Failed, message))
     }
 
-    /// Repeats the request while fewer remain each time: a node works on one for a limited time.
-    async fn change_matching(&mut self, what: Action, filter: Value) -> Result<(), Failure> {
-        let verb = match what {
-            Action::Redrive => "redrive",
-            Action::Purge => "delete",
+    /// Repeats the request while it makes progress, because a node limits the time that it spends on each one.
+    async fn change_matching(&mut self, action: Action, filter: Value) -> Result<(), Failure> {
+        let path = match action {
+            Action::Redrive => paths::redrive_dead_letters(self.space),
+            Action::Purge => paths::purge_dead_letters(self.space),
         };
-        let path = ["v1", "spaces", self.space, "dead-letters", verb];
         let mut remaining = usize::MAX;
         while remaining > 0 {
-            let call = Call::new(Method::POST, &path, Some(filter.to_string().into_bytes()));
-            let answer: Changed = self.api.call(call).await?.accept()?.json()?;
-            self.changed += answer.changed;
-            self.add_missing(&answer.missing);
-            if answer.remaining >= remaining {
-                let message = format!("{} dead letters remain", answer.remaining);
+            let call = path.post().json(&filter);
+            let response = self.api.fetch(call).await?;
+            self.changed += response.changed;
+            self.add_missing(&response.missing);
+            if response.remaining >= remaining {
+                let message = format!("{} dead letters remain", response.remaining);
                 return Err(Failure::new(Exit::Failed, message));
             }
-            remaining = answer.remaining;
+            remaining = response.remaining;
         }
         Ok(())
     }
 
-    async fn search(&mut self, query: &str) -> Result<Found, Failure> {
-        let path = ["v1", "spaces", self.space, "dead-letters"];
-        let answer = self.api.call(Call::get(&path).query(query)).await?;
-        let found: Found = answer.accept()?.json()?;
+    async fn search(&mut self, query: &str) -> Result<DeadLetterSearch, Failure> {
+        let call = paths::dead_letters(self.space).get().query(query);
+        let found = self.api.fetch(call).await?;
         self.add_missing(&found.missing);
         Ok(found)
     }

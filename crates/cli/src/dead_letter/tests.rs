@@ -96,7 +96,11 @@ fn progress_is_reported_when_one_is_refused() {
     let outcome = server.run("dead-letter redrive --all");
     assert_eq!((outcome.code, outcome.out.as_str()), (1, "redriven: 2\n"));
     assert!(outcome.err.contains("the queue has no room"), "{outcome:?}");
-    assert!(outcome.err.contains("the others remain dead letters"));
+    assert!(
+        outcome
+            .err
+            .contains("the remaining dead letters were not changed")
+    );
     let asked = server.requests().len() - 1;
     assert!(asked < 30, "{asked} were asked for");
 }
@@ -169,7 +173,7 @@ fn space_of_a_context_narrows_unless_all_spaces_are_asked_for() {
     check_ok(&run(&format!("{line} --all-spaces")), "purged: 1\n");
 }
 
-/// Refuses the node's route, and then gives these answers.
+/// Rejects the node-level request, then sends these responses.
 fn for_member(bodies: &[&str]) -> Server {
     let mut answers = vec![("403 Forbidden", &[][..], r#"{"error":"only for admins"}"#)];
     answers.extend(bodies.iter().map(|body| ("200 OK", &[][..], *body)));

@@ -1,14 +1,13 @@
-//! `hearth execution complete`, `fail` and `heartbeat`: answers the callback for which a workflow waits.
+//! `hearth execution complete`, `fail` and `heartbeat`: responds to a workflow's pending callback.
 
 use std::path::PathBuf;
 
 use clap::Args;
-use protocol::ExecutionId;
-use reqwest::Method;
+use protocol::{ExecutionId, Space};
 use serde_json::json;
 
 use super::{Reference, accept, timeline};
-use crate::api::{Api, Call};
+use crate::api::{Api, ApiPath, paths};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::function::invoke::space_option;
@@ -16,32 +15,31 @@ use crate::options::Options;
 
 pub(super) const AFTER_HELP: &str = "\
 Examples:
-  # The callback of an execution that waits for only one.
+  # Complete an execution's only pending callback.
   hearth execution complete 7d6f1c52-3b0e-4a8e-9c41-5f2d8e6a9b13 --result yes
-  # The same for the workflow that was started with `--idempotency-key A-17`.
+  # Do the same for the workflow started with `--idempotency-key A-17`.
   hearth execution complete order/A-17 --result yes
-  # A callback by its ID, which `hearth execution show` prints.
+  # Complete a callback by its ID, from `hearth execution show`.
   hearth execution complete \"$callback\" --result '{\"approved\": true}'
 
 The workflow gets the result as text, unchanged.
 
-In a script, name the callback: only then may the command be repeated, and a key needs no scope but invoke.";
+In scripts, pass the callback ID. The command is then safe to retry, and the API key needs only the invoke scope.";
 
 /// Arguments that name one callback.
 #[derive(Debug, Clone, Args)]
 pub struct CallbackArgs {
-    /// ID of the callback, or the ID or `FUNCTION/NAME` of a workflow that waits for only one
+    /// Callback ID, or the ID or `FUNCTION/NAME` of a workflow with exactly one pending callback
     #[arg(value_name = "ID", value_parser = target)]
     id: Target,
 }
 
-/// Arguments of `hearth execution complete`.
 #[derive(Debug, Clone, Args)]
 pub struct CompleteArgs {
     #[command(flatten)]
     callback: CallbackArgs,
 
-    /// Result for the workflow, any text [default: none]
+    /// Text to return to the workflow [default: none]
     #[arg(
         long,
         value_name = "TEXT",
@@ -55,17 +53,16 @@ pub struct CompleteArgs {
     result_file: Option<PathBuf>,
 }
 
-/// Arguments of `hearth execution fail`.
 #[derive(Debug, Clone, Args)]
 pub struct FailArgs {
     #[command(flatten)]
     callback: CallbackArgs,
 
-    /// Message of the error that the workflow gets
+    /// Error message to send to the workflow
     #[arg(long, value_name = "TEXT")]
     message: Option<String>,
 
-    /// Type of that error, such as `Rejected`
+    /// Error type, such as `Rejected`
     #[arg(long = "type", value_name = "NAME")]
     kind: Option<String>,
 }
@@ -87,7 +84,8 @@ pub(super) async fn complete(
         None => args.result.clone().unwrap_or_default().into_bytes(),
     };
     let body = ("text/plain; charset=utf-8", result);
-    let id = send(api, options, &args.callback, "succeed", Some(body)).await?;
+    let path = paths::complete_callback;
+    let id = send(api, options, &args.callback, path, Some(body)).await?;
     if args.result.is_none() && args.result_file.is_none() {
         options.warn_of_piped_input("--result-file");
     }
@@ -107,7 +105,8 @@ pub(super) async fn fail(
         }
     }
     let body = ("application/json", error.to_string().into_bytes());
-    let id = send(api, options, &args.callback, "fail", Some(body)).await?;
+    let path = paths::fail_callback;
+    let id = send(api, options, &args.callback, path, Some(body)).await?;
     writeln!(
         console.err,
         "sent the error to a workflow in space {}",
@@ -122,7 +121,7 @@ pub(super) async fn heartbeat(
     args: &CallbackArgs,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let id = send(api, options, args, "heartbeat", None).await?;
+    let id = send(api, options, args, paths::callback_heartbeat, None).await?;
     report(options, "sent a heartbeat to", &id, console)
 }
 
@@ -131,26 +130,16 @@ async fn send(
     api: &Api,
     options: &Options,
     args: &CallbackArgs,
-    action: &str,
+    path: fn(&Space, &str) -> ApiPath,
     body: Option<(&'static str, Vec<u8>)>,
 ) -> Result<String, Failure> {
     let id = match &args.id {
         Target::Callback(id) => id.clone(),
         Target::Execution(execution) => {
-            only_open(api, options, execution.resolve(api, options).await?).await?
+            pending_callback(api, options, execution.resolve(api, options).await?).await?
         }
     };
-    let space = options.space.as_str();
-    let path = [
-        "v1",
-        "spaces",
-        space,
-        "executions",
-        "callbacks",
-        &id,
-        action,
-    ];
-    let mut call = Call::new(Method::POST, &path, None);
+    let mut call = path(&options.space, &id).post();
     if let Some((content_type, body)) = body {
         call = call.body(content_type, body.into());
     }
@@ -158,18 +147,22 @@ async fn send(
     Ok(id)
 }
 
-/// The ID of the one callback of an execution that has not ended.
-async fn only_open(api: &Api, options: &Options, id: ExecutionId) -> Result<String, Failure> {
+/// Returns the ID of an execution's only pending callback.
+async fn pending_callback(
+    api: &Api,
+    options: &Options,
+    id: ExecutionId,
+) -> Result<String, Failure> {
     let operations = timeline::read(api, options, id).await?.operations;
     let open = operations
         .into_iter()
-        .filter(|it| !it.status.is_end() && !it.discarded);
-    let mut callbacks: Vec<_> = open.filter_map(|it| it.callback_id).collect();
+        .filter(|operation| !operation.status.is_end() && !operation.discarded);
+    let mut callbacks: Vec<_> = open.filter_map(|operation| operation.callback_id).collect();
     let count = callbacks.len();
     callbacks.pop().filter(|_| count == 1).ok_or_else(|| {
         let message = match count {
-            0 => format!("execution {id} has ended, or waits for no callback now"),
-            _ => format!("execution {id} waits for {count} callbacks, expected one"),
+            0 => format!("execution {id} has finished, or is not waiting for a callback"),
+            _ => format!("execution {id} is waiting for {count} callbacks; specify one by its ID"),
         };
         let space = space_option(options);
         Failure::new(Exit::Failed, message).hint(format!(
@@ -195,5 +188,5 @@ fn target(text: &str) -> Result<Target, String> {
         return Ok(Target::Callback(text.to_owned()));
     }
     let execution = text.parse().map(Target::Execution);
-    execution.map_err(|expected| format!("{expected}; or else the hexadecimal ID of a callback"))
+    execution.map_err(|expected| format!("{expected}, or a hexadecimal callback ID"))
 }

@@ -1,40 +1,38 @@
-//! `hearth execution cancel`: ends executions that wait or run.
+//! `hearth execution cancel`: cancels waiting or running executions.
 
 use clap::Args;
 use protocol::execution::Status;
 use protocol::{ExecutionId, Space};
 use reqwest::{Method, StatusCode};
 
-use super::each::{self, Outcome, Terms};
+use super::each::{self, Outcome, ReportLabels};
 use super::filter::{FilterArgs, print_dry_run};
-use super::{Reference, one};
-use crate::api::{Api, Call};
+use super::{Reference, request_execution};
+use crate::api::{Api, paths};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::options::Options;
 
-pub(super) const HELP: &str = "\
-It applies to the statuses accepted, queued, running and waiting. A cancelled execution cannot be retried or resumed.";
+pub(super) const HELP: &str = "You can cancel executions that are accepted, queued, running or waiting. A cancelled execution cannot be retried or resumed.";
 
-const TERMS: Terms = Terms {
+const LABELS: ReportLabels = ReportLabels {
     done: "cancelled",
     skipped: ("alreadyEnded", "already ended"),
 };
 
-/// In the order in which an execution has them, so that one that advances during the search is found.
+/// Listed in lifecycle order, so that the search still finds an execution that advances meanwhile.
 const UNFINISHED: [Status; 3] = [Status::Accepted, Status::Queued, Status::Running];
 
-/// Arguments of `hearth execution cancel`.
 #[derive(Debug, Clone, Args)]
 pub struct CancelArgs {
-    /// ID of the execution, as `function invoke --async` and `list` print it, or `FUNCTION/NAME` of a workflow
+    /// Execution ID from `invoke --async` or `execution list`, or a workflow's `FUNCTION/NAME`
     #[arg(value_name = "ID", required_unless_present_any = FilterArgs::IDS)]
     named: Option<Reference>,
 
     #[command(flatten)]
     filter: FilterArgs,
 
-    /// With --all: cancel the executions; without it, the command only counts them
+    /// Confirm --all; without this flag, the matching executions are only counted
     #[arg(long, conflicts_with = "named")]
     yes: bool,
 }
@@ -62,15 +60,15 @@ pub(super) async fn run(
             "cancelling execution {id} in space {}",
             options.space
         )?;
-        let answer = one(api, options, Method::DELETE, id).await?;
+        let response = request_execution(api, options, Method::DELETE, id).await?;
         if options.json {
-            return Ok(console.json(&answer.text())?);
+            return Ok(console.json(&response.text())?);
         }
         return Ok(console.text(&format!("cancelled {id}"))?);
     }
     let found = args.filter.find(api, options, &UNFINISHED, true).await?;
     if args.filter.dry_run {
-        return print_dry_run(found, TERMS.done, options, console);
+        return print_dry_run(found, LABELS.done, options, console);
     }
     if !args.yes && !found.is_empty() {
         let count = found.len();
@@ -88,19 +86,24 @@ pub(super) async fn run(
         found.len()
     )?;
     // Newest first: otherwise each cancellation would let the next selected execution start.
-    let ids: Vec<_> = found.into_iter().rev().map(|it| it.id).collect();
+    let ids: Vec<_> = found
+        .into_iter()
+        .rev()
+        .map(|execution| execution.id)
+        .collect();
     let request = move |id| cancel(api, &options.space, id);
-    let report = each::send_all(TERMS, &ids, request, console.is_watched).await;
+    let report = each::send_all(LABELS, &ids, request, console.is_watched).await;
     report.finish(options, console)
 }
 
 async fn cancel(api: &Api, space: &Space, id: ExecutionId) -> Result<Outcome, Failure> {
-    let text = id.to_string();
-    let path = ["v1", "spaces", space.as_str(), "executions", &text];
-    let answer = api.call(Call::delete(&path)).await?;
-    if matches!(answer.status, StatusCode::NOT_FOUND | StatusCode::CONFLICT) {
+    let response = api.call(paths::execution(space, id).delete()).await?;
+    if matches!(
+        response.status,
+        StatusCode::NOT_FOUND | StatusCode::CONFLICT
+    ) {
         return Ok(Outcome::Skipped);
     }
-    answer.accept()?;
+    response.accept()?;
     Ok(Outcome::done(id))
 }

@@ -1,40 +1,40 @@
-//! Cancels, retries or resumes many executions, several at once, and reports what became of them.
+//! Cancels, retries or resumes executions concurrently, and reports the outcomes.
 
 use protocol::ExecutionId;
 use reqwest::StatusCode;
 use serde::Serialize;
 use serde_json::json;
 
-use crate::api::Answer;
+use crate::api::ApiResponse;
 use crate::bulk;
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::options::Options;
 
 const HELP: &str = "\
-With --all, the command selects the executions first, so it takes none twice. It goes on after one that is refused; cancel and \
-resume then exit with 1. Any other error and Ctrl-C stop it after the requests in flight. It always prints how many executions it has changed, and shows \
-a progress bar for more than 500 if standard error is a terminal.
+With --all, executions are selected up front, so none is processed twice. If one is rejected, the command continues; \
+cancel and resume then exit with 1. Any other error, or Ctrl-C, stops it once the requests in flight finish. It always prints how many \
+executions it changed, and shows a progress bar for more than 500 if standard error is a terminal.
 
 Exit codes:
-  0 success, 1 refused, 64 invalid usage, 69 no response, 77 not authorised, 130 stopped by Ctrl-C";
+  0 success, 1 rejected, 64 invalid usage, 69 no response, 77 not authorised, 130 stopped by Ctrl-C";
 
-/// The words of a command's report.
+/// The labels in a command's report.
 #[derive(Clone, Copy)]
-pub(super) struct Terms {
-    /// What it does to an execution, such as `cancelled`.
+pub(super) struct ReportLabels {
+    /// The action in the past tense, such as `cancelled`.
     pub(super) done: &'static str,
-    /// The field of the JSON report, and the text, for executions that need no change.
+    /// The JSON field and the text label for skipped executions.
     pub(super) skipped: (&'static str, &'static str),
 }
 
-/// The node's answer for one execution.
+/// The outcome for one execution.
 pub(super) enum Outcome {
     Done(Done),
     Refused(Refused),
-    /// The node has accepted the move of a workflow, and decides about it later.
+    /// The node accepted a request to switch the workflow's code, and will verify it later.
     Pending(ExecutionId),
-    /// It needs no change any more.
+    /// The execution no longer needs the change.
     Skipped,
 }
 
@@ -54,27 +54,27 @@ pub(super) struct Refused {
 
 /// What a command did.
 pub(super) struct Report {
-    terms: Terms,
+    labels: ReportLabels,
     /// The number of selected executions.
     count: usize,
     pub(super) done: Vec<Done>,
     refused: Vec<Refused>,
     pending: Vec<ExecutionId>,
     pub(super) skipped: usize,
-    /// Whether a refused execution fails the command.
+    /// Whether a rejected execution fails the command.
     pub(super) fails_on_refusal: bool,
-    /// Why the command stopped before it had an answer for all.
+    /// Why the command stopped early.
     failure: Option<Failure>,
 }
 
-/// The end of a command's help: its own text, and what all three have in common.
+/// Appends the help text that `cancel`, `retry` and `resume` share.
 pub(super) fn after_help(own: &str) -> String {
     format!("{own}\n\n{HELP}")
 }
 
 /// Sends a request for each execution, in order.
 pub(super) async fn send_all<Request>(
-    terms: Terms,
+    labels: ReportLabels,
     ids: &[ExecutionId],
     request: impl Fn(ExecutionId) -> Request,
     is_watched: bool,
@@ -83,11 +83,11 @@ where
     Request: Future<Output = Result<Outcome, Failure>>,
 {
     let count = ids.len();
-    let bar = bulk::progress_bar(terms.done, count, is_watched);
+    let bar = bulk::progress_bar(labels.done, count, is_watched);
     let tally = bulk::send_all(ids, move |id| request(*id), &bar, bulk::ctrl_c()).await;
     bar.finish_and_clear();
     let mut report = Report {
-        terms,
+        labels,
         count,
         done: Vec::new(),
         refused: Vec::new(),
@@ -114,10 +114,14 @@ impl Outcome {
         Self::Done(Done { id, retried_as })
     }
 
-    /// The outcome for an error that concerns only this execution; `None` for any other answer.
-    pub(super) fn refusal(id: ExecutionId, answer: &Answer) -> Option<Self> {
-        matches!(answer.status, StatusCode::NOT_FOUND | StatusCode::CONFLICT).then(|| {
-            let message = answer.failure().message;
+    /// Returns a rejection if the error affects only this execution, and `None` for any other response.
+    pub(super) fn refusal(id: ExecutionId, response: &ApiResponse) -> Option<Self> {
+        matches!(
+            response.status,
+            StatusCode::NOT_FOUND | StatusCode::CONFLICT
+        )
+        .then(|| {
+            let message = response.failure().message;
             Self::Refused(Refused { id, message })
         })
     }
@@ -127,7 +131,7 @@ impl Report {
     /// Prints the report.
     ///
     /// # Errors
-    /// When a request failed, an execution was refused, or the user stopped the command.
+    /// When a request failed, an execution was rejected, or the user stopped the command.
     pub(super) fn finish(
         self,
         options: &Options,
@@ -146,16 +150,16 @@ impl Report {
         }
         let refused = self.refused.len();
         let count = self.count;
-        let done = self.terms.done;
+        let done = self.labels.done;
         let message = format!("{refused} of {count} could not be {done}");
         Err(Failure::new(Exit::Failed, message))
     }
 
     fn to_json(&self) -> String {
         let mut report = json!({});
-        report[self.terms.done] = json!(self.done);
+        report[self.labels.done] = json!(self.done);
         report["refused"] = json!(self.refused);
-        report[self.terms.skipped.0] = json!(self.skipped);
+        report[self.labels.skipped.0] = json!(self.skipped);
         if !self.pending.is_empty() {
             report["pending"] = json!(self.pending);
         }
@@ -166,13 +170,13 @@ impl Report {
         for Refused { id, message } in &self.refused {
             writeln!(console.err, "{id}: {message}")?;
         }
-        console.text(&format!("{}: {}", self.terms.done, self.done.len()))?;
+        console.text(&format!("{}: {}", self.labels.done, self.done.len()))?;
         if !self.pending.is_empty() {
             let count = self.pending.len();
             console.text(&format!("waiting for the trial of the live code: {count}"))?;
         }
         if self.skipped > 0 {
-            writeln!(console.err, "{}: {}", self.terms.skipped.1, self.skipped)?;
+            writeln!(console.err, "{}: {}", self.labels.skipped.1, self.skipped)?;
         }
         if !self.refused.is_empty() {
             writeln!(console.err, "refused: {}", self.refused.len())?;

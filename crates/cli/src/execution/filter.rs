@@ -6,8 +6,8 @@ use clap::Args;
 use protocol::execution::Status;
 use protocol::{Execution, FunctionId};
 
-use super::{ListArgs, WAITING, WantedStatus, group, print_list, status};
-use crate::api::Api;
+use super::{ListArgs, StatusFilter, WAITING, group, print_list, status};
+use crate::api::{Api, paths};
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::options::{self, Options};
@@ -15,36 +15,37 @@ use crate::options::{self, Options};
 /// The statuses of executions that can be retried or resumed.
 pub(super) const FAILED: [Status; 2] = [Status::Failed, Status::Expired];
 
-/// The alternative to a command's argument `named`.
+/// Filters that select executions in place of a command's `named` argument.
 #[derive(Debug, Clone, Args)]
 pub(super) struct FilterArgs {
-    /// Select all executions of the space that the command applies to
+    /// Select all eligible executions in the space
     #[arg(long, conflicts_with = "named")]
     all: bool,
 
-    /// With --all: only executions of this function
+    /// Filter by function (requires --all)
     #[arg(long, value_name = "ID", conflicts_with = "named")]
     function: Option<FunctionId>,
 
-    /// With --all: only executions of this group
+    /// Filter by group (requires --all)
     #[arg(long, value_name = "NAME", value_parser = group, conflicts_with = "named")]
     group: Option<String>,
 
-    /// With --all: only executions with this status
+    /// Filter by status (requires --all)
     #[arg(long, value_name = "STATUS", value_parser = status, conflicts_with = "named")]
-    status: Option<WantedStatus>,
+    status: Option<StatusFilter>,
 
-    /// With --all: only executions that were accepted within this time, such as `1h`
+    /// Select executions accepted within this period, such as `1h` (requires --all)
     #[arg(long, value_name = "DURATION", value_parser = options::duration, conflicts_with = "named")]
     since: Option<Duration>,
 
-    /// With --all: list the selected executions, and change nothing
+    /// List the matching executions without changing them (requires --all)
     #[arg(long, conflicts_with = "named")]
     pub(super) dry_run: bool,
 }
 
 impl FilterArgs {
-    /// The ids of its arguments. With any of them the parser asks for no ID, so that [`Self::find`] can ask for `--all`.
+    /// The clap IDs of the filters. Any of them makes the execution ID optional, so that [`Self::find`] can ask for
+    /// `--all`.
     pub(super) const IDS: [&'static str; 6] =
         ["all", "function", "group", "status", "since", "dry_run"];
 
@@ -78,11 +79,9 @@ impl FilterArgs {
         if let Some(function) = &self.function
             && found.is_empty()
         {
-            // A misspelt name is not the same as nothing to do.
-            let space = options.space.as_str();
-            let function = function.as_str();
-            let path = ["v1", "spaces", space, "functions", function];
-            api.get(&path).await?;
+            // Report a misspelled function name instead of an empty result.
+            let path = paths::function(&options.space, function);
+            api.request(path.get()).await?;
         }
         found.sort_by_key(|execution| execution.id);
         // An execution whose status changed meanwhile may be in two lists.
@@ -94,9 +93,9 @@ impl FilterArgs {
         &self,
         statuses: &[Status],
         allows_waiting: bool,
-    ) -> Result<Vec<WantedStatus>, Failure> {
+    ) -> Result<Vec<StatusFilter>, Failure> {
         let Some(wanted) = self.status else {
-            return Ok(statuses.iter().copied().map(WantedStatus::from).collect());
+            return Ok(statuses.iter().copied().map(StatusFilter::from).collect());
         };
         let mut names: Vec<_> = statuses.iter().copied().map(Status::as_str).collect();
         names.extend(allows_waiting.then_some(WAITING));
@@ -115,9 +114,6 @@ impl FilterArgs {
 }
 
 /// Prints what `--dry-run` has selected. `done` is a word such as `cancelled`.
-///
-/// # Errors
-/// When the write fails.
 pub(super) fn print_dry_run(
     found: Vec<Execution>,
     done: &str,

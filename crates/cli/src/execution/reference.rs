@@ -1,21 +1,21 @@
-//! How a command names an execution: by its ID, or a workflow by its function and its name.
+//! Parses and resolves execution references: an ID, or a workflow's function and name.
 
 use std::str::FromStr;
 
 use protocol::workflow::name_of_key;
-use protocol::{ExecutionId, FunctionId, api};
+use protocol::{ExecutionId, FunctionId};
 
-use crate::api::{Api, Call};
+use crate::api::{Api, paths};
 use crate::failure::{Exit, Failure};
 use crate::function::function_id;
 use crate::function::invoke::space_option;
 use crate::options::Options;
 
-/// An execution, as the user named it.
+/// An execution as specified on the command line.
 #[derive(Debug, Clone)]
 pub(super) enum Reference {
     Id(ExecutionId),
-    /// With the name, or any idempotency key.
+    /// A function and a workflow name or idempotency key.
     Name(FunctionId, String),
 }
 
@@ -35,18 +35,23 @@ impl Reference {
         };
         let space = &options.space;
         let name = name_of_key(key);
-        let path = ["v1", "spaces", space.as_str(), "executions"];
+        let path = paths::executions(space);
         let query = format!("function={function}&name={name}");
-        let answer = api.call(Call::get(&path).query(&query)).await?.accept()?;
+        let page = api.fetch(path.get().query(&query)).await?;
         // An older node ignores the name, and lists other executions.
-        let mut listed = answer.json::<api::Executions>()?.executions.into_iter();
-        let found = listed.find(|it| it.workflow.as_ref().is_some_and(|it| it.name == name));
+        let mut listed = page.executions.into_iter();
+        let found = listed.find(|execution| {
+            execution
+                .workflow
+                .as_ref()
+                .is_some_and(|workflow| workflow.name == name)
+        });
         found.map(|execution| execution.id).ok_or_else(|| {
             let message =
                 format!("space {space} has no workflow {function}/{key}");
             let space = space_option(options);
             Failure::new(Exit::Failed, message).hint(format!(
-                "list those of the function with `hearth execution list --function {function}{space}`; if it is in another space, name that with --space"
+                "list workflows with `hearth execution list --function {function}{space}`; if it is in another space, add --space"
             ))
         })
     }

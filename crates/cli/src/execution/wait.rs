@@ -1,4 +1,4 @@
-//! `hearth execution wait`: polls an execution until it ends, also through a restart of the node or an outage of the store.
+//! `hearth execution wait`: polls until an execution finishes, tolerating node restarts and store outages.
 
 use std::time::Duration;
 
@@ -10,26 +10,24 @@ use support::Backoff;
 use tokio::time::Instant;
 
 use super::timeline::lacks_details;
-use super::{Answered, Reference, accept, print_result, resume, shown_status};
-use crate::api::{Answer, Api, Call};
+use super::{ExecutionContent, Reference, accept, print_result, resume, shown_status};
+use crate::api::{Api, ApiResponse, paths};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::options::{self, Options};
 
-/// The pauses between the requests of `wait`.
 const WAIT_BACKOFF: Backoff = Backoff::capped(Duration::from_millis(50), Duration::from_secs(2));
 
-/// How long requests may fail in a row. The first is not repeated, since the address may be wrong.
+/// How long to tolerate consecutive failures. The first request is not retried, because the address may be wrong.
 const OUTAGE_MAX: Duration = Duration::from_secs(60);
 
-/// Arguments of `hearth execution wait`.
 #[derive(Debug, Clone, Args)]
 pub struct WaitArgs {
-    /// ID of the execution, as `function invoke --async` and `list` print it, or `FUNCTION/NAME` of a workflow
+    /// Execution ID from `invoke --async` or `execution list`, or a workflow's `FUNCTION/NAME`
     #[arg(value_name = "ID")]
     execution: Reference,
 
-    /// Time limit for the wait, such as `30s` [default: no limit]
+    /// How long to wait, such as `30s` [default: no limit]
     #[arg(long, value_name = "DURATION", value_parser = options::duration)]
     within: Option<Duration>,
 }
@@ -49,17 +47,19 @@ pub(super) async fn run(
     let give_up = args.within.map(|within| Instant::now() + within);
     let mut backoff = WAIT_BACKOFF;
     let mut read_at = None::<Instant>;
-    let id = args.execution.resolve(api, options).await?.to_string();
-    let path = ["v1", "spaces", options.space.as_str(), "executions", &id];
+    let id = args.execution.resolve(api, options).await?;
     loop {
-        let answer = api.call(Call::get(&path)).await;
-        let may_retry = is_outage(&answer) && read_at.is_some_and(|at| at.elapsed() < OUTAGE_MAX);
-        let unfinished = match answer.and_then(accept) {
-            Ok(answer) => {
-                let execution: Execution = answer.json()?;
-                let is_moving = execution.workflow.as_ref().is_some_and(|it| it.is_moving);
+        let response = api.call(paths::execution(&options.space, id).get()).await;
+        let may_retry = is_outage(&response) && read_at.is_some_and(|at| at.elapsed() < OUTAGE_MAX);
+        let unfinished = match response.and_then(accept) {
+            Ok(response) => {
+                let execution: Execution = response.json()?;
+                let is_moving = execution
+                    .workflow
+                    .as_ref()
+                    .is_some_and(|workflow| workflow.is_moving);
                 if execution.status.is_end() && !is_moving {
-                    return ended(&execution, &answer, options, console);
+                    return ended(&execution, &response, options, console);
                 }
                 read_at = Some(Instant::now());
                 let status = shown_status(&execution);
@@ -76,11 +76,11 @@ pub(super) async fn run(
     }
 }
 
-/// Whether the node or its store is away. A proxy before the node says so with 502 or 504.
-fn is_outage(answer: &Result<Answer, Failure>) -> bool {
-    match answer {
-        Ok(answer) => matches!(
-            answer.status,
+/// Whether the node or its store is unavailable. A proxy in front of the node reports this as 502 or 504.
+fn is_outage(response: &Result<ApiResponse, Failure>) -> bool {
+    match response {
+        Ok(response) => matches!(
+            response.status,
             StatusCode::BAD_GATEWAY | StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT
         ),
         Err(failure) => failure.exit == Exit::Unreachable,
@@ -89,20 +89,20 @@ fn is_outage(answer: &Result<Answer, Failure>) -> bool {
 
 fn ended(
     execution: &Execution,
-    answer: &Answer,
+    response: &ApiResponse,
     options: &Options,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     if options.json {
-        console.json(&answer.text())?;
+        console.json(&response.text())?;
     } else {
-        print_result(answer, console)?;
+        print_result(response, console)?;
     }
     if execution.status == Status::Succeeded {
-        if lacks_details(execution) && answer.json::<Answered>()?.result.is_none() {
+        if lacks_details(execution) && response.json::<ExecutionContent>()?.result.is_none() {
             writeln!(
                 console.err,
-                "the result was removed with the details of the workflow"
+                "the result was removed along with the workflow's history"
             )?;
         }
         return Ok(());

@@ -6,19 +6,18 @@ use std::time::Duration;
 
 use clap::Args;
 use protocol::{ErrorCode, FunctionId, Qualifier, Space, api};
-use reqwest::Method;
 use reqwest::header::HeaderValue;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-use crate::api::{Answer, Api, Call};
+use crate::api::{Api, ApiResponse, paths};
 use crate::console::{Console, shown};
 use crate::failure::Failure;
 use crate::options::{self, Options};
 
 mod batch;
 
-/// A record allows a run of at most 24 h, and the node ends the invocation soon after. No response can come later.
+/// An invocation can run for at most 24 h, and the node stops it soon after, so no response can arrive later than this.
 pub(crate) const INVOKE_TIMEOUT: Duration = Duration::from_secs(25 * 60 * 60);
 
 /// After this time without a result, the user is told if the function is durable.
@@ -56,21 +55,20 @@ Examples:
 
 A string result is printed without quotes, any other result as JSON.
 
-Without --async, the command waits for a workflow for at most 15 minutes. The workflow goes on when the command ends.
+Without --async, the command waits for a workflow for at most 15 minutes. The workflow keeps running if the command exits.
 
 Exit codes:
   0 success, 1 function not found or failed, 64 payload is not JSON,
   69 no response, 77 not authorised";
 
-/// Arguments of `hearth function invoke`.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct InvokeArgs {
     /// ID of the function, or `ID:QUALIFIER` with a version number or an alias
-    #[arg(value_name = "ID", value_parser = named)]
-    function: Named,
+    #[arg(value_name = "ID", value_parser = parse_target)]
+    function: InvokeTarget,
 
-    /// Payload, any JSON
+    /// Payload, as JSON
     #[arg(
         long,
         visible_alias = "data",
@@ -80,7 +78,7 @@ pub struct InvokeArgs {
     )]
     payload: Option<String>,
 
-    /// File with the payload, any JSON; `-` for standard input
+    /// Read the JSON payload from a file, or `-` for standard input
     #[arg(long, visible_alias = "data-file", value_name = "FILE")]
     payload_file: Option<PathBuf>,
 
@@ -92,7 +90,7 @@ pub struct InvokeArgs {
     #[arg(long = "async")]
     is_async: bool,
 
-    /// Queue only one invocation, even if the command is repeated with the same key
+    /// Deduplicate by this key, so that rerunning the command queues only one invocation
     #[arg(long, value_name = "KEY", requires = "is_async", value_parser = key)]
     idempotency_key: Option<HeaderValue>,
 
@@ -100,11 +98,11 @@ pub struct InvokeArgs {
     #[arg(long, value_name = "DURATION", requires = "is_async", value_parser = options::duration)]
     delay: Option<Duration>,
 
-    /// URL to which the outcome of the execution is posted, whether it succeeds or fails
+    /// POST the outcome to this URL when the execution succeeds or fails
     #[arg(long, value_name = "URL", requires = "is_async")]
     callback: Option<String>,
 
-    /// Group of the invocation, such as a customer, for functions with `delivery.concurrentPerGroup`
+    /// Group key, such as a customer ID, for functions with `delivery.concurrentPerGroup`
     #[arg(long, value_name = "NAME", requires = "is_async")]
     group: Option<String>,
 
@@ -121,14 +119,14 @@ pub struct InvokeArgs {
 
 /// A function and optionally a version or alias, and the text that the user typed.
 #[derive(Debug, Clone)]
-struct Named {
+struct InvokeTarget {
     id: FunctionId,
     text: String,
 }
 
-fn named(text: &str) -> Result<Named, String> {
+fn parse_target(text: &str) -> Result<InvokeTarget, String> {
     let (id, _) = Qualifier::split(text).map_err(|error| error.to_string())?;
-    Ok(Named {
+    Ok(InvokeTarget {
         id: super::function_id(id.as_str())?,
         text: text.to_owned(),
     })
@@ -152,7 +150,7 @@ struct Body<'a> {
 
 /// The success body of `POST /invoke`.
 #[derive(Deserialize)]
-pub(crate) struct Invoked {
+pub(crate) struct InvokeResult {
     /// The function's result.
     pub(crate) result: Box<RawValue>,
 }
@@ -179,66 +177,58 @@ pub(crate) async fn run(
         callback: args.callback.as_deref(),
         group: args.group.as_deref(),
     };
-    let body = serde_json::to_vec(&body).expect("ids and JSON text have a JSON form");
-    let mut call = Call::new(Method::POST, &["invoke"], Some(body)).timeout(INVOKE_TIMEOUT);
+    let mut call = paths::invoke().post().json(&body).timeout(INVOKE_TIMEOUT);
     if let Some(key) = &args.idempotency_key {
         call = call.header("idempotency-key", key);
     }
     let api = Api::functions(options)?;
-    let answer = tokio::select! {
-        answer = Box::pin(api.call(call)) => answer?,
+    let response = tokio::select! {
+        response = Box::pin(api.call(call)) => response?,
         never = Box::pin(notice_workflow(options, &args.function.id, console)), if !args.is_async => match never {},
     };
     if args.payload.is_none() && args.payload_file.is_none() {
         options.warn_of_piped_input("--payload-file");
     }
     if args.verbose {
-        show_details(&answer, console)?;
+        show_details(&response, console)?;
     }
-    if !answer.status.is_success() {
-        return Err(failure(options, &args.function.id, &answer));
+    if !response.status.is_success() {
+        return Err(failure(options, &args.function.id, &response));
     }
     if options.json {
-        return Ok(console.json(&answer.text())?);
+        return Ok(console.json(&response.text())?);
     }
     if args.is_async {
-        let accepted: api::Accepted = answer.json()?;
+        let accepted: api::Accepted = response.json()?;
         return Ok(console.text(&accepted.execution.to_string())?);
     }
-    let Invoked { result } = answer.json()?;
+    let InvokeResult { result } = response.json()?;
     print(&result, console)
 }
 
-/// Explains a long wait if the function is durable, and never ends. The invocation does not depend on it, so failures are ignored.
+/// Explains a long wait if the function is durable, then stays pending forever. Errors are ignored: this is only a
+/// notice.
 async fn notice_workflow(
     options: &Options,
     id: &FunctionId,
     console: &mut Console<'_>,
 ) -> Infallible {
     tokio::time::sleep(WORKFLOW_NOTICE_AFTER).await;
-    let path = [
-        "v1",
-        "spaces",
-        options.space.as_str(),
-        "functions",
-        id.as_str(),
-    ];
     if let Ok(api) = Api::config(options)
-        && let Ok(answer) = api.get(&path).await
-        && let Ok(record) = answer.json::<serde_json::Value>()
+        && let Ok(record) = api.fetch(paths::function(&options.space, id).get()).await
         && record["durable"].is_object()
     {
         let space = space_option(options);
         let _ = writeln!(
             console.err,
-            "waiting up to 15 minutes for the workflow, which goes on when this command ends; \
-             find it with `hearth execution list --function {id}{space}`"
+            "waiting up to 15 minutes for the workflow, which keeps running if this command exits; find it \
+             with `hearth execution list --function {id}{space}`"
         );
     }
     std::future::pending().await
 }
 
-/// `--space` for a suggested command, with a space before it; empty if the user has selected none.
+/// Returns ` --space NAME` to append to a suggested command, or an empty string if no space is selected.
 pub(crate) fn space_option(options: &Options) -> String {
     match &options.selected_space {
         Some(space) => format!(" --space {space}"),
@@ -254,7 +244,7 @@ pub(crate) async fn once(
     options: &Options,
     id: &FunctionId,
     payload: &RawValue,
-) -> Result<Answer, Failure> {
+) -> Result<ApiResponse, Failure> {
     post(options, id, payload, false).await
 }
 
@@ -266,7 +256,7 @@ pub(crate) async fn start(
     options: &Options,
     id: &FunctionId,
     payload: &RawValue,
-) -> Result<Answer, Failure> {
+) -> Result<ApiResponse, Failure> {
     post(options, id, payload, true).await
 }
 
@@ -275,7 +265,7 @@ async fn post(
     id: &FunctionId,
     payload: &RawValue,
     is_async: bool,
-) -> Result<Answer, Failure> {
+) -> Result<ApiResponse, Failure> {
     let body = Body {
         function_name: id.as_str(),
         payload,
@@ -285,8 +275,7 @@ async fn post(
         callback: None,
         group: None,
     };
-    let body = serde_json::to_vec(&body).expect("ids and JSON text have a JSON form");
-    let call = Call::new(Method::POST, &["invoke"], Some(body)).timeout(INVOKE_TIMEOUT);
+    let call = paths::invoke().post().json(&body).timeout(INVOKE_TIMEOUT);
     Api::functions(options)?.call(call).await
 }
 
@@ -305,7 +294,7 @@ fn key(text: &str) -> Result<HeaderValue, String> {
     value.ok_or_else(|| "expected 1 to 255 visible ASCII characters".to_owned())
 }
 
-/// The unchanged payload, after a check that it is JSON.
+/// Reads the payload and validates it as JSON, without reformatting it.
 fn payload(args: &InvokeArgs, console: &mut Console<'_>) -> Result<Box<RawValue>, Failure> {
     let (text, origin) = match (&args.payload, &args.payload_file) {
         (Some(text), _) => (text.clone(), "the payload".to_owned()),
@@ -327,13 +316,13 @@ fn payload(args: &InvokeArgs, console: &mut Console<'_>) -> Result<Box<RawValue>
 pub(crate) fn json(text: &str, origin: &str) -> Result<Box<RawValue>, Failure> {
     RawValue::from_string(text.trim().to_owned()).map_err(|error| {
         Failure::usage(format!("{origin} is not JSON: {error}"))
-            .hint("a string needs quotes, also inside those of the shell: '\"text\"'")
+            .hint("a JSON string needs double quotes inside the shell's quotes: '\"text\"'")
     })
 }
 
-fn show_details(answer: &Answer, console: &mut Console<'_>) -> Result<(), Failure> {
+fn show_details(response: &ApiResponse, console: &mut Console<'_>) -> Result<(), Failure> {
     for (name, header) in DETAILS {
-        if let Some(value) = answer.headers.get(header) {
+        if let Some(value) = response.headers.get(header) {
             writeln!(
                 console.err,
                 "{name}: {}",
@@ -345,9 +334,9 @@ fn show_details(answer: &Answer, console: &mut Console<'_>) -> Result<(), Failur
 }
 
 /// The failure for a response that is not a success, with hints.
-pub(crate) fn failure(options: &Options, id: &FunctionId, answer: &Answer) -> Failure {
-    let failure = answer.failure();
-    let code = answer.code();
+pub(crate) fn failure(options: &Options, id: &FunctionId, response: &ApiResponse) -> Failure {
+    let failure = response.failure();
+    let code = response.code();
     if code == ErrorCode::FunctionNotFound.as_str() {
         let space = &options.space;
         return failure.hint(format!(
@@ -357,7 +346,7 @@ pub(crate) fn failure(options: &Options, id: &FunctionId, answer: &Answer) -> Fa
     if code == ErrorCode::NotFound.as_str() {
         let of = format!("list {id} --space {}", options.space);
         return failure.hint(format!(
-            "list what the function has with `hearth version {of}` and `hearth alias {of}`"
+            "list the function's versions and aliases with `hearth version {of}` and `hearth alias {of}`"
         ));
     }
     let failure = if code == ErrorCode::Interrupted.as_str() {

@@ -10,7 +10,7 @@ use reqwest::Response;
 use serde::Deserialize;
 use url::form_urlencoded;
 
-use crate::api::{Api, Call};
+use crate::api::{Api, paths};
 use crate::app::select_environment;
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
@@ -20,23 +20,22 @@ use crate::table::short_id;
 mod merged;
 mod tail;
 
-/// The node splits longer lines of a function, so more data without a line break is not a log.
+/// Nodes split longer log lines, so more data than this without a line break is not a log.
 const LINE_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// 9999-12-31T23:59:59.999Z, the latest time that `humantime` can format.
 const DATE_MS_MAX: u64 = 253_402_300_799_999;
 
-/// Arguments of `hearth function logs`.
 #[derive(Debug, Clone, Default, Args)]
 pub struct LogsArgs {
-    /// ID of the function; without it, all functions of the space are searched or followed
+    /// ID of the function [default: all functions in the space]
     #[arg(value_name = "ID", value_parser = super::function_id)]
     id: Option<FunctionId>,
 
-    /// Print the output of all functions of this application
+    /// Show logs from all functions in this application
     #[arg(long, value_name = "APP", conflicts_with = "id")]
     app: Option<ApplicationName>,
 
-    /// Continue to print new lines, until interrupted; functions that are created later are not included
+    /// Stream new lines until interrupted; functions created later are not included
     #[arg(long, short)]
     follow: bool,
 
@@ -44,23 +43,23 @@ pub struct LogsArgs {
     #[arg(long, value_name = "N")]
     tail: Option<usize>,
 
-    /// Print only lines with this text, whatever its case
+    /// Show only lines that contain this text (case-insensitive)
     #[arg(long, value_name = "TEXT")]
     search: Option<String>,
 
-    /// Print only lines from this time on: an age such as `30s` or `2h`, or a time in UTC such as `2027-01-31T03:00:00Z`
+    /// Show lines since this time: an age such as `30s` or `2h`, or a UTC timestamp such as `2027-01-31T03:00:00Z`
     #[arg(long, value_name = "TIME", value_parser = time_ms)]
     since: Option<u64>,
 
-    /// Print only lines up to this time, given like `--since`
+    /// Show lines until this time, in the same format as `--since`
     #[arg(long, value_name = "TIME", value_parser = time_ms, conflicts_with = "follow")]
     until: Option<u64>,
 
-    /// Print only output from the time of this invocation; for a workflow, use `hearth execution logs`; for another execution, its ID
+    /// Show only lines written during this invocation or job; for a workflow, use `hearth execution logs`
     #[arg(long, value_name = "ID")]
     invocation: Option<InvocationId>,
 
-    /// Environment of ./hearth.toml, whose space is read
+    /// Use the space of this environment from ./hearth.toml
     #[arg(long, value_name = "NAME")]
     pub(crate) environment: Option<String>,
 }
@@ -75,7 +74,7 @@ struct Line {
     #[serde(default)]
     invocations: Vec<String>,
     text: String,
-    /// Only in the result of a search.
+    /// Present only in search results.
     function_id: Option<String>,
 }
 
@@ -83,7 +82,7 @@ struct Line {
 #[derive(Debug)]
 pub(crate) struct LineText {
     pub(crate) text: String,
-    /// Whether the node wrote it, and not the function.
+    /// Whether the node wrote the line, rather than the function.
     pub(crate) is_notice: bool,
 }
 
@@ -94,9 +93,9 @@ struct LineReader<'a> {
     response: Option<Response>,
     /// How long to wait for more data.
     limit: Duration,
-    /// Lines that do not match are skipped: a node of an earlier version ignores some parameters.
+    /// Filters are also applied locally, because older nodes ignore some parameters.
     args: &'a LogsArgs,
-    /// What the response lacks.
+    /// Warnings about incomplete results.
     warnings: Vec<String>,
     pending: BytesMut,
 }
@@ -145,10 +144,10 @@ pub(crate) async fn run(
             Err(failure) => break failure,
         }
     };
-    // A node cuts the stream of a caller that has lost its access. A new request shows whether that is the cause.
+    // A node closes the stream when the caller loses access. A new request reveals whether that was the cause.
     let refusal = LineReader::open(&api, options, args, "").await.err();
     Err(refusal
-        .filter(|it| it.exit == Exit::Unauthorised)
+        .filter(|failure| failure.exit == Exit::Unauthorised)
         .unwrap_or(broken))
 }
 
@@ -180,7 +179,7 @@ pub(crate) async fn print_invocations(
     warn(&warnings, console)
 }
 
-/// Adds to the failure for an unknown function how to read an application's logs, and what has become of a removed function's.
+/// Adds hints about applications and removed functions to a "function not found" error.
 fn explain_missing(failure: Failure, follows: bool) -> Failure {
     if !failure.message.starts_with("Function ") || !failure.message.ends_with(" not found.") {
         return failure;
@@ -191,7 +190,7 @@ fn explain_missing(failure: Failure, follows: bool) -> Failure {
     failure.hint(if follows {
         "if a release has removed the function, read its logs without --follow"
     } else {
-        "logs are deleted with their function; if a release has removed it, it wrote none or they have expired"
+        "logs are deleted with their function; if a release removed the function, its logs were empty or have expired"
     })
 }
 
@@ -245,13 +244,10 @@ pub(crate) fn shown_time(at_ms: u64) -> String {
 
 /// The warning about nodes whose records are missing.
 pub(crate) fn missing_nodes_warning(names: &str) -> String {
-    format!("no answer, or only a part, from these nodes: {names}")
+    format!("results are missing or incomplete for these nodes: {names}")
 }
 
 /// Prints warnings to standard error.
-///
-/// # Errors
-/// When they cannot be printed.
 pub(crate) fn warn(warnings: &[String], console: &mut Console<'_>) -> Result<(), Failure> {
     for warning in warnings {
         writeln!(console.err, "hearth: {warning}")?;
@@ -259,7 +255,8 @@ pub(crate) fn warn(warnings: &[String], console: &mut Console<'_>) -> Result<(),
     Ok(())
 }
 
-/// Prints the stored lines, oldest first: the nodes send theirs independently. Those before a broken connection are printed too.
+/// Prints stored lines sorted by time, because nodes send them independently. If the connection breaks, prints what
+/// arrived.
 async fn print_by_time(
     lines: &mut LineReader<'_>,
     options: &Options,
@@ -280,7 +277,7 @@ async fn print_by_time(
     ended
 }
 
-/// The text of the last stored lines of a function, on all nodes together.
+/// Returns a function's most recent log lines across all nodes.
 ///
 /// # Errors
 /// When the request fails, or the connection breaks.
@@ -325,13 +322,13 @@ impl LogsArgs {
         ])
     }
 
-    /// Whether a line is wanted. One in an unknown format is, so that no output is lost.
+    /// Whether a line matches the filters. Lines in an unknown format always match, so that no output is lost.
     fn selects(&self, line: &str) -> bool {
         let Ok(line) = serde_json::from_str::<Line>(line) else {
             return true;
         };
         let period = self.since.unwrap_or(0)..=self.until.unwrap_or(u64::MAX);
-        let has_id = |id: &InvocationId| line.invocations.iter().any(|it| it == id.as_str());
+        let has_id = |id: &InvocationId| line.invocations.iter().any(|other| other == id.as_str());
         let has_text = |text: &str| {
             let lowercase = line.text.to_ascii_lowercase();
             lowercase.contains(&text.to_ascii_lowercase())
@@ -350,22 +347,17 @@ impl<'a> LineReader<'a> {
         args: &'a LogsArgs,
         query: &str,
     ) -> Result<Self, Failure> {
-        let mut path = vec!["v1", "spaces", options.space.as_str()];
-        if let Some(id) = &args.id {
-            path.extend(["functions", id.as_str()]);
-        }
-        path.push("logs");
-        let mut call = Call::get(&path);
-        if !query.is_empty() {
-            call = call.query(query);
-        }
-        let response = api.open(call).await?;
+        let path = match &args.id {
+            Some(id) => paths::function_logs(&options.space, id),
+            None => paths::logs(&options.space),
+        };
+        let response = api.open(path.get().query(query)).await?;
         let follows = args.follow && !query.is_empty();
         Ok(Self {
             api,
             warnings: warnings(&response),
             response: Some(response),
-            // With `--follow`, a function may write nothing for any time. Without it, all lines come at once.
+            // With `--follow`, a function may be silent indefinitely. Otherwise all lines arrive at once.
             limit: if follows { Duration::MAX } else { api.limit() },
             args,
             pending: BytesMut::new(),
@@ -408,7 +400,7 @@ impl<'a> LineReader<'a> {
     }
 }
 
-/// What a response lacks, according to its headers.
+/// Builds warnings from the headers that mark a response as incomplete.
 fn warnings(response: &Response) -> Vec<String> {
     let header = |name: &str| {
         let value = response.headers().get(name)?;
@@ -446,7 +438,7 @@ fn without_colours(text: &str) -> String {
     let mut parts = text.split("\x1b[");
     let mut plain = parts.next().unwrap_or_default().to_owned();
     for part in parts {
-        let rest = part.trim_start_matches(|it: char| it.is_ascii_digit() || it == ';');
+        let rest = part.trim_start_matches(|c: char| c.is_ascii_digit() || c == ';');
         match rest.strip_prefix('m') {
             Some(rest) => plain.push_str(rest),
             None => plain.extend(["\x1b[", part]),

@@ -4,10 +4,10 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use clap::Args;
 use protocol::api::{FunctionScaling, NodeScaling};
-use protocol::{Alias, FunctionId, Qualifier, Version};
-use serde_json::{Value, json};
+use protocol::{Alias, FunctionId, Qualifier, Space, Version};
+use serde_json::json;
 
-use crate::api::Api;
+use crate::api::{Api, paths};
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::options::Options;
@@ -17,7 +17,6 @@ use crate::table::{short_id, table};
 /// The end of the year 9999: later times have no RFC 3339 form.
 const TIME_MS_MAX: u64 = 253_402_300_799_000;
 
-/// Arguments of `hearth function scaling`.
 #[derive(Debug, Clone, Args)]
 pub struct ScalingArgs {
     /// ID of the function; `ID:VERSION` or `ID:ALIAS` shows only the instances of those versions
@@ -37,10 +36,7 @@ fn qualified_id(text: &str) -> Result<QualifiedId, String> {
     Ok(QualifiedId { id, qualifier })
 }
 
-/// Prints what the nodes expect, their instances and their last decisions.
-///
-/// # Errors
-/// When the request fails, or the response cannot be printed.
+/// Prints each node's demand forecast, instances and recent scaling decisions.
 pub(super) async fn run(
     options: &Options,
     args: &ScalingArgs,
@@ -48,27 +44,28 @@ pub(super) async fn run(
 ) -> Result<(), Failure> {
     let QualifiedId { id, qualifier } = &args.function;
     let api = Api::config(options)?;
-    let function = super::one(options, id);
-    let mut path = function.to_vec();
-    path.push("scaling");
-    let answer = api.get(&path).await?;
+    let space = &options.space;
+    let response = api.request(paths::scaling(space, id).get()).await?;
     if options.json && qualifier.is_none() {
-        return Ok(console.json(&answer.text())?);
+        return Ok(console.json(&response.text())?);
     }
-    let mut report: FunctionScaling = answer.json()?;
+    let mut report: FunctionScaling = response.json()?;
     if let Some(qualifier) = qualifier {
-        let versions = resolve(&api, &function, qualifier).await?;
+        let versions = resolve(&api, space, id, qualifier).await?;
         for node in &mut report.nodes {
-            node.expected.retain(|it| versions.contains(&it.version));
-            node.instances.retain(|it| versions.contains(&it.version));
-            node.decisions.retain(|it| versions.contains(&it.version));
+            node.expected
+                .retain(|forecast| versions.contains(&forecast.version));
+            node.instances
+                .retain(|instance| versions.contains(&instance.version));
+            node.decisions
+                .retain(|decision| versions.contains(&decision.version));
         }
     }
     if options.json {
         return Ok(console.json(&json!(report).to_string())?);
     }
-    // The report knows only calls, so a worker is always idle in it.
-    let record: Value = api.get(&function).await?.json()?;
+    // The report tracks only calls, so it always shows a worker as idle.
+    let record = api.fetch(paths::function(space, id).get()).await?;
     let is_worker = record["worker"] == true;
     let nodes = &report.nodes;
     for node in nodes {
@@ -91,25 +88,23 @@ pub(super) async fn run(
     Ok(console.text(&parts.join("\n\n"))?)
 }
 
-/// The versions that a qualifier names. `None` is the record that can still be changed.
+/// Resolves a qualifier to versions. `None` stands for `$LATEST`.
 async fn resolve(
     api: &Api,
-    function: &[&str],
+    space: &Space,
+    id: &FunctionId,
     qualifier: &Qualifier,
 ) -> Result<Vec<Option<Version>>, Failure> {
-    let name = qualifier.to_string();
-    let mut path = function.to_vec();
     match qualifier {
         Qualifier::Latest => Ok(vec![None]),
         Qualifier::Version(number) => {
             // A version that does not exist must not look like one without instances.
-            path.extend(["versions", name.as_str()]);
-            api.get(&path).await?;
+            api.request(paths::version(space, id, number).get()).await?;
             Ok(vec![Some(*number)])
         }
-        Qualifier::Alias(_) => {
-            path.extend(["aliases", name.as_str()]);
-            let alias: Alias = api.get(&path).await?.json()?;
+        Qualifier::Alias(name) => {
+            let record = api.request(paths::alias(space, id, name).get()).await?;
+            let alias: Alias = record.json()?;
             Ok(match &alias.target {
                 Some(target) => target.versions().map(Some).collect(),
                 None => vec![None],

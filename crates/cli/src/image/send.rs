@@ -1,4 +1,4 @@
-//! Sends an image to a space: only the blobs that the space lacks.
+//! Uploads an image to a space, skipping blobs that the space already has.
 
 use std::fs::File;
 use std::io;
@@ -13,15 +13,15 @@ use protocol::Space;
 use protocol::image::format_digest;
 use protocol::package::Digest;
 use reqwest::header::HeaderValue;
-use reqwest::{Body, Method, StatusCode};
-use serde::Deserialize;
+use reqwest::{Body, StatusCode};
 use serde_json::json;
 use tokio::io::AsyncReadExt;
 
 use super::archive::{self, Part};
 use super::name_query;
 use super::progress::Progress;
-use crate::api::{Api, Call};
+use crate::api::types::MissingBlobs;
+use crate::api::{Api, ApiPath, paths};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::options::Options;
@@ -29,19 +29,14 @@ use crate::options::Options;
 /// The node's limit for one blob.
 pub(crate) const BLOB_TIMEOUT: Duration = Duration::from_secs(3600);
 const PIECE_BYTES: usize = 64 << 10;
-/// The config API's response to a path that it does not have. The other listeners respond with JSON.
+/// The config API's response body for an unknown path. The other listeners respond with JSON.
 pub(crate) const UNKNOWN_PATH: &str = "404 page not found";
 
-#[derive(Deserialize)]
-struct Missing {
-    blobs: Vec<Digest>,
-}
-
-/// Sends the image of an archive, which the cluster keeps while a function or version uses it. Returns false if the cluster is of
-/// a version that takes no images.
+/// Uploads the image in an archive. The cluster keeps it while a function or version uses it. Returns false if the
+/// cluster is too old to store images.
 ///
 /// # Errors
-/// When the archive cannot be read, or the node refuses the image.
+/// When the archive cannot be read, or the node rejects the image.
 pub(crate) async fn send(
     options: &Options,
     image: &str,
@@ -49,7 +44,7 @@ pub(crate) async fn send(
     console: &mut Console<'_>,
 ) -> Result<bool, Failure> {
     let unreadable = |error: io::Error| {
-        let message = format!("cannot read the archive that the engine saved of {image}: {error}");
+        let message = format!("cannot read the saved archive of {image}: {error}");
         Failure::new(Exit::Failed, message)
     };
     let archive = File::open(file).map_err(unreadable)?;
@@ -58,23 +53,23 @@ pub(crate) async fn send(
     let space = &options.space;
 
     let digests: Vec<Digest> = parts.iter().map(|part| part.sha256).collect();
-    let body = json!({ "blobs": digests }).to_string().into_bytes();
-    let path = ["v1", "spaces", space.as_str(), "missing-blobs"];
-    let answer = api.call(Call::new(Method::POST, &path, Some(body))).await?;
-    let is_not_found = answer.status == StatusCode::NOT_FOUND;
-    if is_not_found && answer.text().trim_end() != UNKNOWN_PATH {
+    let body = json!({ "blobs": digests });
+    let path = paths::missing_blobs(space);
+    let response = api.call(path.post().json(&body)).await?;
+    let is_not_found = response.status == StatusCode::NOT_FOUND;
+    if is_not_found && response.text().trim_end() != UNKNOWN_PATH {
         let hint =
             "check that this is Hearth's config API; set its address with --api URL or HEARTH_API";
-        return Err(answer.failure().hint(hint));
+        return Err(response.failure().hint(hint));
     }
-    if is_not_found || answer.status == StatusCode::CONFLICT {
+    if is_not_found || response.status == StatusCode::CONFLICT {
         writeln!(
             console.err,
-            "{image} is not sent: a node is of an earlier version"
+            "skipped uploading {image}, because a node runs an earlier version"
         )?;
         return Ok(false);
     }
-    let Missing { blobs } = answer.accept()?.json()?;
+    let MissingBlobs { blobs } = response.accept()?.json()?;
 
     let lacked = parts.iter().filter(|part| blobs.contains(&part.sha256));
     let missing: Vec<Part> = lacked.copied().collect();
@@ -104,15 +99,14 @@ pub(crate) async fn send(
     progress.track(uploading, console.err).await?;
 
     let body = json!({"digest": format_digest(digests[0]), "keep": false});
-    let path = ["v1", "spaces", space.as_str(), "images"];
     let query = name_query(image);
-    let call = Call::new(Method::PUT, &path, Some(body.to_string().into_bytes()));
+    let call = paths::images(space).put().json(&body);
     let call = call.query(&query).timeout(BLOB_TIMEOUT);
     let progress = Progress::new("waiting for the cluster to store the image");
-    let answer = progress
+    let response = progress
         .track(Box::pin(api.call(call)), console.err)
         .await?;
-    answer.accept()?;
+    response.accept()?;
     writeln!(
         console.err,
         "sent {image} to space {space}: {sent} of {all} layers, {size}"
@@ -142,7 +136,7 @@ async fn extract_all(
 /// Uploads a blob of a space, or of an imported image.
 ///
 /// # Errors
-/// When the file cannot be read, or the node refuses it.
+/// When the file cannot be read, or the node rejects it.
 pub(crate) async fn upload_blob(
     api: &Api,
     space: Option<&Space>,
@@ -161,9 +155,9 @@ pub(crate) async fn upload_blob(
         bar.inc(len as u64);
         Ok::<_, io::Error>((len > 0).then_some((piece.freeze(), (file, bar))))
     });
-    let sha256 = sha256.to_string();
-    let path = blob_path(space, &sha256);
-    let call = Call::new(Method::PUT, &path, None)
+    let path = blob_path(space, sha256);
+    let call = path
+        .put()
         .body("application/octet-stream", Body::wrap_stream(pieces))
         .header("content-length", &length)
         .timeout(BLOB_TIMEOUT);
@@ -171,9 +165,9 @@ pub(crate) async fn upload_blob(
 }
 
 /// The path of a blob of a space, or of an imported image.
-pub(crate) fn blob_path<'a>(space: Option<&'a Space>, sha256: &'a str) -> Vec<&'a str> {
+pub(crate) fn blob_path(space: Option<&Space>, sha256: Digest) -> ApiPath {
     match space {
-        Some(space) => vec!["v1", "spaces", space.as_str(), "blobs", sha256],
-        None => vec!["v1", "images", "blobs", sha256],
+        Some(space) => paths::blob(space, sha256),
+        None => paths::imported_blob(sha256),
     }
 }

@@ -3,51 +3,35 @@
 use bytesize::ByteSize;
 use clap::Args;
 use reqwest::StatusCode;
-use serde::Deserialize;
 
 use super::name_query;
-use crate::api::{Api, Call};
+use crate::api::types::{ImageList, ImageSummary};
+use crate::api::{Api, ApiPath, paths};
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::options::Options;
+use crate::records::fetch_or_print;
 use crate::table::table;
 
-/// The most functions that a row names.
+/// Maximum number of functions listed per row.
 const USERS_SHOWN_MAX: usize = 3;
 
-/// Arguments of `hearth image list`.
 #[derive(Debug, Clone, Args)]
 pub struct ListArgs {
-    /// List only the imported images, with their functions in all spaces
+    /// List only imported images, with the functions that use them in any space
     #[arg(long)]
     pub(crate) imported: bool,
 }
 
-/// Arguments of `hearth image delete`.
 #[derive(Debug, Clone, Args)]
 pub struct DeleteArgs {
-    /// Name of the image, or its digest for all its names
+    /// Image name, or a digest to delete all of the image's names
     #[arg(value_name = "IMAGE")]
     image: String,
 
-    /// Delete an imported image, and not one of the space
+    /// Delete an imported image instead of one in the space
     #[arg(long)]
     pub(crate) imported: bool,
-}
-
-#[derive(Deserialize)]
-struct Images {
-    images: Vec<Image>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct Image {
-    digest: String,
-    space: Option<String>,
-    names: Vec<String>,
-    size: u64,
-    used_by: Vec<String>,
 }
 
 pub(super) async fn list(
@@ -56,11 +40,10 @@ pub(super) async fn list(
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     let path = path(options, args.imported)?;
-    let answer = Api::config(options)?.get(&path).await?;
-    if options.json {
-        return Ok(console.json(&answer.text())?);
-    }
-    let Images { images } = answer.json()?;
+    let call = path.get();
+    let Some(ImageList { images }) = fetch_or_print(options, call, console).await? else {
+        return Ok(());
+    };
     let heading = ["NAMES", "DIGEST", "SIZE", "OWNER", "USED BY"];
     Ok(console.text(&table(heading, images.into_iter().map(row)))?)
 }
@@ -72,21 +55,21 @@ pub(super) async fn delete(
 ) -> Result<(), Failure> {
     let path = path(options, args.imported)?;
     let query = name_query(&args.image);
-    let call = Call::delete(&path).query(&query);
-    let answer = Api::config(options)?.call(call).await?;
-    if [StatusCode::NOT_FOUND, StatusCode::BAD_REQUEST].contains(&answer.status) {
+    let call = path.delete().query(&query);
+    let response = Api::config(options)?.call(call).await?;
+    if [StatusCode::NOT_FOUND, StatusCode::BAD_REQUEST].contains(&response.status) {
         let option = if args.imported { " --imported" } else { "" };
-        let mut failure = answer.failure().hint(format!(
+        let mut failure = response.failure().hint(format!(
             "expected a full name with its tag, or a full digest, as `hearth image list{option}` shows them"
         ));
         let last_part = args.image.rsplit('/').next().unwrap_or_default();
-        let is_full = answer.status == StatusCode::NOT_FOUND && last_part.contains(':');
+        let is_full = response.status == StatusCode::NOT_FOUND && last_part.contains(':');
         if is_full && !args.imported {
-            failure = failure.hint("an admin deletes an imported image with --imported");
+            failure = failure.hint("to delete an imported image, use --imported (admins only)");
         }
         return Err(failure);
     }
-    answer.accept()?;
+    response.accept()?;
     if !args.imported {
         writeln!(
             console.err,
@@ -100,18 +83,18 @@ pub(super) async fn delete(
     Ok(())
 }
 
-fn path(options: &Options, is_imported: bool) -> Result<Vec<&str>, Failure> {
+fn path(options: &Options, is_imported: bool) -> Result<ApiPath<ImageList>, Failure> {
     if !is_imported {
-        return Ok(vec!["v1", "spaces", options.space.as_str(), "images"]);
+        return Ok(paths::images(&options.space));
     }
     if options.explicit_space().is_some() {
         let why = "imported images belong to no space: remove --space or --imported";
         return Err(Failure::usage(why));
     }
-    Ok(vec!["v1", "images"])
+    Ok(paths::imported_images())
 }
 
-fn row(mut image: Image) -> [String; 5] {
+fn row(mut image: ImageSummary) -> [String; 5] {
     let more = image.used_by.len().saturating_sub(USERS_SHOWN_MAX);
     image.used_by.truncate(USERS_SHOWN_MAX);
     image.used_by.extend((more > 0).then(|| format!("+{more}")));
@@ -143,7 +126,11 @@ mod tests {
             server.run("--space team image delete a:1 --imported").code,
             64
         );
-        let lines: Vec<_> = server.requests().into_iter().map(|it| it.line).collect();
+        let lines: Vec<_> = server
+            .requests()
+            .into_iter()
+            .map(|request| request.line)
+            .collect();
         let expected = [
             "GET /v1/spaces/team/images",
             "DELETE /v1/spaces/default/images?name=a%3A1",

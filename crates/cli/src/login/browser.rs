@@ -1,4 +1,4 @@
-//! Signs in through the identity provider: a browser brings the code back to a port on loopback (RFC 8252).
+//! Single sign-on: the browser returns the authorization code to a loopback port (RFC 8252).
 
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal};
@@ -9,8 +9,7 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use reqwest::Method;
-use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
@@ -18,14 +17,15 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use crate::api::{Answer, Api, Call};
+use crate::api::types::SignInStarted;
+use crate::api::{Api, Call, paths};
 use crate::console::Console;
 use crate::credentials::Login;
 use crate::failure::{Exit, Failure};
 use crate::open_console::open_browser;
 use crate::options::Options;
 
-/// As long as the node accepts the state.
+/// Matches how long the node accepts the `state` parameter.
 const SIGN_IN_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const HEAD_BYTES_MAX: u64 = 64 * 1024;
@@ -33,19 +33,13 @@ const CONNECTIONS_MAX: usize = 16;
 
 type Parameters = BTreeMap<String, String>;
 
-#[derive(Deserialize)]
-struct Started {
-    url: String,
-    state: String,
-}
-
 pub(super) async fn sign_in(
     options: &Options,
     no_browser: bool,
     console: &mut Console<'_>,
 ) -> Result<Login, Failure> {
     let api = Api::functions(options)?;
-    let methods = api.call(Call::get(&["api", "v1", "oidc"])).await?;
+    let methods = api.call(paths::oidc().get()).await?;
     if !methods
         .json::<Value>()
         .is_ok_and(|methods| methods["issuer"].is_string())
@@ -59,20 +53,16 @@ pub(super) async fn sign_in(
     let verifier = URL_SAFE_NO_PAD.encode(rand::random::<[u8; 32]>());
     let challenge = URL_SAFE_NO_PAD.encode(Sha256::digest(&verifier));
     let return_to = format!("http://{}/callback", listener.local_addr()?);
-    let Started { url, state } = post(
-        &api,
-        "start",
-        json!({"codeChallenge": challenge, "returnTo": return_to}),
-    )
-    .await?
-    .json()?;
+    let body = json!({"codeChallenge": challenge, "returnTo": return_to});
+    let SignInStarted { url, state } = fetch(&api, paths::oidc_start().post().json(&body)).await?;
     writeln!(console.err, "sign in with a browser at:\n{url}")?;
     if !no_browser && console.is_terminal && protocol::jwt::secure_url(&url).is_some() {
         open_browser(&url, console)?;
     }
     let returned = timeout(SIGN_IN_TIMEOUT, wait_for_return(&listener, &state, console)).await;
-    let parameters = returned
-        .map_err(|_| Failure::new(Exit::Unauthorised, "nobody signed in within 10 minutes"))??;
+    let parameters = returned.map_err(|_| {
+        Failure::new(Exit::Unauthorised, "the sign-in timed out after 10 minutes")
+    })??;
     let Some(code) = parameters.get("code") else {
         let why = parameters
             .get("error_description")
@@ -80,45 +70,32 @@ pub(super) async fn sign_in(
         return Err(Failure::new(
             Exit::Unauthorised,
             format!(
-                "the provider refuses the sign-in: {}",
+                "the identity provider rejected the sign-in: {}",
                 why.map_or("no reason given", String::as_str)
             ),
         ));
     };
-    let tokens = post(
-        &api,
-        "token",
-        json!({"code": code, "state": state, "codeVerifier": verifier}),
-    )
-    .await?;
-    let mut login = Login::new(options, "", tokens.json()?);
+    let body = json!({"code": code, "state": state, "codeVerifier": verifier});
+    let tokens = fetch(&api, paths::oidc_token().post().json(&body)).await?;
+    let mut login = Login::new(options, "", tokens);
     login.is_federated = true;
     let options = Options {
         token_file: None,
         login: Some(login.clone()),
         ..options.clone()
     };
-    let me: Value = Api::functions(&options)?
-        .get(&["api", "v1", "users", "me"])
-        .await?
-        .json()?;
+    let me = Api::functions(&options)?.fetch(paths::me().get()).await?;
     login.email = crate::records::text(&me["email"]);
     Ok(login)
 }
 
-async fn post(api: &Api, step: &str, body: Value) -> Result<Answer, Failure> {
-    let path = ["api", "v1", "oidc", step];
-    let answer = api
-        .call(Call::new(
-            Method::POST,
-            &path,
-            Some(body.to_string().into_bytes()),
-        ))
-        .await?;
-    // The usual hints ask for a login.
-    answer
+async fn fetch<T: DeserializeOwned>(api: &Api, call: Call<T>) -> Result<T, Failure> {
+    let response = api.call(call).await?;
+    // Drop the usual hints, which would suggest logging in.
+    response
         .accept()
-        .map_err(|failure| Failure::new(failure.exit, failure.message))
+        .map_err(|failure| Failure::new(failure.exit, failure.message))?
+        .json()
 }
 
 /// Waits for the browser, or for the user to paste the address that a browser on another machine could not open.
@@ -131,9 +108,9 @@ async fn wait_for_return(
     if io::stdin().is_terminal() {
         writeln!(
             console.err,
-            "a browser on another machine ends at an address that it cannot open; paste that here"
+            "if your browser is on another machine, its final page will fail to load; paste that page's URL here"
         )?;
-        // The runtime would wait for one of its own threads at the exit.
+        // Use a plain thread, because the runtime would wait for a blocking task on exit.
         std::thread::spawn(move || {
             io::stdin()
                 .lines()
@@ -147,27 +124,30 @@ async fn wait_for_return(
         console.err.flush()?;
         tokio::select! {
             accepted = listener.accept(), if requests.len() < CONNECTIONS_MAX => {
-                requests.push(timeout(REQUEST_TIMEOUT, answer(accepted?.0, state)));
+                requests.push(timeout(REQUEST_TIMEOUT, serve_callback(accepted?.0, state)));
             }
             Some(answered) = requests.next() => if let Ok(Some(parameters)) = answered {
                 return Ok(parameters);
             },
             Some(line) = pasted.recv() => match parameters(line.trim(), state) {
                 Some(parameters) => return Ok(parameters),
-                None => writeln!(console.err, "expected the whole address, which begins with http://127.0.0.1")?,
+                None => writeln!(console.err, "expected the full URL, starting with http://127.0.0.1")?,
             },
         }
     }
 }
 
-async fn answer(mut stream: TcpStream, state: &str) -> Option<Parameters> {
+async fn serve_callback(mut stream: TcpStream, state: &str) -> Option<Parameters> {
     let mut head = BufReader::new((&mut stream).take(HEAD_BYTES_MAX)).lines();
     let parameters = parameters(head.next_line().await.ok()??.split(' ').nth(1)?, state);
     // Unread headers would reset the connection.
     while !head.next_line().await.ok()??.is_empty() {}
     let (status, text) = match parameters {
         Some(_) => ("200 OK", "Return to the terminal. You can close this tab."),
-        None => ("404 Not Found", "hearth login waits for another sign-in."),
+        None => (
+            "404 Not Found",
+            "This request does not match the sign-in that hearth login is waiting for.",
+        ),
     };
     let response = format!(
         "HTTP/1.1 {status}\r\ncontent-type: text/plain\r\nconnection: close\r\n\r\n{text}\n"
@@ -176,7 +156,7 @@ async fn answer(mut stream: TcpStream, state: &str) -> Option<Parameters> {
     parameters
 }
 
-/// The provider's answer in an address, if it belongs to this sign-in.
+/// Parses the callback parameters from a URL, if its `state` matches this sign-in.
 fn parameters(address: &str, state: &str) -> Option<Parameters> {
     let (_, query) = address.split_once("/callback?")?;
     let parameters: Parameters = url::form_urlencoded::parse(query.as_bytes())

@@ -1,4 +1,4 @@
-//! The manifest of an application: its functions, what calls them, and its environments.
+//! Application manifests: functions, their triggers, and environments.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use super::document::{Locator, merge, unknown_field};
-use super::{File, Manifest, Runs, volumes};
+use super::{Artifact, File, Manifest, volumes};
 use crate::failure::Failure;
 use crate::options::Options;
 
@@ -30,17 +30,15 @@ pub(super) const SCHEDULE_FIELDS: [&str; 10] = [
     "metadata",
 ];
 
-/// An application, as the selected environment has it.
+/// An application with the selected environment's overrides applied.
 #[derive(Debug)]
 pub(crate) struct Application {
-    /// The directory of the file, absolute.
+    /// The absolute path of the manifest's directory.
     pub(crate) dir: PathBuf,
-    /// Its name.
     pub(crate) name: ApplicationName,
-    /// Its functions.
     pub(crate) functions: Vec<Manifest>,
     space: Option<Space>,
-    /// Name and space without the environment, if one is selected.
+    /// The name and space before overrides, if an environment is selected.
     base: Option<(ApplicationName, Option<Space>)>,
     similar_ids: SimilarIds,
     locator: Locator,
@@ -59,7 +57,7 @@ pub(super) struct Root {
 
 type Environments = BTreeMap<String, Map<String, Value>>;
 
-/// The functions that only an environment has, each with the ID outside it that is close to its own.
+/// Likely typos: function IDs that appear only in an environment, each paired with the closest top-level ID.
 #[derive(Debug, Default)]
 struct SimilarIds(Vec<(String, String)>);
 
@@ -86,7 +84,7 @@ impl Application {
             let mut values = values.clone();
             let locator = locator.in_environment(name);
             if changes.contains_key("environments") {
-                return Err(locator.wrong("environments: an environment cannot have its own"));
+                return Err(locator.error("environments: environments cannot be nested"));
             }
             merge(&mut values, changes.clone());
             let similar_ids = SimilarIds::find(&base, changes);
@@ -108,7 +106,7 @@ impl Application {
             } else {
                 names.join(", ")
             };
-            locator.wrong(&format!(
+            locator.error(&format!(
                 "environments.{name} is missing, but --environment names it; the file has {known}"
             ))
         })
@@ -121,7 +119,7 @@ impl Application {
     ) -> Result<(Self, Environments), Failure> {
         let root: Root = locator.read(values)?;
         if root.functions.is_empty() {
-            return Err(locator.wrong("functions is empty, expected at least one function"));
+            return Err(locator.error("functions is empty, expected at least one function"));
         }
         let mut functions = Vec::new();
         for (id, file) in root.functions {
@@ -136,7 +134,7 @@ impl Application {
             };
             if function.file.function_id.is_some() {
                 return Err(function
-                    .wrong("functionId is set, expected none: the name of the table is the ID"));
+                    .error("functionId is set, but an application uses the table name as the ID; remove the field"));
             }
             function.file.fill_contract();
             function.file.fill_domain_defaults();
@@ -158,15 +156,15 @@ impl Application {
         Ok((application, root.environments))
     }
 
-    /// The options with the application's space.
+    /// Returns the options with the application's space selected.
     ///
     /// # Errors
-    /// When `--space` contradicts the file, or the environment would overwrite the application that the file describes without it.
+    /// Fails if `--space` contradicts the manifest, or the environment would overwrite the base application.
     pub(crate) fn select_space(&self, options: &Options) -> Result<Options, Failure> {
         let space = self.space.as_ref().unwrap_or(&options.space);
         if let Some(named) = options.explicit_space().filter(|named| *named != space) {
             let message = format!("space is \"{space}\", but --space is {named}");
-            return Err(self.locator.wrong(&message).hint("leave out --space"));
+            return Err(self.locator.error(&message).hint("leave out --space"));
         }
         if let Some((name, base_space)) = &self.base
             && *name == self.name
@@ -176,8 +174,8 @@ impl Application {
             let message = format!(
                 "space is \"{space}\", as without --environment, so this would overwrite the application {name} there; expected another space"
             );
-            let hint = "give the environment a `space` of its own; a `space` beside `app` selects the one without --environment";
-            return Err(self.locator.wrong(&message).hint(hint));
+            let hint = "give the environment its own `space`; the top-level `space` applies when you omit --environment";
+            return Err(self.locator.error(&message).hint(hint));
         }
         if self.base.is_none()
             && let Some(chosen) = options.chosen_space().filter(|chosen| *chosen != space)
@@ -204,7 +202,7 @@ impl Application {
         Ok(())
     }
 
-    /// Adds file and line to an error of the API about a function, and gives its field the name that the file has.
+    /// Adds the file and line to an API error about a function, and translates its field name to the manifest's.
     pub(crate) fn locate(&self, mut failure: Failure) -> Failure {
         // The other space is probably production, which must keep its domains.
         if self.base.is_some() && failure.message.contains("belongs to another space") {
@@ -218,7 +216,11 @@ impl Application {
             failure = failure.hint(hint);
         }
         if let Some((function, rest)) = self.subject(&failure.message) {
-            let message = format!("functions.{}{}", function.id, function.own_field(rest));
+            let message = format!(
+                "functions.{}{}",
+                function.id,
+                function.translate_field(rest)
+            );
             failure.message = self.locator.locate(&message);
         }
         self.similar_ids.suggest(failure)
@@ -231,12 +233,13 @@ impl Application {
             let rest = message.strip_prefix(function.id.as_str())?;
             rest.starts_with(['.', ':']).then_some((function, rest))
         });
-        // One ID may begin with another and a dot.
+        // Prefer the longest ID, because `web` is also a prefix of `web.api`.
         found.min_by_key(|(_, rest)| rest.len())
     }
 }
 
-/// Advice for a refused `.localhost` domain, which `hearth init` writes. The API's message lists the space's patterns, then the host.
+/// Returns a hint for a rejected `.localhost` domain, which `hearth init` generates. The API error lists the allowed
+/// patterns, then the host.
 fn local_domain_hint(message: &str) -> Option<String> {
     let (_, advice) = message.split_once(".localhost is not allowed for space ")?;
     let (_, patterns) = advice.split_once("--domains '")?;
@@ -249,7 +252,11 @@ fn local_domain_hint(message: &str) -> Option<String> {
 
 impl SimilarIds {
     fn find(base: &Application, changes: &Map<String, Value>) -> Self {
-        let known: Vec<&str> = base.functions.iter().map(|it| it.id.as_str()).collect();
+        let known: Vec<&str> = base
+            .functions
+            .iter()
+            .map(|function| function.id.as_str())
+            .collect();
         let changed = changes.get("functions").and_then(Value::as_object);
         let ids = changed.into_iter().flat_map(Map::keys);
         let added = ids.filter(|id| !known.contains(&id.as_str()));
@@ -278,7 +285,7 @@ impl SimilarIds {
     }
 }
 
-/// The space of a command without `--space`.
+/// Returns the space that the command would use without `--space`.
 fn usual_space(options: &Options) -> Space {
     if options.explicit_space().is_none() {
         return options.space.clone();
@@ -292,15 +299,15 @@ fn usual_space(options: &Options) -> Space {
 }
 
 impl Manifest {
-    /// The function as a part of a release.
+    /// Builds this function's entry in a release.
     ///
     /// # Errors
-    /// When the API would refuse a value, which the message names.
-    pub(crate) fn spec(&self, space: &Space, runs: Runs<'_>) -> Result<FunctionSpec, Failure> {
+    /// When the API would reject a value, which the message names.
+    pub(crate) fn spec(&self, space: &Space, runs: Artifact<'_>) -> Result<FunctionSpec, Failure> {
         let file = &self.file;
         let release = match runs {
-            Runs::Process(_) if !file.release.is_empty() => self.in_directory(&file.release)?,
-            Runs::Process(_) | Runs::Image(_) => file.release.clone(),
+            Artifact::Process(_) if !file.release.is_empty() => self.in_directory(&file.release)?,
+            Artifact::Process(_) | Artifact::Image(_) => file.release.clone(),
         };
         Ok(FunctionSpec {
             function: self.record_fields(space, runs)?,
@@ -321,7 +328,7 @@ impl Manifest {
     pub(crate) fn check_buildable(&self, is_process: bool) -> Result<(), Failure> {
         if !self.dir.is_dir() {
             let dir = self.dir.display();
-            return Err(self.wrong(&format!("dir is {dir}, expected a directory that exists")));
+            return Err(self.error(&format!("dir is {dir}, expected a directory that exists")));
         }
         if is_process {
             return self.process().map(drop);
@@ -333,22 +340,25 @@ impl Manifest {
         let dockerfile = dockerfile.display();
         let message = format!("image.dockerfile is {dockerfile}, expected a file that exists");
         Err(self
-            .wrong(&message)
-            .hint("name a ready image with `image.from`")
-            .hint("without a container, run `process.command` with `hearth up --process`"))
+            .error(&message)
+            .hint("to use a prebuilt image, set `image.from`")
+            .hint("to run `process.command` without a container, use `hearth up --process`"))
     }
 
-    /// The routes, and then the events.
+    /// Builds the subscriptions, with routes before events.
     fn subscriptions(&self) -> Result<Vec<Map<String, Value>>, Failure> {
         let file = &self.file;
         if file.authorizer.is_some() && file.domains.is_empty() && file.routes.is_empty() {
-            return Err(self.wrong("authorizer is set, expected domains or routes that it guards"));
+            return Err(self
+                .error("authorizer is set, but the function has no domains or routes to protect"));
         }
         if let Some(jwt) = &file.jwt {
             jwt.check()
-                .map_err(|why| self.wrong(&format!("jwt.{why}")))?;
+                .map_err(|why| self.error(&format!("jwt.{why}")))?;
             if file.domains.is_empty() && file.routes.is_empty() {
-                return Err(self.wrong("jwt is set, expected domains or routes that it guards"));
+                return Err(
+                    self.error("jwt is set, but the function has no domains or routes to protect")
+                );
             }
         }
         let mut subscriptions = Vec::new();
@@ -362,7 +372,7 @@ impl Manifest {
             }
             route.extend(file.jwt.as_ref().map(|jwt| ("jwt".to_owned(), json!(jwt))));
             self.parse_subscription(&route).map_err(|why| {
-                self.wrong(&if why.contains("'Path'") {
+                self.error(&if why.contains("'Path'") {
                     format!("routes[{index}].path is too long")
                 } else {
                     format!("routes[{index}].method is \"{method}\", expected GET, POST, PUT, PATCH, DELETE, HEAD or OPTIONS")
@@ -373,7 +383,7 @@ impl Manifest {
         for (index, name) in file.events.iter().enumerate() {
             let event = Map::from_iter([("event".to_owned(), json!(name))]);
             self.parse_subscription(&event).map_err(|_| {
-                self.wrong(&format!(
+                self.error(&format!(
                     "events[{index}] is \"{name}\", expected the name of an event; requests go to routes and domains"
                 ))
             })?;
@@ -392,11 +402,11 @@ impl Manifest {
             let mut names = schedule.keys().map(String::as_str);
             if let Some(name) = names.find(|name| !SCHEDULE_FIELDS.contains(name)) {
                 let path = format!("schedules[{index}].{name}");
-                return Err(self.wrong(&unknown_field(&path, name, &SCHEDULE_FIELDS)));
+                return Err(self.error(&unknown_field(&path, name, &SCHEDULE_FIELDS)));
             }
             let id = (!schedule.contains_key("scheduleId")).then_some("checked");
             ScheduleRecord::parse("default", id, &self.with_function_id(schedule))
-                .map_err(|error| self.wrong(&format!("schedules[{index}].{error}")))?;
+                .map_err(|error| self.error(&format!("schedules[{index}].{error}")))?;
         }
         Ok(())
     }
@@ -407,8 +417,8 @@ impl Manifest {
         Value::Object(fields).to_string().into_bytes()
     }
 
-    /// Renames the field of a [`FunctionSpec`] that a text begins with, after a dot.
-    fn own_field(&self, text: &str) -> String {
+    /// Translates the leading `.field` in an error from its [`FunctionSpec`] name to its manifest name.
+    fn translate_field(&self, text: &str) -> String {
         let routes = self.file.routes.len();
         if let Some((index, rest)) = text
             .strip_prefix(".subscriptions[")

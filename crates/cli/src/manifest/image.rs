@@ -1,4 +1,4 @@
-//! The table `image` of a manifest: what an image is made from, and its name.
+//! The manifest's `image` table, which sets an image's source and name.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -27,7 +27,7 @@ pub(super) struct Image {
     from: Option<String>,
 }
 
-/// A value of this machine that only the build can read.
+/// A local secret that is exposed only to the build.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields, expecting = "a table with name, and env or file")]
 pub(super) struct BuildSecret {
@@ -46,7 +46,7 @@ impl Manifest {
     /// The image name without a tag: `image.name`, or a name derived from those of application and function.
     ///
     /// # Errors
-    /// When an engine would refuse the name.
+    /// When an engine would reject the name.
     pub(crate) fn image_name(&self) -> Result<String, Failure> {
         let Some(name) = &self.file.image.name else {
             let name = match &self.application {
@@ -58,7 +58,7 @@ impl Manifest {
         if is_image_name(name) {
             return Ok(name.clone());
         }
-        Err(self.wrong(&format!(
+        Err(self.error(&format!(
             "image.name is \"{name}\", expected a name such as hearth/hello: lower case letters, digits, '.', '-' and \
              '_' between slashes, without a tag"
         )))
@@ -71,7 +71,8 @@ impl Manifest {
             return Origin::Ready(reference.clone());
         }
         let secrets = image.secrets.iter();
-        let secrets = secrets.filter_map(|it| Some((it.name.clone(), it.source(&self.dir)?)));
+        let secrets =
+            secrets.filter_map(|secret| Some((secret.name.clone(), secret.source(&self.dir)?)));
         Origin::Built(Build {
             dir: self.dir.canonicalize().unwrap_or_else(|_| self.dir.clone()),
             dockerfile: self.dockerfile().to_owned(),
@@ -86,7 +87,7 @@ impl Manifest {
         self.file.image.name == other.file.image.name && self.image_origin() == other.image_origin()
     }
 
-    /// Whether it has `image.from`, and so needs no Dockerfile.
+    /// Whether `image.from` is set, so that no Dockerfile is needed.
     pub(super) fn has_ready_image(&self) -> bool {
         self.file.image.from.is_some()
     }
@@ -100,7 +101,7 @@ impl Manifest {
             let field = format!("image.secrets[{index}]");
             match secret.source(&self.dir) {
                 Some(SecretSource::Variable(name)) if std::env::var_os(&name).is_none() => {
-                    return Err(self.wrong(&format!(
+                    return Err(self.error(&format!(
                         "{field}.env is \"{name}\", expected a variable that is set"
                     )));
                 }
@@ -111,17 +112,17 @@ impl Manifest {
         Ok(())
     }
 
-    /// Checks the table by itself, without a look at this machine.
+    /// Validates the table without accessing files or environment variables.
     pub(super) fn check_image(&self) -> Result<(), Failure> {
         let image = &self.file.image;
         let checked = image.check_from().and_then(|()| image.check_build());
-        checked.map_err(|why| self.wrong(&why))
+        checked.map_err(|why| self.error(&why))
     }
 
     fn check_secret_file(&self, field: &str, path: &Path) -> Result<(), Failure> {
         let shown = path.display();
         let Some(file) = path.canonicalize().ok().filter(|file| file.is_file()) else {
-            return Err(self.wrong(&format!(
+            return Err(self.error(&format!(
                 "{field}.file is {shown}, expected a file that exists"
             )));
         };
@@ -131,7 +132,7 @@ impl Manifest {
                 let message = format!(
                     "{field}.file is {shown}, expected a file that COPY cannot put into the image"
                 );
-                Err(self.wrong(&message).hint(format!(
+                Err(self.error(&message).hint(format!(
                     "add the line {} to .dockerignore, or move the file out of the function's directory",
                     relative.display()
                 )))
@@ -159,7 +160,7 @@ impl Image {
         ];
         match of_builds.into_iter().find(|(_, is_set)| *is_set) {
             Some((field, _)) => Err(format!(
-                "image.{field} is set, expected none: the image of image.from is not built"
+                "image.{field} is set, but image.from uses a prebuilt image; remove one of them"
             )),
             None => Ok(()),
         }
@@ -180,8 +181,11 @@ impl Image {
             let field = format!("image.secrets[{index}]");
             secret.check(&field)?;
             let name = &secret.name;
-            if self.secrets[..index].iter().any(|it| it.name == *name) {
-                return Err(format!("{field}.name is {name:?}, expected each name once"));
+            if self.secrets[..index]
+                .iter()
+                .any(|earlier| earlier.name == *name)
+            {
+                return Err(format!("{field}.name is {name:?}, expected a unique name"));
             }
         }
         Ok(())
@@ -228,7 +232,7 @@ fn is_name(text: &str) -> bool {
     is_word(text, b"._-")
 }
 
-/// Whether the text has only letters, digits and these signs, and cannot be taken for an option.
+/// Whether the text contains only letters, digits and `signs`, and cannot be mistaken for a flag.
 fn is_word(text: &str, signs: &[u8]) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || signs.contains(&byte);
     !text.is_empty() && !text.starts_with('-') && text.bytes().all(is_allowed)

@@ -6,12 +6,11 @@ use super::Manifest;
 use crate::failure::Failure;
 
 impl Manifest {
-    /// Whether it has `health`.
     pub(crate) fn has_health(&self) -> bool {
         self.file.health.is_some()
     }
 
-    /// Refuses what calls a worker, and an affinity without visitors.
+    /// Rejects triggers on a worker, and `affinity` without domains.
     pub(super) fn check_callers(&self) -> Result<(), Failure> {
         let file = &self.file;
         let of_calls = [
@@ -25,20 +24,20 @@ impl Manifest {
             .into_iter()
             .find(|(_, is_set)| file.worker && *is_set)
         {
-            let message = format!("{field} is set, expected none: a worker takes no calls");
-            return Err(self
-                .wrong(&message)
-                .hint("a second function with the same `dir` shares the image"));
+            let message = format!("{field} is set, but a worker cannot receive calls");
+            return Err(self.error(&message).hint(
+                "to handle calls with the same image, add a second function with the same `dir`",
+            ));
         }
         if file.affinity.is_some() && file.domains.is_empty() {
-            return Err(self.wrong("affinity is set, expected domains whose visitors it keeps"));
+            return Err(self.error("affinity is set, but sticky sessions require `domains`"));
         }
         Ok(())
     }
 
     pub(super) fn add_server_fields(&self, record: &mut Map<String, Value>) {
         let file = &self.file;
-        // Others take requests as events, so only a release checks them.
+        // Functions that receive requests as events are only checked during a release.
         let health =
             (file.health.as_ref()).filter(|_| self.has_health_field && file.takes_requests());
         record.extend(health.map(|path| ("health".to_owned(), json!(path))));

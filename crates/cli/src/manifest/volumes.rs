@@ -6,7 +6,7 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-use super::{Manifest, Runs};
+use super::{Artifact, Manifest};
 use crate::failure::Failure;
 
 /// A table below `volumes`.
@@ -22,15 +22,15 @@ pub(super) struct Volume {
 }
 
 impl Manifest {
-    /// The warning for a `VOLUME` of the function's image, unless one of its volumes has that path in it.
+    /// Returns a warning if none of the function's volumes covers this `VOLUME` of its image.
     pub(crate) fn warning_for_image_volume(&self, path: &str) -> Option<String> {
-        // An engine takes a relative `VOLUME` from the root.
+        // Engines resolve a relative `VOLUME` against the root directory.
         let path = Path::new("/").join(path);
         if self
             .file
             .volumes
             .values()
-            .any(|it| path.starts_with(&it.path))
+            .any(|volume| path.starts_with(&volume.path))
         {
             return None;
         }
@@ -47,13 +47,13 @@ impl Manifest {
         ))
     }
 
-    /// Says which of its fields have no effect without a container, if any.
-    pub(crate) fn lacking_as_process(&self) -> Option<String> {
+    /// Describes the settings that have no effect without a container, if any.
+    pub(crate) fn process_limitations(&self) -> Option<String> {
         let id = &self.id;
         let file = &self.file;
         let volumes = file.volumes.iter();
         let mut lacking: Vec<_> = volumes
-            .map(|(name, it)| format!("has no volume {name} at {}", it.path))
+            .map(|(name, volume)| format!("has no volume {name} at {}", volume.path))
             .collect();
         if file.worker && file.port.is_some() {
             lacking.push(format!("is not reachable as {id}.internal"));
@@ -65,30 +65,30 @@ impl Manifest {
             .then(|| format!("as a local command, {id} {}", lacking.join(", and ")))
     }
 
-    pub(super) fn add_volume_fields(&self, record: &mut Map<String, Value>, runs: Runs<'_>) {
+    pub(super) fn add_volume_fields(&self, record: &mut Map<String, Value>, runs: Artifact<'_>) {
         let volumes = &self.file.volumes;
         let needs = &self.file.needs;
-        if matches!(runs, Runs::Image(_)) {
+        if matches!(runs, Artifact::Image(_)) {
             record.extend((!volumes.is_empty()).then(|| ("volumes".to_owned(), json!(volumes))));
             record.extend((!needs.is_empty()).then(|| ("needs".to_owned(), json!(needs))));
         } else if !volumes.is_empty() {
-            // The program expects to be alone with its files, wherever they are.
+            // The program expects exclusive access to its files, even without a real volume.
             record.entry("scaling").or_insert(Value::Null)["max"] = json!(1);
         }
     }
 }
 
-/// Refuses one name of a volume in two functions.
+/// Rejects a volume name that two functions use.
 pub(super) fn check_names(functions: &[Manifest]) -> Result<(), Failure> {
     let mut users = BTreeMap::new();
     for function in functions {
         for name in function.file.volumes.keys() {
             if let Some(other) = users.insert(name, &function.id) {
                 let message = format!(
-                    "volumes.{name} is also a volume of function {other}, expected one function for each name"
+                    "volumes.{name} is also a volume of function {other}, expected a unique name"
                 );
-                let hint = "functions cannot share a volume, and its name counts in the whole space: rename the one that has no data yet";
-                return Err(function.wrong(&message).hint(hint));
+                let hint = "functions cannot share a volume, and volume names are unique within a space: rename the one that has no data yet";
+                return Err(function.error(&message).hint(hint));
             }
         }
     }

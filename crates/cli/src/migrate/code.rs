@@ -1,4 +1,4 @@
-//! Copies code and configuration: those of a function as it is now, and those of its versions.
+//! Copies the code and configuration of a function and its versions.
 
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -6,14 +6,15 @@ use serde_json::{Value, json};
 use super::endpoint::{Endpoint, failed};
 use super::location::Location;
 use super::plan::Action;
-use super::{FUNCTIONS, Migration, differences, is_empty, items, pick, text};
+use super::{Migration, differences, is_empty, items, pick, text};
+use crate::api::paths::lambda;
 use crate::failure::Failure;
 
-/// What a version consists of, in a form that both sides give alike.
+/// A version's code and settings, normalized for comparison between AWS and Hearth.
 pub(super) struct Definition {
     /// The members of `UpdateFunctionConfiguration`.
     settings: Value,
-    /// The hash of its archive, or the reference of its image.
+    /// The archive hash or image reference.
     code: Value,
     is_image: bool,
 }
@@ -101,7 +102,7 @@ impl Definition {
 }
 
 impl Migration<'_> {
-    /// Gives a function what it has in the account. `before` is what it had here before its versions were copied.
+    /// Updates `$LATEST` to match AWS. `before` is its definition in Hearth before any versions were copied.
     pub(super) async fn copy_latest(
         &mut self,
         name: &str,
@@ -117,8 +118,7 @@ impl Migration<'_> {
                 names.join(", ")
             ));
         }
-        self.deploy(name, &format!("{FUNCTIONS}/{name}"), wanted)
-            .await?;
+        self.deploy(name, &lambda::function(name), wanted).await?;
         let (action, detail) = match before.map(|before| wanted.differences(&before)) {
             None if wanted.is_image => (Action::Create, text(&wanted.code).to_owned()),
             None => (Action::Create, text(&wanted.settings["Runtime"]).to_owned()),
@@ -129,13 +129,14 @@ impl Migration<'_> {
         Ok(())
     }
 
-    /// Publishes a version unless an equal one exists, and returns its number here. One that is only planned gets a placeholder.
+    /// Publishes a version unless an identical one exists. Returns its number in Hearth, or a placeholder when only
+    /// planning.
     pub(super) async fn copy_version(
         &mut self,
         name: &str,
         number: &str,
     ) -> Result<String, Failure> {
-        let path = format!("{FUNCTIONS}/{name}?Qualifier={number}");
+        let path = lambda::version(name, number);
         let source = self.source.require(&path).await?;
         let wanted = self.define(&source).await?;
         let (action, version) = match self.find_version(name, &wanted).await? {
@@ -145,11 +146,7 @@ impl Migration<'_> {
                 (
                     Action::Create,
                     self.target
-                        .write(
-                            Method::POST,
-                            &format!("{FUNCTIONS}/{name}/versions"),
-                            &json!({}),
-                        )
+                        .write(Method::POST, &lambda::VERSIONS.of(name), &json!({}))
                         .await?,
                 )
             }
@@ -164,14 +161,14 @@ impl Migration<'_> {
         Ok(here.map_or_else(|| format!("copy-of-{number}"), str::to_owned))
     }
 
-    /// The definition that a function of the account gets here. Copies its layers.
+    /// Translates an AWS function's definition for Hearth, and copies its layers.
     pub(super) async fn define(&mut self, source: &Value) -> Result<Definition, Failure> {
         if let Some(why) = source["Configuration"]["Environment"]["Error"]["Message"].as_str() {
             return Err(failed(format!("its environment cannot be read: {why}")));
         }
         let mut wanted = Definition::of(source);
         if !wanted.is_image {
-            // So that the plan already shows code that cannot be copied.
+            // Check now, so that the plan reports code that cannot be copied.
             Location::of(&source["Code"])?;
         }
         // The tag may have moved since the function was deployed.
@@ -196,7 +193,7 @@ impl Migration<'_> {
     ) -> Result<Option<Value>, Failure> {
         let versions = self
             .target
-            .list(&format!("{FUNCTIONS}/{name}/versions"), "Versions")
+            .list(&lambda::VERSIONS.of(name), "Versions")
             .await?;
         for version in versions
             .into_iter()
@@ -204,10 +201,7 @@ impl Migration<'_> {
         {
             let present = self
                 .target
-                .require(&format!(
-                    "{FUNCTIONS}/{name}?Qualifier={}",
-                    text(&version["Version"])
-                ))
+                .require(&lambda::version(name, text(&version["Version"])))
                 .await?;
             if wanted.differences(&Definition::of(&present)).is_empty() {
                 return Ok(Some(version));
@@ -226,7 +220,7 @@ impl Migration<'_> {
         if !self.args.apply {
             return Ok(());
         }
-        let path = format!("{FUNCTIONS}/{name}");
+        let path = lambda::function(name);
         let Some(present) = self.target.get(&path).await? else {
             let mut body = wanted.settings.clone();
             body["FunctionName"] = json!(name);
@@ -236,7 +230,7 @@ impl Migration<'_> {
             body["Architectures"] = architectures;
             return self
                 .target
-                .write(Method::POST, FUNCTIONS, &body)
+                .write(Method::POST, lambda::FUNCTIONS, &body)
                 .await
                 .map(drop);
         };
@@ -245,14 +239,14 @@ impl Migration<'_> {
             let (mut body, architectures) = self.fetch_code(source_path, wanted).await?;
             body["Architectures"] = architectures;
             self.target
-                .write(Method::PUT, &format!("{path}/code"), &body)
+                .write(Method::PUT, &lambda::CODE.of(name), &body)
                 .await?;
         }
         if !differences(&wanted.settings, &present.settings).is_empty() {
             self.target
                 .write(
                     Method::PUT,
-                    &format!("{path}/configuration"),
+                    &lambda::CONFIGURATION.of(name),
                     &wanted.settings,
                 )
                 .await?;

@@ -12,7 +12,8 @@ use support::Backoff;
 
 use super::location::Location;
 use super::{AccountError, LambdaAccount, items, text};
-use crate::api::{Answer, Api, Call};
+use crate::api::paths::lambda;
+use crate::api::{Api, ApiResponse};
 use crate::failure::{Exit, Failure};
 
 /// The pauses before retries. AWS throttles most of these operations at 15 requests a second.
@@ -26,13 +27,13 @@ pub(super) struct Source(pub(super) Box<dyn LambdaAccount>);
 
 pub(super) struct Target {
     pub(super) api: Api,
-    /// False while the plan is only shown.
+    /// False without `--apply`.
     pub(super) is_written: bool,
 }
 
 /// A server of AWS Lambda's API.
 pub(super) trait Endpoint {
-    /// Its name in messages.
+    /// How error messages refer to this side.
     const NAME: &str;
 
     /// Reads a resource, if it exists.
@@ -43,7 +44,7 @@ pub(super) trait Endpoint {
         found.ok_or_else(|| failed(format!("{} has no {path}", Self::NAME)))
     }
 
-    /// Reads all pages of a list. That of a missing resource is empty.
+    /// Reads all pages of a list. A missing resource yields an empty list.
     async fn list(&self, path: &str, member: &str) -> Result<Vec<Value>, Failure> {
         let separator = if path.contains('?') { '&' } else { '?' };
         let mut all = Vec::new();
@@ -88,7 +89,7 @@ impl Endpoint for Source {
 }
 
 impl Source {
-    /// Downloads an archive, and returns it as requests carry it.
+    /// Downloads an archive and encodes it for a request body.
     pub(super) async fn archive(&self, location: Location<'_>) -> Result<Value, Failure> {
         let (archive, place) = match location {
             Location::Url(url) => (with_retries(|| self.0.download(url)).await, String::new()),
@@ -115,16 +116,16 @@ impl Endpoint for Target {
     const NAME: &str = "the cluster";
 
     async fn get(&self, path: &str) -> Result<Option<Value>, Failure> {
-        let answer = self.call(Method::GET, path, None).await?;
-        match answer.status {
+        let response = self.call(Method::GET, path, None).await?;
+        match response.status {
             StatusCode::NOT_FOUND => Ok(None),
-            _ => parse(&answer).map(Some),
+            _ => parse(&response).map(Some),
         }
     }
 }
 
 impl Target {
-    /// Sends a change and returns the response. While the plan is only shown, it sends nothing and returns null.
+    /// Sends a change and returns the response. Without `--apply`, sends nothing and returns null.
     pub(super) async fn write(
         &self,
         method: Method,
@@ -146,20 +147,13 @@ impl Target {
         method: Method,
         path: &str,
         body: Option<Vec<u8>>,
-    ) -> Result<Answer, Failure> {
+    ) -> Result<ApiResponse, Failure> {
         let (path, query) = path.split_once('?').unwrap_or((path, ""));
-        let segments: Vec<_> = path.split('/').skip(1).collect();
-        let call = match body {
-            Some(body) => Call::new(method, &segments, Some(body)).timeout(WRITE_TIMEOUT),
-            None => Call::new(method, &segments, None),
-        };
-        self.api
-            .call(if query.is_empty() {
-                call
-            } else {
-                call.query(query)
-            })
-            .await
+        let mut call = lambda::in_cluster(path).method(method).query(query);
+        if let Some(body) = body {
+            call = call.raw_json(body).timeout(WRITE_TIMEOUT);
+        }
+        self.api.call(call).await
     }
 }
 
@@ -174,13 +168,13 @@ pub(super) fn failed(message: String) -> Failure {
     Failure::new(Exit::Failed, message)
 }
 
-fn parse(answer: &Answer) -> Result<Value, Failure> {
-    match answer.status {
+fn parse(response: &ApiResponse) -> Result<Value, Failure> {
+    match response.status {
         StatusCode::NO_CONTENT => Ok(Value::Null),
-        status if status.is_success() => answer.json(),
+        status if status.is_success() => response.json(),
         _ => {
-            let failure = answer.failure();
-            let body = answer.json::<Value>().unwrap_or_default();
+            let failure = response.failure();
+            let body = response.json::<Value>().unwrap_or_default();
             match body["message"]
                 .as_str()
                 .or_else(|| body["Message"].as_str())

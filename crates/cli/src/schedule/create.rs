@@ -2,14 +2,14 @@
 
 use clap::Args;
 use protocol::{AliasName, FunctionId, ScheduleId, ScheduleRecord};
-use reqwest::{Method, StatusCode};
+use reqwest::StatusCode;
 use serde_json::{Map, Value};
 
-use crate::api::{Api, Call};
+use crate::api::{Api, paths};
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::options::{Options, function_and_alias, pair};
-use crate::replaced::Previous;
+use crate::replaced::PreviousRecord;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -22,9 +22,8 @@ Examples:
     --data '{\"queue\":\"orders\"}'
 
 Exit codes:
-  0 created, 1 refused, 64 invalid usage or value, 69 no response, 77 not authorised";
+  0 created, 1 rejected, 64 invalid usage or value, 69 no response, 77 not authorised";
 
-/// Arguments of `hearth schedule create`.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct CreateArgs {
@@ -32,7 +31,7 @@ pub struct CreateArgs {
     #[arg(value_name = "ID")]
     id: ScheduleId,
 
-    /// Cron expression: minute, hour, day of month, month, day of week; with six fields, the first is the second
+    /// Cron expression: minute, hour, day of month, month and day of week, optionally preceded by seconds
     #[arg(
         long,
         value_name = "EXPRESSION",
@@ -45,27 +44,27 @@ pub struct CreateArgs {
     #[arg(long, value_name = "ZONE", requires = "cron")]
     time_zone: Option<String>,
 
-    /// Interval between slots, such as `30s` or `1h 30m`, counted from 1970-01-01 00:00 UTC
+    /// Interval between runs, such as `30s` or `1h 30m`, counted from 1970-01-01 00:00 UTC
     #[arg(long, value_name = "DURATION")]
     every: Option<String>,
 
-    /// Type of the event, which goes to all its subscribers, or only to `--function` [default: hearth.schedule.fired]
+    /// Event type to send to all subscribers, or only to `--function` [default: hearth.schedule.fired]
     #[arg(long, value_name = "TYPE", required_unless_present = "function")]
     event: Option<String>,
 
-    /// Function that gets the event, in place of the subscribers, or `FUNCTION:ALIAS` for the version that the alias selects
+    /// Send the event to this function or `FUNCTION:ALIAS` instead of to subscribers
     #[arg(long, value_name = "FUNCTION", value_parser = function_and_alias)]
     function: Option<(FunctionId, Option<AliasName>)>,
 
-    /// Data of the event, any JSON [default: the schedule's ID and the time of the slot]
+    /// Event data, as JSON [default: the schedule's ID and the scheduled time]
     #[arg(long, visible_alias = "payload", value_name = "JSON")]
     data: Option<String>,
 
-    /// What to do with slots that no node could fire in time: skip them (`skip`), or fire only the last one, late (`once`) [default: skip]
+    /// How to handle missed runs: `skip` them, or catch up `once` with the most recent [default: skip]
     #[arg(long, value_name = "WHAT", value_parser = ["skip", "once"])]
     missed: Option<String>,
 
-    /// What to do with a slot while the last run of `--function` has not ended: fire it (`allow`), or skip it (`skip`) [default: allow]
+    /// Whether to `allow` or `skip` a run while the previous run of `--function` is unfinished [default: allow]
     #[arg(long, value_name = "WHAT", value_parser = ["allow", "skip"])]
     overlap: Option<String>,
 
@@ -73,11 +72,11 @@ pub struct CreateArgs {
     #[arg(long)]
     disabled: bool,
 
-    /// Metadata of the record; repeatable
+    /// Add a metadata entry; repeatable
     #[arg(long, value_name = "KEY=VALUE", value_parser = pair)]
     metadata: Vec<(String, String)>,
 
-    /// Replace the record of an existing schedule
+    /// Replace an existing schedule
     #[arg(long)]
     pub(crate) update: bool,
 }
@@ -85,7 +84,7 @@ pub struct CreateArgs {
 /// Creates the schedule, or replaces its record.
 ///
 /// # Errors
-/// When the record is not valid, the API refuses it, or does not respond.
+/// When the record is not valid, the API rejects it, or does not respond.
 pub(super) async fn run(
     options: &Options,
     args: &CreateArgs,
@@ -96,30 +95,29 @@ pub(super) async fn run(
     ScheduleRecord::parse(options.space.as_str(), None, &body)
         .map_err(|error| Failure::usage(error.to_string()))?;
     let id = args.id.as_str();
-    let all = super::all(options);
-    let one = super::one(options, id);
+    let path = paths::schedule(&options.space, id);
     options
         .warnings
         .add_repeated_keys("--metadata", &args.metadata);
     let previous = if args.update {
-        Some(Previous::read(options, &one).await?)
+        Some(PreviousRecord::read(options, &path).await?)
     } else {
         None
     };
     let call = if args.update {
-        Call::new(Method::PUT, &one, Some(body))
+        path.put().raw_json(body)
     } else {
-        Call::new(Method::POST, &all, Some(body))
+        paths::schedules(&options.space).post().raw_json(body)
     };
-    let answer = Api::config(options)?.call(call).await?;
-    if !answer.status.is_success() {
-        let failure = answer.failure();
+    let response = Api::config(options)?.call(call).await?;
+    if !response.status.is_success() {
+        let failure = response.failure();
         let is_about = |what: &str| {
             failure
                 .message
                 .starts_with(&format!("Schedule \"{id}\" {what}"))
         };
-        return Err(match answer.status {
+        return Err(match response.status {
             StatusCode::NOT_FOUND if args.update && is_about("not found") => {
                 failure.hint("to create a new schedule, leave out --update")
             }
@@ -131,13 +129,13 @@ pub(super) async fn run(
     }
     if let Some(previous) = previous {
         let subject = format!("schedule {id} in space {}", options.space);
-        previous.report(options, &subject, &answer, console)?;
+        previous.report(options, &subject, &response, console)?;
     }
     if options.json {
-        return Ok(console.json(&answer.text())?);
+        return Ok(console.json(&response.text())?);
     }
     let verb = if args.update { "updated" } else { "created" };
-    let stored = answer.json::<Value>()?;
+    let stored = response.json::<Value>()?;
     let next = match stored["next"].as_str() {
         Some(next) => format!(", next at {next}"),
         None => String::new(),

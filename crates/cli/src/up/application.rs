@@ -6,28 +6,28 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use protocol::application::{ApplicationSpec, RecordChange, ReleasePlan};
-use protocol::{DomainName, FunctionId};
+use protocol::{DomainName, FunctionId, Space};
 use serde_json::Value;
 use tokio::process::Command;
 use tokio::time::{Instant, sleep};
 
 use super::{UpArgs, compile, hint_at_secret, send_image};
-use crate::api::{Api, Call, is_loopback};
+use crate::api::{Api, ApiPath, is_loopback, paths};
 use crate::app::release;
 use crate::build::{self, Images};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
-use crate::manifest::{self, Application, Manifest, Runs};
+use crate::manifest::{self, Application, Artifact, Manifest};
 use crate::options::Options;
 use crate::{capabilities, placement, sources};
 
-/// Checks everything but whether the images exist, and stores nothing.
+/// Validates everything except that the images exist, and stores nothing.
 const DRY_RUN: &str = "dryRun=true&unbuilt=true";
-/// The tag of an image before the build. The node takes such an image for the one in service.
+/// Placeholder tag used before the build. The node treats such an image as unchanged.
 const UNBUILT: &str = "unbuilt";
-/// Time limit for git, and for lists that the deploy can do without.
+/// Timeout for git, and for optional lookups.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long `--wait` waits for another release. That of a killed node ends after about 20 s.
+/// How long `--wait` waits for another release. A release on a killed node expires after about 20 s.
 const OTHER_RELEASE_WAIT_MAX: Duration = Duration::from_secs(60);
 const OTHER_RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -44,7 +44,7 @@ struct Deploy<'a> {
 /// Deploys the application, or prints what that would change.
 ///
 /// # Errors
-/// When a build fails, the API refuses the application, or the release fails. The release before it then stays in service.
+/// When a build fails, the API rejects the application, or the release fails. The release before it then stays in service.
 pub(super) async fn run(
     options: &Options,
     args: &UpArgs,
@@ -82,16 +82,14 @@ pub(super) async fn run(
         for lacking in application
             .functions
             .iter()
-            .filter_map(Manifest::lacking_as_process)
+            .filter_map(Manifest::process_limitations)
         {
             writeln!(console.err, "warning: {lacking}")?;
         }
-        // With a placeholder every function would count as changed, and a release has room for only some changes.
+        // With a placeholder, every function would count as changed, which could exceed the release size limit.
         unbuilt = deploy.hash_sources()?;
     }
-    let checked = deploy
-        .post(&deploy.spec(&unbuilt)?, Some(DRY_RUN), console)
-        .await;
+    let checked = deploy.post(&deploy.spec(&unbuilt)?, DRY_RUN, console).await;
     let explain = |failure: Failure| hint_at_secret(options, application.locate(failure));
     let checked = checked.map_err(explain)?;
     let (builds, images) = if args.process {
@@ -109,7 +107,7 @@ pub(super) async fn run(
         placement::warn_if_unsatisfied(options, &record).await;
     }
     let plan = if args.dry_run {
-        deploy.post(&spec, Some(DRY_RUN), console).await
+        deploy.post(&spec, DRY_RUN, console).await
     } else {
         Box::pin(deploy.send(&spec, images, console)).await
     };
@@ -127,9 +125,9 @@ impl Deploy<'_> {
         for function in &self.application.functions {
             let build = builds[function.id()].as_str();
             let runs = if self.args.process {
-                Runs::Process(build)
+                Artifact::Process(build)
             } else {
-                Runs::Image(build)
+                Artifact::Image(build)
             };
             let mut spec = function.spec(&self.options.space, runs)?;
             if self.args.no_invoke {
@@ -153,22 +151,27 @@ impl Deploy<'_> {
     async fn post(
         &self,
         spec: &ApplicationSpec,
-        query: Option<&str>,
+        query: &str,
         console: &mut Console<'_>,
     ) -> Result<ReleasePlan, Failure> {
-        let body = serde_json::to_vec(spec).expect("its maps have texts as keys");
         let name = &self.application.name;
         let began = Instant::now();
         let mut is_announced = false;
         loop {
-            let posted = release::post(self.options, name, "releases", query, body.clone()).await;
+            let call = paths::new_release(&self.options.space, name)
+                .post()
+                .query(query);
+            let posted = release::begin(self.options, call.json(spec)).await;
             let is_blocked =
                 matches!(&posted, Err(failure) if failure.message.contains(" is under way"));
             if !is_blocked || !self.args.wait || began.elapsed() >= OTHER_RELEASE_WAIT_MAX {
                 return posted;
             }
             if !is_announced {
-                writeln!(console.err, "waiting for another release of {name} to end")?;
+                writeln!(
+                    console.err,
+                    "waiting for another release of {name} to finish"
+                )?;
                 is_announced = true;
             }
             sleep(OTHER_RELEASE_POLL_INTERVAL).await;
@@ -186,7 +189,8 @@ impl Deploy<'_> {
     }
 
     fn hash_sources(&self) -> Result<Builds, Failure> {
-        // The records have the values of the manifest, so a change of one function leaves the others alone.
+        // Exclude the manifest: its values are already in the records, and editing one function must not redeploy the
+        // others.
         let file = self.application.dir.join(manifest::FILE);
         let hashes = self.application.functions.iter().map(|function| {
             let hash = sources::hash(&function.dir, &file);
@@ -220,16 +224,16 @@ impl Deploy<'_> {
         let options = self.options;
         let args = self.args;
         if !unsent.is_empty() {
-            // The first dry run took all images for unchanged. New ones can make the release too large.
-            self.post(spec, Some(DRY_RUN), console).await?;
+            // The first dry run treated all images as unchanged. New images can make the release too large.
+            self.post(spec, DRY_RUN, console).await?;
         }
         if args.how.push.is_some() {
             build::push(&unsent, &args.source, &args.how, console).await?;
             unsent.clear();
         }
-        // A node of this machine usually has the images in its engine.
+        // A local node usually shares our engine and already has the images.
         if !unsent.is_empty() && !is_loopback(&options.api) {
-            let stored = self.list("images").await;
+            let stored = self.list(paths::images, "images").await;
             let missing = unsent.values().filter(|image| !is_stored(&stored, image));
             let missing: BTreeSet<_> = missing.collect();
             for image in missing {
@@ -237,7 +241,7 @@ impl Deploy<'_> {
             }
         }
         loop {
-            let failure = match self.post(spec, None, console).await {
+            let failure = match self.post(spec, "", console).await {
                 Ok(plan) => return Ok(plan),
                 Err(failure) => failure,
             };
@@ -277,12 +281,16 @@ impl Deploy<'_> {
         if names.is_empty() {
             return Ok(());
         }
-        let domains = self.list("domains").await;
-        let certificates = self.list("certificates").await;
+        let domains = self.list(paths::domains, "domains").await;
+        let certificates = self.list(paths::certificates, "certificates").await;
         for (id, name) in names {
-            let domain = domains.iter().find(|it| it["name"] == name.as_str());
+            let domain = domains
+                .iter()
+                .find(|domain| domain["name"] == name.as_str());
             let urls = domain.and_then(|domain| domain["urls"].as_array());
-            let certificate = certificates.iter().find(|it| it["host"] == name.host());
+            let certificate = certificates
+                .iter()
+                .find(|status| status["host"] == name.host());
             for url in urls.into_iter().flatten().filter_map(Value::as_str) {
                 let certificate = certificate.filter(|_| url.starts_with("https:"));
                 let note = certificate.and_then(certificate_note).unwrap_or_default();
@@ -292,27 +300,29 @@ impl Deploy<'_> {
         Ok(())
     }
 
-    /// A list of the space; empty if it cannot be read.
-    async fn list(&self, name: &'static str) -> Vec<Value> {
-        let path = ["v1", "spaces", self.options.space.as_str(), name];
+    /// Lists records in the space, or returns an empty list on error.
+    async fn list<T>(&self, path: fn(&Space) -> ApiPath<T>, name: &'static str) -> Vec<Value> {
+        let path = path(&self.options.space);
         let Ok(api) = Api::config(self.options) else {
             return Vec::new();
         };
-        let answer = api.call(Call::get(&path).timeout(LOOKUP_TIMEOUT)).await;
-        let listed = answer.and_then(|answer| answer.accept()?.list(name));
+        let response = api.call(path.get().timeout(LOOKUP_TIMEOUT)).await;
+        let listed = response.and_then(|response| response.accept()?.list(name));
         listed.unwrap_or_default()
     }
 }
 
 /// Whether one of the listed images has this name, with or without a registry before it.
 fn is_stored(images: &[Value], image: &str) -> bool {
-    let names = images.iter().filter_map(|it| it["names"].as_array());
+    let names = images.iter().filter_map(|image| image["names"].as_array());
     let mut names = names.flatten().filter_map(Value::as_str);
     names.any(|name| name.strip_prefix("docker.io/").unwrap_or(name) == image)
 }
 
 fn certificate_note(certificate: &Value) -> Option<String> {
-    let state = certificate["state"].as_str().filter(|it| *it != "valid")?;
+    let state = certificate["state"]
+        .as_str()
+        .filter(|state| *state != "valid")?;
     Some(match certificate["error"].as_str() {
         Some(error) => format!(" (certificate: {state}: {error})"),
         None => format!(" (certificate: {state})"),
@@ -323,25 +333,25 @@ fn is_local(name: &DomainName) -> bool {
     name.host().ends_with(".localhost")
 }
 
-/// The name under which browsers and curl reach a domain on this machine, unless it has one.
+/// Returns a domain's `.localhost` equivalent, or `None` if it is already local.
 fn local_name(name: &DomainName) -> Option<DomainName> {
     let local = format!("{}.localhost{}", name.host(), name.prefix());
     local.parse().ok().filter(|_| !is_local(name))
 }
 
-/// Keeps the names that `hearth dev` gave to the domains, which these changes would delete.
+/// Preserves the `.localhost` domains added by `hearth dev`, which these changes would otherwise delete.
 fn keep_local_names(spec: &mut ApplicationSpec, changes: &[RecordChange]) {
     let is_deleted = |name: &DomainName| {
-        changes
-            .iter()
-            .any(|it| it.action == "delete" && it.kind == "domain" && it.name == name.as_str())
+        changes.iter().any(|change| {
+            change.action == "delete" && change.kind == "domain" && change.name == name.as_str()
+        })
     };
     for function in spec.functions.values_mut() {
         let local = function.domains.iter().filter_map(local_name);
         let kept: Vec<_> = local.filter(is_deleted).collect();
         if !kept.is_empty() {
             function.domains.extend(kept);
-            // The order of `--localhost`.
+            // Match the order that `--localhost` produces.
             function.domains.sort();
         }
     }
@@ -368,6 +378,6 @@ async fn git(dir: &Path, arguments: &[&str]) -> Option<String> {
         .stdin(Stdio::null())
         .kill_on_drop(true);
     let output = tokio::time::timeout(LOOKUP_TIMEOUT, command.output()).await;
-    let output = output.ok()?.ok().filter(|it| it.status.success())?;
+    let output = output.ok()?.ok().filter(|output| output.status.success())?;
     Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }

@@ -1,17 +1,17 @@
-//! The trial of a new version: a function of its own beside the one in service, which no other caller knows.
+//! Tests a new version as a separate, temporary function that other callers do not know about.
 //!
-//! A published version would not do, because only the record in service can be published.
+//! A published version would not work, because only the live record can be published.
 
 use std::time::Duration;
 
 use protocol::FunctionId;
+use reqwest::StatusCode;
 use reqwest::header::HeaderValue;
-use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 
 use super::trial::{Invocation, Trial};
 use super::{output, register, revision};
-use crate::api::{Answer, Api, Call};
+use crate::api::{Api, ApiResponse, paths};
 use crate::bulk::ctrl_c;
 use crate::console::Console;
 use crate::execution;
@@ -19,24 +19,24 @@ use crate::failure::{Exit, Failure};
 use crate::manifest::MADE_BY;
 use crate::options::Options;
 
-/// What the ID of a candidate adds to that of the function.
+/// Appended to a function's ID to form its candidate's ID.
 pub(super) const SUFFIX: &str = ".candidate";
 
-/// The metadata with the ID of the function that a candidate is to replace.
+/// Metadata key for the ID of the function that a candidate will replace.
 const CANDIDATE_OF: &str = "candidateOf";
 
 /// How long to wait for the deletion of the candidate, also after Ctrl-C.
 const DELETE_TIMEOUT: Duration = Duration::from_secs(5);
 
-const OLD_STAYS: &str = "the version before it stays in service";
+const OLD_STAYS: &str = "the previous version stays in service";
 
-/// The new version while it is on trial.
+/// The new version under test.
 struct Candidate<'a> {
     options: &'a Options,
-    /// The function that it is to replace.
+    /// The function that the candidate will replace.
     target: &'a FunctionId,
     id: FunctionId,
-    /// Known once it is registered.
+    /// Set once the candidate is registered.
     revision: Option<HeaderValue>,
 }
 
@@ -51,7 +51,7 @@ pub(super) async fn invoke(
     trial: &Trial,
     console: &mut Console<'_>,
 ) -> Result<Invocation, Failure> {
-    // Installed before the registration: an earlier Ctrl-C would end the process and leave the candidate.
+    // Install the handler before registering, or Ctrl-C would kill the process and leave the candidate behind.
     let stop = ctrl_c();
     invoke_until(stop, options, target, record, trial, console).await
 }
@@ -82,7 +82,7 @@ pub(super) async fn invoke_until(
     };
     let is_own = candidate.delete(console).await;
     if outcome.is_ok() && !is_own {
-        // The answer may have been that of the other one.
+        // The response may have come from the other run's candidate.
         let message = format!("another `hearth up` of {target} ran at the same time; {OLD_STAYS}");
         return Err(Failure::new(Exit::Failed, message).hint("run this command again"));
     }
@@ -101,7 +101,7 @@ impl Candidate<'_> {
         self.revision = Some(self.register(&self.changed(record)).await?);
         let invocation = trial.run(self.options, &self.id).await;
         let invocation = invocation.map_err(|failure| self.renamed(failure).hint(OLD_STAYS))?;
-        let Some(failure) = invocation.failure(Answer::failure) else {
+        let Some(failure) = invocation.failure(ApiResponse::failure) else {
             return Ok(invocation);
         };
         output::print(self.options, &self.id, self.target, &failure, console).await;
@@ -112,14 +112,15 @@ impl Candidate<'_> {
         failure.message = format!("the new version failed; {OLD_STAYS}: {}", failure.message);
         Err(if is_process {
             failure.hint(
-                "running instances keep the old program, but those that start later use the files in the directory as they are then",
+                "running instances keep the old program, but new instances will use the directory's current files",
             )
         } else {
             failure
         })
     }
 
-    /// The record under the candidate's ID. Nobody finds it by the function's metadata, and no instance starts before it is invoked.
+    /// Rewrites the record for the candidate, so that it matches no metadata queries and starts no instance until
+    /// invoked.
     fn changed(&self, mut record: Value) -> Vec<u8> {
         record["functionId"] = json!(self.id);
         record["metadata"] = json!({ MADE_BY.0: MADE_BY.1, CANDIDATE_OF: self.target });
@@ -142,32 +143,32 @@ impl Candidate<'_> {
         registered.map_err(|failure| self.renamed(failure))
     }
 
-    /// The revision of the stored candidate, if there is one.
+    /// Returns the revision of the stored candidate, if any.
     ///
     /// # Errors
-    /// When a function has this ID that is no candidate.
+    /// Fails if an unrelated function has the candidate's ID.
     async fn leftover(&self) -> Result<Option<HeaderValue>, Failure> {
-        let path = self.path();
-        let call = Call::get(&path).timeout(DELETE_TIMEOUT);
-        let answer = Api::config(self.options)?.call(call).await?;
-        if answer.status == StatusCode::NOT_FOUND {
+        let path = paths::function(&self.options.space, &self.id);
+        let call = path.get().timeout(DELETE_TIMEOUT);
+        let response = Api::config(self.options)?.call(call).await?;
+        if response.status == StatusCode::NOT_FOUND {
             return Ok(None);
         }
-        let answer = answer.accept()?;
-        if answer.json::<Value>()?["metadata"][CANDIDATE_OF] != self.target.as_str() {
+        let response = response.accept()?;
+        if response.json::<Value>()?["metadata"][CANDIDATE_OF] != self.target.as_str() {
             let id = &self.id;
             let target = self.target;
             let message = format!(
-                "`hearth up` tries the new version of {target} as function {id}, but another function has this ID"
+                "cannot test the new version of {target} as function {id}, because another function has this ID"
             );
             return Err(Failure::new(Exit::Failed, message).hint(
                 "delete that function, or replace the old version without a trial with --no-invoke",
             ));
         }
-        Ok(Some(revision(&answer.headers)))
+        Ok(Some(revision(&response.headers)))
     }
 
-    /// Deletes the candidate. Returns whether it was still the one that this run registered, as far as the node says.
+    /// Deletes the candidate. Returns false if it is known not to be the one that this run registered.
     async fn delete(&self, console: &mut Console<'_>) -> bool {
         let Some(revision) = &self.revision else {
             // The registration may have succeeded without a response. The next run replaces what cannot be deleted now.
@@ -183,38 +184,33 @@ impl Candidate<'_> {
             // If the stream is broken, nobody can read the message.
             let _ = writeln!(
                 console.err,
-                "cannot delete {id}, the new version of {target} on trial: {reason}; delete it with `hearth delete {id}`"
+                "cannot delete {id}, which was created to test {target}: {reason}; delete it with `hearth delete {id}`"
             );
             true
         })
     }
 
-    /// Deletes the candidate if it has this revision. Returns whether it had.
+    /// Deletes the candidate if its revision matches, and returns whether it did.
     async fn delete_revision(&self, revision: &HeaderValue) -> Result<bool, Failure> {
-        let path = self.path();
+        let path = paths::function(&self.options.space, &self.id);
         let api = Api::config(self.options)?;
         let delete = || {
-            let call = Call::new(Method::DELETE, &path, None).header("if-match", revision);
+            let call = path.delete().header("if-match", revision);
             call.timeout(DELETE_TIMEOUT)
         };
-        let mut answer = api.call(delete()).await?;
-        if answer.status == StatusCode::CONFLICT {
+        let mut response = api.call(delete()).await?;
+        if response.status == StatusCode::CONFLICT {
             // An interrupted trial has left its workflow running.
             Box::pin(execution::stop_running(&api, self.options, &self.id)).await?;
-            answer = api.call(delete()).await?;
+            response = api.call(delete()).await?;
         }
-        match answer.status {
+        match response.status {
             StatusCode::NOT_FOUND | StatusCode::PRECONDITION_FAILED => Ok(false),
-            _ => answer.accept().map(|_| true),
+            _ => response.accept().map(|_| true),
         }
     }
 
-    fn path(&self) -> [&str; 5] {
-        let space = self.options.space.as_str();
-        ["v1", "spaces", space, "functions", self.id.as_str()]
-    }
-
-    /// The failure with the ID that the user knows.
+    /// Replaces the candidate's ID in an error with the function ID that the user knows.
     fn renamed(&self, mut failure: Failure) -> Failure {
         let id = self.id.as_str();
         let target = self.target.as_str();

@@ -7,21 +7,20 @@ use protocol::VolumeName;
 use protocol::api::{VolumeBackups, VolumeList, VolumeView};
 use reqwest::StatusCode;
 
-use crate::api::{Api, Call};
+use crate::api::{Api, paths};
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::options::Options;
+use crate::records::fetch_or_print;
 use crate::table::table;
 
-const ALL: [&str; 2] = ["v1", "volumes"];
-
-/// The volumes of all spaces; none if the node is of a version without volumes.
-pub(crate) async fn of_cluster(api: &Api) -> Result<Vec<VolumeView>, Failure> {
-    let answer = api.call(Call::get(&ALL)).await?;
-    if answer.status == StatusCode::NOT_FOUND {
+/// Lists the volumes in all spaces. Returns none if the node is too old to support volumes.
+pub(crate) async fn list_all(api: &Api) -> Result<Vec<VolumeView>, Failure> {
+    let response = api.call(paths::cluster_volumes().get()).await?;
+    if response.status == StatusCode::NOT_FOUND {
         return Ok(Vec::new());
     }
-    Ok(answer.accept()?.json::<VolumeList>()?.volumes)
+    Ok(response.accept()?.json::<VolumeList>()?.volumes)
 }
 
 pub(super) async fn volumes(
@@ -30,18 +29,18 @@ pub(super) async fn volumes(
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     let all = all && options.explicit_space().is_none();
-    let of_space = ["v1", "spaces", options.space.as_str(), "volumes"];
-    let answer = Api::config(options)?
-        .get(if all { &ALL } else { &of_space })
-        .await?;
-    if options.json {
-        return Ok(console.json(&answer.text())?);
-    }
-    let VolumeList { volumes } = answer.json()?;
+    let path = if all {
+        paths::cluster_volumes()
+    } else {
+        paths::volumes(&options.space)
+    };
+    let Some(VolumeList { volumes }) = fetch_or_print(options, path.get(), console).await? else {
+        return Ok(());
+    };
     if volumes.is_empty() {
         return Ok(writeln!(
             console.err,
-            "no volumes; `volumes` of a function in hearth.toml adds one"
+            "no volumes; declare one under a function's `volumes` in hearth.toml"
         )?);
     }
     let rows = volumes.iter().map(|volume| {
@@ -66,7 +65,7 @@ pub(super) async fn volumes(
             volume
                 .last_backup
                 .as_ref()
-                .map_or_else(|| "none".to_owned(), |it| age(it.taken_at)),
+                .map_or_else(|| "none".to_owned(), |backup| age(backup.taken_at)),
         ]
     });
     console.text(&table(
@@ -85,13 +84,13 @@ pub(super) async fn volumes(
         if let Some(operation) = &volume.operation {
             writeln!(console.err, "volume {}: {}", volume.name, operation.step)?;
         }
-        for it in &volume.problems {
+        for finding in &volume.problems {
             writeln!(
                 console.err,
                 "{}: {}; {}",
-                it.severity.as_str(),
-                it.problem,
-                it.remedy
+                finding.severity.as_str(),
+                finding.problem,
+                finding.remedy
             )?;
         }
     }
@@ -103,19 +102,10 @@ pub(super) async fn backups(
     name: &VolumeName,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let path = [
-        "v1",
-        "spaces",
-        options.space.as_str(),
-        "volumes",
-        name.as_str(),
-        "backups",
-    ];
-    let answer = Api::config(options)?.get(&path).await?;
-    if options.json {
-        return Ok(console.json(&answer.text())?);
-    }
-    let VolumeBackups { backups } = answer.json()?;
+    let call = paths::volume_backups(&options.space, name).get();
+    let Some(VolumeBackups { backups }) = fetch_or_print(options, call, console).await? else {
+        return Ok(());
+    };
     if backups.is_empty() {
         return Ok(writeln!(
             console.err,

@@ -4,14 +4,14 @@ use std::io;
 use std::time::Duration;
 
 use bytesize::ByteSize;
+use protocol::Space;
 use protocol::api::{VolumeOperation, VolumeState};
-use protocol::{Space, VolumeName};
-use reqwest::{Method, StatusCode};
-use serde_json::{Value, json};
+use reqwest::StatusCode;
+use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use super::list::of_cluster;
-use crate::api::{Answer, Api, Call};
+use super::list::list_all;
+use crate::api::{Api, ApiResponse, Call, paths};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::options::Options;
@@ -19,58 +19,38 @@ use crate::options::Options;
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The time between two lines about one step.
 const LINE_INTERVAL: Duration = Duration::from_secs(5);
-/// How long the node of an operation may give no answer.
+/// How long to tolerate an unresponsive node while polling.
 const OUTAGE_MAX: Duration = Duration::from_secs(30);
 
 /// The last step that was shown, and when.
 #[derive(Default)]
 struct Progress(Option<(String, Instant)>);
 
-/// Begins an operation, waits for its end, and prints its result. The node limits its time.
+/// Starts an operation, waits for it to finish, and prints its result. The node enforces the timeout.
 pub(super) async fn run(
     options: &Options,
-    (space, name): (&Space, &VolumeName),
-    action: &str,
-    body: Option<Value>,
+    space: &Space,
+    call: Call<VolumeOperation>,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     let api = Api::config(options)?;
-    let path = [
-        "v1",
-        "spaces",
-        space.as_str(),
-        "volumes",
-        name.as_str(),
-        action,
-    ];
-    let call = Call::new(
-        Method::POST,
-        &path,
-        body.map(|body| body.to_string().into_bytes()),
-    );
-    let mut operation: VolumeOperation = api.call(call).await?.accept()?.json()?;
+    let mut operation = api.fetch(call).await?;
     let mut progress = Progress::default();
     let mut answered_at = Instant::now();
     while !operation.has_ended {
         progress.show(&operation, console)?;
         sleep(POLL_INTERVAL).await;
-        let answer = api
-            .call(Call::get(&[
-                "v1",
-                "spaces",
-                space.as_str(),
-                "volume-operations",
-                &operation.id,
-            ]))
+        let response = api
+            .call(paths::volume_operation(space, &operation.id).get())
             .await;
-        let is_refused = answer.as_ref().is_ok_and(|it| {
-            it.status.is_client_error() && it.status != StatusCode::TOO_MANY_REQUESTS
+        let is_refused = response.as_ref().is_ok_and(|response| {
+            response.status.is_client_error() && response.status != StatusCode::TOO_MANY_REQUESTS
         });
-        match answer.and_then(Answer::accept) {
-            Ok(answer) => (operation, answered_at) = (answer.json()?, Instant::now()),
+        match response.and_then(ApiResponse::accept) {
+            Ok(response) => (operation, answered_at) = (response.json()?, Instant::now()),
             Err(failure) if is_refused || answered_at.elapsed() >= OUTAGE_MAX => {
-                // A new failure, so that a renewed login does not begin the operation again.
-                return Err(Failure::new(failure.exit, failure.message).hint("`hearth volume list` shows whether the operation goes on, and where the volume is"));
+                // Build a new failure, so that renewing the login does not restart the operation.
+                return Err(Failure::new(failure.exit, failure.message).hint("run `hearth volume list` to see whether the operation is still running, and where the volume is"));
             }
             Err(_) => {}
         }
@@ -85,10 +65,10 @@ pub(super) async fn run(
         .map_or(Ok(()), |error| Err(Failure::new(Exit::Failed, error)))
 }
 
-/// Waits until all volumes have followed a request for a backup of the cluster.
+/// Waits until every volume has been backed up for the given cluster backup request.
 ///
 /// # Errors
-/// When one of them has no backup then, or at the deadline.
+/// Fails if a volume cannot be backed up, or the deadline passes.
 pub(crate) async fn wait_for_backups(
     api: &Api,
     requested: u64,
@@ -97,17 +77,17 @@ pub(crate) async fn wait_for_backups(
 ) -> Result<(), Failure> {
     let mut progress = Progress::default();
     loop {
-        let volumes = of_cluster(api).await?;
+        let volumes = list_all(api).await?;
         let mut failures = Vec::new();
         let mut is_waiting = false;
         for volume in &volumes {
             let why = match (volume.state, &volume.backup_error) {
                 (VolumeState::New, _) => continue,
-                (VolumeState::Away, _) => "the node does not answer",
-                (VolumeState::Missing, _) => "the node lacks its data",
+                (VolumeState::Away, _) => "the node is not responding",
+                (VolumeState::Missing, _) => "its data is missing from the node",
                 _ if volume.backups_served < requested => {
                     is_waiting = true;
-                    "its backup has not ended within --wait, and continues"
+                    "its backup did not finish within --wait, and is still running"
                 }
                 (_, Some(error)) => error,
                 (_, None) => continue,
@@ -126,7 +106,7 @@ pub(crate) async fn wait_for_backups(
                 format!("the store is backed up, but not {}", failures.join("; ")),
             ));
         }
-        if let Some(operation) = volumes.iter().find_map(|it| it.operation.as_ref()) {
+        if let Some(operation) = volumes.iter().find_map(|volume| volume.operation.as_ref()) {
             progress.show(operation, console)?;
         }
         sleep(POLL_INTERVAL).await;

@@ -27,12 +27,12 @@ fn the_new_secret_opens_then_seals_then_stays() {
     let owned = |secrets: &[&str]| secrets.iter().map(|&secret| secret.into()).collect();
     check(&[OLD], false, &Step::Add);
     check(&[older], false, &Step::Add);
-    check(&[OLD, new], false, &Step::Seal(owned(&[new, OLD])));
-    check(&[older, new], false, &Step::Seal(owned(&[new, older])));
+    check(&[OLD, new], false, &Step::Promote(owned(&[new, OLD])));
+    check(&[older, new], false, &Step::Promote(owned(&[new, older])));
     check(
         &[OLD, older, new],
         true,
-        &Step::Seal(owned(&[new, OLD, older])),
+        &Step::Promote(owned(&[new, OLD, older])),
     );
     check(&[new, OLD], false, &Step::Drop(owned(&[new])));
     check(&[new, older], false, &Step::Drop(owned(&[new])));
@@ -60,7 +60,7 @@ fn a_secret_of_this_hour_is_replaced_only_when_that_is_asked_for() {
             assert!(shown.contains(part), "{part}: {shown}");
         }
     }
-    // One is an hour old, the other is from a clock that is ahead.
+    // One secret is an hour old, and the other comes from a clock that runs ahead.
     check(&[&made(940)], false, &Step::Add);
     assert!(step(&[&made(2000)], None, false).is_err());
 }
@@ -78,10 +78,10 @@ fn a_secret_says_when_it_was_made_and_nobody_can_guess_it() {
     let one = fresh();
     let other = fresh();
     assert_ne!(one, other);
-    let age = SystemTime::now().duration_since(made_at(&one).unwrap());
+    let age = SystemTime::now().duration_since(created_at(&one).unwrap());
     assert!(age.unwrap() < Duration::from_secs(60), "{one}");
-    assert_eq!(made_at(OLD), None);
-    assert_eq!(made_at("2026-01-31T12:00:00Z-abc"), None);
+    assert_eq!(created_at(OLD), None);
+    assert_eq!(created_at("2026-01-31T12:00:00Z-abc"), None);
 }
 
 #[test]
@@ -156,7 +156,7 @@ fn replaced_file_keeps_owner_and_permissions() {
     let file = dir.path().join("secret");
     fs::write(&file, OLD).unwrap();
     fs::set_permissions(&file, fs::Permissions::from_mode(0o640)).unwrap();
-    // Only root can give a file away; for others it stays their own.
+    // Only root can change a file's owner; for other users this has no effect.
     let _ = chown(&file, Some(65534), Some(65534));
     let facts = || {
         let found = fs::metadata(&file).unwrap();

@@ -19,7 +19,7 @@ impl Home {
         Self(tempfile::tempdir().unwrap())
     }
 
-    /// With a current context of this node.
+    /// Creates a user whose current context points to this node.
     fn with_context(node: &FakeNode, options: &str) -> Self {
         let home = Self::new();
         home.succeed(&format!("context add c --api {} {options}", node.url));
@@ -179,7 +179,7 @@ fn silent_machine_is_skipped_within_the_timeout() {
     let identity = authority.issue("127.0.0.1", None);
     let first = FakeNode::start(Some(&identity));
     let last = FakeNode::start(Some(&identity));
-    // Nothing accepts its connections, so no handshake ends.
+    // Nothing accepts connections on this listener, so no handshake completes.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("https://{}", silent.local_addr().unwrap());
     let silent_node = json!({"api": url, "functionsApi": url, "eventsApi": url});
@@ -215,7 +215,7 @@ fn authority_is_trusted_only_with_its_hash() {
         assert!(outcome.err.contains(expected), "{}", outcome.err);
         assert!(!home.0.path().join("contexts.json").exists());
     };
-    refuse("no authority of its own");
+    refuse("does not have its own CA");
     for (certificate, expected) in [
         (other.pem(), "does not have the hash"),
         ([real.pem(), other.pem()].concat(), "does not have the hash"),

@@ -19,7 +19,11 @@ fn page(operations: &[Value], next: Option<usize>) -> String {
 }
 
 fn lines(server: &Server) -> Vec<String> {
-    server.requests().into_iter().map(|it| it.line).collect()
+    server
+        .requests()
+        .into_iter()
+        .map(|request| request.line)
+        .collect()
 }
 
 #[test]
@@ -75,14 +79,14 @@ fn show_prints_the_group() {
 #[test]
 fn show_says_that_the_function_of_waiting_work_is_paused() {
     let paused = r#"{"pausedAtMs":1000}"#;
-    for (status, answer, record, expected) in [
+    for (status, response, record, expected) in [
         ("queued", "200 OK", paused, true),
         ("queued", "200 OK", "{}", false),
         ("queued", "403 Forbidden", "{}", false),
         ("succeeded", "200 OK", paused, false),
     ] {
         let job = execution(status, "");
-        let server = Server::new(&[("200 OK", &[], &job), (answer, &[], record)]);
+        let server = Server::new(&[("200 OK", &[], &job), (response, &[], record)]);
         let outcome = server.run(&format!("execution show {ID}"));
         let text = "paused since 1970-01-01T00:00:01Z; it waits for `hearth function resume f`";
         let found = (outcome.code, outcome.out.contains(text));
@@ -147,7 +151,10 @@ fn execution_stands_for_its_only_open_callback() {
     );
     let server = Server::new(&[("200 OK", &[], &two)]);
     let outcome = server.run(&format!("{line} --space team"));
-    assert!(outcome.err.contains("waits for 2 callbacks"), "{outcome:?}");
+    assert!(
+        outcome.err.contains("is waiting for 2 callbacks"),
+        "{outcome:?}"
+    );
     let hint = format!("`hearth execution show {ID} --space team`");
     assert!(outcome.err.contains(&hint), "{outcome:?}");
     assert_eq!((outcome.code, server.requests().len()), (1, 1));

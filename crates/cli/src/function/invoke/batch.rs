@@ -3,10 +3,9 @@
 use std::path::Path;
 
 use protocol::api::{BATCH_ITEMS_MAX, BatchItem, BatchRequest, BatchResults};
-use reqwest::Method;
 
-use super::{Named, failure};
-use crate::api::{Api, Call};
+use super::{InvokeTarget, failure};
+use crate::api::{Api, paths};
 use crate::console::{Console, shown};
 use crate::failure::{Exit, Failure};
 use crate::options::Options;
@@ -17,7 +16,7 @@ use crate::options::Options;
 /// When the file is invalid, no response came, or an invocation was not accepted.
 pub(super) async fn run(
     options: &Options,
-    function: &Named,
+    function: &InvokeTarget,
     path: &Path,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
@@ -28,18 +27,17 @@ pub(super) async fn run(
         space: Some(options.space.clone()),
         items,
     };
-    let body = serde_json::to_vec(&body).expect("ids and JSON text have a JSON form");
-    let call = Call::new(Method::POST, &["invoke", "batch"], Some(body));
+    let call = paths::invoke_batch().post().json(&body);
     let api = Api::functions(options)?;
-    let answer = Box::pin(api.call(call)).await?;
-    if !answer.status.is_success() {
-        let mut refusal = failure(options, &function.id, &answer);
+    let response = Box::pin(api.call(call)).await?;
+    if !response.status.is_success() {
+        let mut refusal = failure(options, &function.id, &response);
         refusal.message = with_line(&refusal.message, &lines);
         return Err(refusal);
     }
-    let BatchResults { results } = answer.json()?;
+    let BatchResults { results } = response.json()?;
     if options.json {
-        console.json(&answer.text())?;
+        console.json(&response.text())?;
     }
     let mut refused = 0;
     for (line, result) in lines.iter().zip(&results) {
@@ -59,12 +57,12 @@ pub(super) async fn run(
         .hint("send only these lines again, or the whole file if each line has an idempotency_key"))
 }
 
-/// The items of a file, and the number of each one's line.
+/// Parses a batch file into line numbers and their items.
 fn parse(text: &[u8], file: &str) -> Result<(Vec<usize>, Vec<BatchItem>), Failure> {
     let mut lines = Vec::new();
     let mut items = Vec::new();
     for (number, line) in (1..).zip(text.split(|byte| *byte == b'\n')) {
-        // Files that were joined have a byte order mark in the middle.
+        // Concatenated files can have a byte order mark in the middle.
         let line = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(line);
         let line = line.trim_ascii();
         if line.is_empty() {
@@ -72,7 +70,7 @@ fn parse(text: &[u8], file: &str) -> Result<(Vec<usize>, Vec<BatchItem>), Failur
         }
         if items.len() == BATCH_ITEMS_MAX {
             let why = format!("{file} has more than {BATCH_ITEMS_MAX} invocations");
-            let hint = format!("send it in parts, as `split -l {BATCH_ITEMS_MAX}` makes them");
+            let hint = format!("split the file, for example with `split -l {BATCH_ITEMS_MAX}`");
             return Err(Failure::usage(why).hint(hint));
         }
         let item = parse_line(line).map_err(|why| {
@@ -91,7 +89,7 @@ fn parse(text: &[u8], file: &str) -> Result<(Vec<usize>, Vec<BatchItem>), Failur
 
 fn parse_line(line: &[u8]) -> Result<BatchItem, String> {
     if line.contains(&0) {
-        let why = "it has NUL bytes, as UTF-16 has, expected one encoding in the whole file";
+        let why = "it has NUL bytes and may be UTF-16; save the whole file as UTF-8";
         return Err(why.to_owned());
     }
     let Ok(line) = std::str::from_utf8(line) else {
@@ -124,8 +122,8 @@ mod tests {
 
     #[test]
     fn file_from_windows_is_sent_as_one_batch() {
-        let answer = format!(r#"{{"results":[{{"execution":"{ID}"}},{{"execution":"{ID}"}}]}}"#);
-        let server = Server::new(&[("202 Accepted", &[], &answer)]);
+        let response = format!(r#"{{"results":[{{"execution":"{ID}"}},{{"execution":"{ID}"}}]}}"#);
+        let server = Server::new(&[("202 Accepted", &[], &response)]);
         let input = "\u{feff}{\"payload\":1.50}\r\n\r\n\u{feff}{\"group\":\"a\"}\r\n";
         let outcome = run_against(&server.url, COMMAND, input, false);
         check_ok(&outcome, &format!("{ID}\n{ID}\n"));
@@ -140,8 +138,8 @@ mod tests {
     #[test]
     fn refused_item_is_reported_with_its_line() {
         let error = r#"{"error":{"status":503,"code":"overloaded","message":"full"}}"#;
-        let answer = format!(r#"{{"results":[{{"execution":"{ID}"}},{error}]}}"#);
-        let server = Server::new(&[("207 Multi-Status", &[], &answer)]);
+        let response = format!(r#"{{"results":[{{"execution":"{ID}"}},{error}]}}"#);
+        let server = Server::new(&[("207 Multi-Status", &[], &response)]);
         let outcome = run_against(&server.url, COMMAND, "{}\n\n{}\n", false);
         assert_eq!((outcome.code, outcome.out.trim()), (1, ID));
         assert!(outcome.err.contains("line 3: full"), "{}", outcome.err);

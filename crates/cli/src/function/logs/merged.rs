@@ -1,18 +1,17 @@
-//! The output of all functions of an application or a space. The API follows only one function per request.
+//! Merges the logs of all functions in an application or space, because the API follows only one function per request.
 
 use futures_util::future::try_join_all;
 use futures_util::{TryStreamExt, stream};
 use protocol::FunctionId;
-use protocol::application::ApplicationView;
 use serde_json::{Map, Value, json};
 
 use super::{LineReader, LogsArgs, at_ms, print, tail, warn};
-use crate::api::Api;
+use crate::api::{Api, paths};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::options::Options;
 
-/// Each function takes up to two requests at once, and by default a node allows a user 128.
+/// Each function needs up to two concurrent requests, and a node allows 128 per user by default.
 const FUNCTIONS_MAX: usize = 50;
 
 /// Prints the stored lines by time, and with `--follow` new ones as they arrive.
@@ -67,17 +66,16 @@ async fn function_ids(
     options: &Options,
     args: &LogsArgs,
 ) -> Result<Vec<FunctionId>, Failure> {
-    let space = options.space.as_str();
+    let space = &options.space;
     let (owner, ids): (_, Vec<FunctionId>) = if let Some(app) = &args.app {
-        let path = ["v1", "spaces", space, "applications", app.as_str()];
-        let application: ApplicationView = api.get(&path).await?.json()?;
+        let application = api.fetch(paths::application(space, app).get()).await?;
         (
             format!("application {app}"),
             application.functions.into_keys().collect(),
         )
     } else {
         let records = api
-            .get(&["v1", "spaces", space, "functions"])
+            .request(paths::functions(space).get())
             .await?
             .list("functions")?;
         let ids = records
@@ -120,7 +118,7 @@ async fn next_line(
     Ok(line.map(|line| (with_function_id(line, reader.args), reader)))
 }
 
-/// Adds the field that the lines of a search have.
+/// Adds the `function_id` field, so that the line has the same shape as a search result.
 fn with_function_id(line: String, args: &LogsArgs) -> String {
     let Ok(mut fields) = serde_json::from_str::<Map<String, Value>>(&line) else {
         return line;

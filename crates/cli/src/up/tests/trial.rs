@@ -1,4 +1,4 @@
-//! A function in service is replaced after the new version has answered.
+//! A live function is replaced only after the new version responds.
 
 use std::time::Duration;
 
@@ -78,7 +78,7 @@ fn failed_version_leaves_the_old_one_in_service() {
     let outcome = Work::new(SHORT).run(&server, "up", "--process");
     assert_eq!((outcome.code, outcome.out.as_str()), (1, ""));
     let expected = "last output of greet:\n  ValueError: 7\nhearth: the new version failed; \
-                    the version before it stays in service: greet returned 500 (code function_failed";
+                    the previous version stays in service: greet returned 500 (code function_failed";
     assert!(outcome.err.starts_with(expected), "{}", outcome.err);
     assert!(!outcome.err.contains("candidate"), "{}", outcome.err);
     let logs = format!("{GET_CANDIDATE}/logs");
@@ -157,7 +157,7 @@ fn function_of_the_user_with_the_candidates_id_is_kept() {
     let outcome = Work::new(SHORT).run(&server, "up", "--process");
     assert_eq!(outcome.code, 1, "{}", outcome.err);
     for expected in [
-        "of greet as function greet.candidate, but another function has this ID",
+        "of greet as function greet.candidate, because another function has this ID",
         "--no-invoke",
     ] {
         assert!(outcome.err.contains(expected), "{}", outcome.err);
@@ -168,7 +168,7 @@ fn function_of_the_user_with_the_candidates_id_is_kept() {
     );
 }
 
-/// The answer may have come from the other run's version.
+/// The response may have come from the other run's version.
 #[test]
 fn candidate_replaced_by_another_run_is_not_put_into_service() {
     let changed = r#"{"errors":[{"message":"Function \"greet.candidate\" changed meanwhile."}]}"#;
@@ -246,7 +246,7 @@ fn failed_new_function_stays_registered_with_a_hint_at_its_logs() {
 #[test]
 fn web_application_is_tried_with_get() {
     let check = "POST /v1/spaces/default/functions/greet.candidate/check";
-    for (field, path, answer, code) in [
+    for (field, path, response, code) in [
         ("eventFormat = \"raw\"", "/", r#"{"status":404}"#, 0),
         ("eventFormat = \"raw\"", "/", r#"{"status":500}"#, 1),
         ("eventFormat = \"raw\"", "/", r#"{"error":"it ended"}"#, 1),
@@ -261,9 +261,9 @@ fn web_application_is_tried_with_get() {
         } else {
             [EXISTING, NO_SCHEDULES]
         };
-        let server = Server::new(&[first, second, REGISTERED, ("200 OK", &[], answer), empty]);
+        let server = Server::new(&[first, second, REGISTERED, ("200 OK", &[], response), empty]);
         let outcome = work.run(&server, "up", "--process");
-        assert_eq!(outcome.code, code, "{field}, {answer}: {}", outcome.err);
+        assert_eq!(outcome.code, code, "{field}, {response}: {}", outcome.err);
         let requests = server.requests();
         assert_eq!(requests[3].line, check);
         assert_eq!(body(&requests[3]), json!({ "path": path }));
@@ -331,7 +331,7 @@ async fn ctrl_c_deletes_the_candidate() {
         candidate::invoke_until(invoked, &options, &target, record, &trial, &mut console).await;
     let failure = outcome.err().unwrap();
     assert_eq!(failure.exit.code(), 130);
-    let message = "stopped by Ctrl-C; the version before it stays in service";
+    let message = "stopped by Ctrl-C; the previous version stays in service";
     assert_eq!(failure.message, message);
     assert_eq!(lines(&server.requests()), [POST, INVOKE, DELETE]);
 }

@@ -1,4 +1,4 @@
-//! A complete response: parses a success, and turns an error into a failure of the command.
+//! Parses buffered responses, and converts error responses into command failures.
 
 use std::collections::BTreeMap;
 
@@ -17,33 +17,31 @@ use crate::failure::{Exit, Failure};
 /// How much of an unknown response is shown: enough to recognise the server.
 const FOREIGN_CHARS_MAX: usize = 200;
 
-/// The hint for a request that was refused because it had no token.
-pub(crate) const LOG_IN_HINT: &str = "log in with `hearth login EMAIL` (without EMAIL for an identity provider), or specify a file with an API key or the node's admin token with --token-file FILE or HEARTH_TOKEN_FILE";
+/// The hint for a request that was rejected because it had no token.
+pub(crate) const LOG_IN_HINT: &str = "log in with `hearth login EMAIL` (omit EMAIL for single sign-on), or pass an API key or the admin token with \
+ --token-file FILE or HEARTH_TOKEN_FILE";
 
 /// The complete response to a [`Call`](super::Call).
 #[derive(Debug)]
-pub(crate) struct Answer {
-    /// The status.
+pub(crate) struct ApiResponse {
     pub(crate) status: StatusCode,
-    /// The headers.
     pub(crate) headers: HeaderMap,
-    /// The body.
     pub(super) body: Vec<u8>,
     /// Method and URL of the request.
-    pub(super) asked: String,
+    pub(super) request_line: String,
     /// The API that responded.
     pub(super) endpoint: Endpoint,
     /// Whether a token was sent.
     pub(super) has_token: bool,
 }
 
-impl Answer {
+impl ApiResponse {
     /// The body as text, with U+FFFD for invalid UTF-8.
     pub(crate) fn text(&self) -> String {
         String::from_utf8_lossy(&self.body).into_owned()
     }
 
-    /// Checks that the API that was meant has responded. Nodes name it when they refuse a request; earlier versions do not.
+    /// Checks that the intended API responded. Nodes identify the API in error responses, except in earlier versions.
     ///
     /// # Errors
     /// When `base` is the address of another of Hearth's APIs.
@@ -101,10 +99,10 @@ impl Answer {
         serde_json::from_slice(&self.body).map_err(|error| self.unreadable(&error))
     }
 
-    /// Parses a member that lists records. The caller parses them one by one, so that an unknown type does not hide the others.
+    /// Parses an array field as untyped records, so that one record of an unknown type does not hide the others.
     ///
     /// # Errors
-    /// Like [`Answer::json`].
+    /// Like [`ApiResponse::json`].
     pub(crate) fn list(&self, member: &'static str) -> Result<Vec<Value>, Failure> {
         let mut members: BTreeMap<String, Value> = self.json()?;
         let listed = members.remove(member);
@@ -116,15 +114,17 @@ impl Answer {
 
     fn unreadable(&self, error: &serde_json::Error) -> Failure {
         let Self {
-            asked, endpoint, ..
+            request_line,
+            endpoint,
+            ..
         } = self;
-        Failure::new(Exit::Failed, format!("cannot parse the response to {asked}: {error}")).hint(format!(
+        Failure::new(Exit::Failed, format!("cannot parse the response to {request_line}: {error}")).hint(format!(
         "check that this is Hearth's {} and that its version matches this command's; --json prints the response unchanged",
             endpoint.name()
         ))
     }
 
-    /// The failure for a response that is not a success.
+    /// Converts an error response into a failure with hints.
     pub(crate) fn failure(&self) -> Failure {
         let exit = match self.status {
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Exit::Unauthorised,
@@ -132,7 +132,7 @@ impl Answer {
         };
         let mut failure = match self.api_message() {
             Some(message) => Failure::new(exit, message),
-            None => self.foreign(exit),
+            None => self.unrecognized(exit),
         };
         if serde_json::from_slice::<serde::de::IgnoredAny>(&self.body).is_ok() {
             failure.body = Some(self.text());
@@ -150,7 +150,8 @@ impl Answer {
         failure
     }
 
-    /// Whether the error lasts until somebody fixes its cause. `Retry-After` does not tell, because every 429 and 503 has it.
+    /// Whether the error persists until someone fixes it. `Retry-After` is no indication: every 429 and 503 includes
+    /// it.
     fn needs_intervention(&self, message: &str) -> bool {
         let code = self.code();
         // Only the message distinguishes a limit of zero from a limit that is reached for now.
@@ -161,7 +162,7 @@ impl Answer {
             || code == ErrorCode::EngineUnavailable.as_str()
     }
 
-    /// The message in the error body of either API.
+    /// Extracts the message from any of the APIs' error formats.
     fn api_message(&self) -> Option<String> {
         /// A short error of the functions API, or the reason why a node is not ready.
         #[derive(Deserialize)]
@@ -195,16 +196,20 @@ impl Answer {
             .map(|Short { error }| error)
     }
 
-    fn foreign(&self, exit: Exit) -> Failure {
+    fn unrecognized(&self, exit: Exit) -> Failure {
         let Self {
-            asked,
+            request_line,
             status,
             endpoint,
             ..
         } = self;
         let text: String = self.text().trim().chars().take(FOREIGN_CHARS_MAX).collect();
         let separator = if text.is_empty() { "" } else { ": " };
-        Failure::new(exit, format!("{asked} returned {status}{separator}{text}")).hint(format!(
+        Failure::new(
+            exit,
+            format!("{request_line} returned {status}{separator}{text}"),
+        )
+        .hint(format!(
             "check that this is Hearth's {}; set its address with {}; its default port is {}",
             endpoint.name(),
             endpoint.option(),

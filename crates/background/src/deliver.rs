@@ -71,7 +71,8 @@ impl DeliveryInvoker {
             _ => self.emitter.destinations().settings.depth_max,
         };
         match loops::next_hop(event.attributes.chain.as_deref(), function, extra_hops) {
-            Err(_) if loops::is_redriven(leased) => loops::next_hop(None, function, 0),
+            // A redrive starts a new chain. Otherwise a stopped event could never be redriven.
+            Err(_) if leased.delivery.is_redriven => loops::next_hop(None, function, 0),
             chain => chain,
         }
     }

@@ -388,6 +388,7 @@ impl CompletionEvent<'_> {
             accepted_at: support::clock::now(),
             not_before: None,
             may_overflow: false,
+            is_redriven: false,
         }
     }
 

@@ -408,6 +408,7 @@ fn delivery(
         accepted_at,
         not_before: None,
         may_overflow: when_full == Some(WhenFull::DeadLetter),
+        is_redriven: false,
     }
 }
 

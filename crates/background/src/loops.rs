@@ -1,14 +1,9 @@
 //! Ends chains of deliveries that have become too long: see docs/adr/0058.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use protocol::invocation::Chain;
 use protocol::{Component, Effect, ErrorCode, Failure, Function};
-use queue::LeasedDelivery;
-
-/// A delivery that entered its queue this long after its event was accepted counts as redriven.
-const REDRIVEN_AFTER: Duration = Duration::from_secs(1);
 
 /// The chain of a delivery to a function. `extra_hops` are allowed beyond the function's limit.
 ///
@@ -35,12 +30,6 @@ pub(crate) fn next_hop(
     let code = ErrorCode::InvalidRequest;
     let queue = Component::Queue;
     Err(Failure::new(code, queue, Effect::Refused, message))
-}
-
-/// Whether a delivery was a dead letter before. It begins a new chain then, or a stopped loop could never be redriven.
-pub(crate) fn is_redriven(leased: &LeasedDelivery) -> bool {
-    let since_accepted = leased.delivery.accepted_at.elapsed().unwrap_or_default();
-    since_accepted > leased.age + REDRIVEN_AFTER
 }
 
 #[cfg(test)]

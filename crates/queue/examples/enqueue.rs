@@ -162,6 +162,7 @@ fn delivery() -> Delivery {
         accepted_at: SystemTime::now(),
         not_before: None,
         may_overflow: false,
+        is_redriven: false,
     }
 }
 

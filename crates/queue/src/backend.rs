@@ -78,6 +78,9 @@ pub struct Delivery {
     /// Whether it becomes a dead letter, instead of its event being refused, when its function is failing and has no room. This
     /// matters only to [`Queue::enqueue`], and is not stored.
     pub may_overflow: bool,
+    /// Whether [`Queue::redrive`] has requeued this delivery. Earlier versions do not store the flag, and drop it when they
+    /// rewrite a record.
+    pub is_redriven: bool,
 }
 
 impl Delivery {

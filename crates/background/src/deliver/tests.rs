@@ -31,6 +31,7 @@ async fn subscription_retry_settings_override_those_of_function() {
             accepted_at: std::time::SystemTime::now(),
             not_before: None,
             may_overflow: false,
+            is_redriven: false,
         };
         let function: Function = serde_json::from_value(function).unwrap();
         let registry = catalog::testing::registry([function], [subscription]);
@@ -119,6 +120,7 @@ async fn delivery_to_an_alias_has_the_retry_settings_of_its_version() {
             accepted_at: std::time::SystemTime::now(),
             not_before: None,
             may_overflow: false,
+            is_redriven: false,
         };
         let attempts = deliver.retry_override(&delivery).attempts_max;
         assert_eq!(attempts, Some(expected), "{alias:?}");

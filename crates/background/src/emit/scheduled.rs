@@ -100,6 +100,7 @@ fn delivery_to(function_id: &FunctionId, schedule: &ScheduleRecord, event: &Even
         accepted_at: support::clock::now(),
         not_before: None,
         may_overflow: false,
+        is_redriven: false,
     }
 }
 

@@ -288,6 +288,7 @@ fn delivery(
         accepted_at: new.accepted_at,
         not_before: new.not_before,
         may_overflow: false,
+        is_redriven: false,
     }
 }
 

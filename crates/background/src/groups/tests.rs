@@ -260,7 +260,6 @@ async fn dead_letter_lets_the_next_event_run_and_survives_a_crash() {
     emit(node, "a", '1').await;
     emit(node, "a", '2').await;
     let mut leased = release(node).await.remove(0);
-    leased.age = Duration::from_secs(60);
     let code = ErrorCode::FunctionFailed;
     let function = Component::Function;
     let reason = Failure::new(code, function, Effect::Finished, "no stock");
@@ -277,8 +276,12 @@ async fn dead_letter_lets_the_next_event_run_and_survives_a_crash() {
     let repeated = deliver(node, &leased).await.unwrap_err();
     assert!(repeated.is_last && repeated.message == "no stock");
     assert_eq!(cluster.runs(), "2");
+    // A redriven event runs outside its group, both before and after its tombstone expires.
+    Arc::make_mut(&mut leased.delivery).is_redriven = true;
+    assert_eq!(deliver(node, &leased).await, Ok(Completion::Delivered));
     invocations.dead_letter_stored(&leased.delivery).await;
     assert_eq!(cluster.leftovers().await, 0);
+    assert_eq!(deliver(node, &leased).await, Ok(Completion::Delivered));
 }
 
 #[tokio::test]

@@ -112,8 +112,6 @@ impl Groups {
         key: &str,
         claim: u32,
     ) -> Result<Turn<'_>, StoreError> {
-        // A redrive resets the age.
-        let queued_at_ms = now_ms().saturating_sub(duration_ms(leased.age));
         if let Some((record, revision)) = self.read(key).await? {
             if record.claim != claim {
                 return Ok(Turn::Over);
@@ -126,15 +124,14 @@ impl Groups {
             })));
         }
         let tombstone = self.read_tombstone(key).await?;
-        let released_at_ms = unix_ms(leased.delivery.accepted_at);
         Ok(match tombstone {
             Some(tombstone) if tombstone.claim != claim => Turn::Over,
-            Some(tombstone) if queued_at_ms > tombstone.at_ms => Turn::Ungrouped,
+            _ if leased.delivery.is_redriven => Turn::Ungrouped,
             Some(tombstone) => Turn::Failed(Box::new(Failure {
                 is_last: true,
                 ..tombstone.reason
             })),
-            None if queued_at_ms > released_at_ms + TOMBSTONE_AGE_MS / 2 => Turn::Ungrouped,
+            None if is_unmarked_redrive(leased) => Turn::Ungrouped,
             None => Turn::Over,
         })
     }
@@ -269,6 +266,13 @@ fn ticket(delivery: &Delivery) -> Option<(String, u32)> {
     rmp_serde::from_read::<_, IgnoredAny>(&mut rest).ok()?;
     let (key, claim, _): (String, u32, IgnoredAny) = rmp_serde::from_slice(rest).ok()?;
     Some((key, claim))
+}
+
+/// Recognizes a late redrive by an earlier version, which resets the age but does not set `is_redriven`. Without this
+/// check, an upgrade would drop such an event as a duplicate.
+fn is_unmarked_redrive(leased: &LeasedDelivery) -> bool {
+    let queued_at_ms = now_ms().saturating_sub(duration_ms(leased.age));
+    queued_at_ms > unix_ms(leased.delivery.accepted_at) + TOMBSTONE_AGE_MS / 2
 }
 
 fn tombstone_key(member_key: &str) -> String {

@@ -1,4 +1,4 @@
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use actors::invoker::Request;
 use config::Settings;
@@ -87,8 +87,7 @@ async fn event_beyond_the_limit_reaches_only_destinations() {
 async fn stopped_event_shows_its_loop_and_can_be_redriven() {
     let (node, queues) = start(&json!({"hopsMax": 3}));
     let deliver = DeliveryInvoker::new(Arc::clone(&queues.emitter), DeliveryGuarantee::AtLeastOnce);
-    let mut delivery = deliveries(&queues, 3).remove(0);
-    delivery.accepted_at = SystemTime::now() - Duration::from_secs(600);
+    let delivery = deliveries(&queues, 3).remove(0);
     let queue = MemoryQueue::new(conformance::limits(), memory::Meters::none());
     queue.enqueue(vec![delivery]).await.unwrap();
     let leased = queue
@@ -96,21 +95,18 @@ async fn stopped_event_shows_its_loop_and_can_be_redriven() {
         .await
         .unwrap()
         .remove(0);
-    let deliver_after = async |seconds| {
-        let age = Duration::from_secs(seconds);
-        let leased = LeasedDelivery {
-            age,
-            ..leased.clone()
-        };
+    let try_delivery = async |is_redriven| {
+        let mut leased = leased.clone();
+        Arc::make_mut(&mut leased.delivery).is_redriven = is_redriven;
         let attempt = Attempt::new(&queue, &leased, 1, tokio::sync::watch::channel(false).1);
         deliver.deliver(&attempt).await
     };
-    let stopped = deliver_after(660).await.unwrap_err();
+    let stopped = try_delivery(false).await.unwrap_err();
     assert_eq!(
         stopped.message,
         "loop stopped after 3 hops without a delay: ... -> g -> f; function f allows 3 (delivery.hopsMax, where 0 allows loops)"
     );
-    deliver_after(0).await.unwrap();
+    try_delivery(true).await.unwrap();
     assert_eq!(calls(&node, &queues).await, ["f 1"]);
 }
 
@@ -156,4 +152,14 @@ async fn execution_beyond_the_limit_fails_unless_it_is_delayed() {
             .await;
         assert_eq!(stored.unwrap().0.status, status, "{start_at:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn loop_is_stopped_on_a_node_with_a_fast_clock() {
+    let (node, queues) = start(&json!({"hopsMax": 3}));
+    let mut deliveries = deliveries(&queues, 3);
+    // `accepted_at` is in cluster time, which is five seconds behind this machine's clock.
+    deliveries[0].accepted_at = SystemTime::now() - Duration::from_secs(5);
+    queues.custom.enqueue(deliveries).await.unwrap();
+    assert_eq!(calls(&node, &queues).await, [""; 0]);
 }

@@ -152,6 +152,7 @@ fn delivery(function: &str, ordinal: u32, bytes: usize) -> Delivery {
         accepted_at: SystemTime::now(),
         not_before: None,
         may_overflow: false,
+        is_redriven: false,
     }
 }
 
@@ -497,7 +498,7 @@ pub async fn delayed_delivery_waits_for_its_time(queue: &dyn Queue) {
     ];
     queue.enqueue(batch).await.unwrap();
     // The part of the delay that passed before the queue knew of it, by a clock that is never paused.
-    let passed = created.elapsed().unwrap() + Duration::from_millis(1);
+    let passed = SystemTime::now().duration_since(created).unwrap() + Duration::from_millis(1);
     assert_eq!(queue.stats().waiting, 4);
     assert_eq!(queue.cancel(cancelled.id).await, Ok(true));
     let mut leased = named(&next(queue).await);

@@ -91,6 +91,8 @@ pub(super) struct Row {
     pub(super) attempts: u32,
     #[serde(rename = "d", default, skip_serializing_if = "Option::is_none")]
     pub(super) death: Option<Death>,
+    #[serde(rename = "r", default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_redriven: bool,
 }
 
 /// How a delivery became a dead letter.
@@ -226,6 +228,7 @@ impl<'a> Put<'a> {
                 due: not_before.unwrap_or(0),
                 attempts: 0,
                 death: None,
+                is_redriven: delivery.is_redriven,
             });
         }
         put
@@ -256,6 +259,7 @@ impl<'a> Put<'a> {
                 accepted_at: system_time(row.accepted_at),
                 not_before: row.not_before.map(system_time),
                 may_overflow: false,
+                is_redriven: row.is_redriven,
             })
         });
         deliveries.collect()
@@ -334,15 +338,16 @@ fn is_zero_u32(value: &u32) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::backend::conformance;
 
     /// A row as it was written before there were executions.
-    #[derive(Serialize)]
+    #[derive(Serialize, Deserialize)]
     struct PreviousRow {
         i: Id,
         e: u32,
-        s: &'static str,
-        f: &'static str,
-        b: &'static str,
+        s: String,
+        f: String,
+        b: String,
         o: u32,
         t: u64,
         w: u64,
@@ -363,9 +368,9 @@ mod tests {
         let row = PreviousRow {
             i: id,
             e: 0,
-            s: "default",
-            f: "mail",
-            b: "user.created,mail,%2F",
+            s: "default".into(),
+            f: "mail".into(),
+            b: "user.created,mail,%2F".into(),
             o: 0,
             t: 5,
             w: 7,
@@ -382,6 +387,19 @@ mod tests {
         let subscription = SubscriptionId::from_url("user.created,mail,%2F");
         assert_eq!(deliveries[0].origin, Origin::Subscription(subscription));
         assert_eq!(Record::Put(Put::accepted(&deliveries, 7)).write(), former);
+    }
+
+    #[test]
+    fn redrive_flag_is_stored_and_ignored_by_earlier_versions() {
+        let mut deliveries = conformance::deliveries("f", 1);
+        deliveries[0].is_redriven = true;
+        assert!(
+            Delivery::decode(&deliveries[0].encode())
+                .unwrap()
+                .is_redriven
+        );
+        let row = rmp_serde::to_vec_named(&Put::accepted(&deliveries, 7).deliveries[0]).unwrap();
+        assert_eq!(rmp_serde::from_slice::<PreviousRow>(&row).unwrap().w, 7);
     }
 
     #[test]
@@ -402,6 +420,7 @@ mod tests {
                 accepted_at: system_time(5),
                 not_before: None,
                 may_overflow: false,
+                is_redriven: false,
             };
             let record = Record::Put(Put::accepted(std::slice::from_ref(&written), 7)).write();
             let Record::Put(put) = Record::read(&record).unwrap() else {

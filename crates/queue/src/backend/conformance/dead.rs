@@ -32,7 +32,7 @@ pub(super) async fn dlq_entries_stay_until_purged(queue: &dyn Queue) {
     assert_eq!(dead.reason, failure());
     assert_eq!(dead.answer, Bytes::from_static(b"the answer"));
     assert_eq!(dead.attempts, 1);
-    assert!(dead.died_at.elapsed().unwrap() < PATIENCE);
+    assert!(SystemTime::now().duration_since(dead.died_at).unwrap() < PATIENCE);
     assert_eq!(queue.purge(sent[3].id).await, Ok(true));
     assert_eq!(queue.purge(sent[3].id).await, Ok(false));
     assert!(queue.find_in_dlq(sent[3].id).await.unwrap().is_none());
@@ -51,7 +51,9 @@ pub(super) async fn redriven_delivery_starts_over(queue: &dyn Queue) {
     }
     queue.enqueue(sent).await.unwrap();
     assert_eq!(queue.redrive(id).await, Ok(false), "it waits");
-    let first = next(queue).await.remove(0).lease;
+    let first = next(queue).await.remove(0);
+    assert!(!first.delivery.is_redriven);
+    let first = first.lease;
     assert_eq!(queue.redrive(id).await, Ok(false), "it runs");
     queue.settle(&first, dlq_outcome()).await.unwrap();
     sleep(Duration::from_millis(20)).await;
@@ -61,6 +63,7 @@ pub(super) async fn redriven_delivery_starts_over(queue: &dyn Queue) {
     assert_eq!(queue.stats().dead, 0);
     let again = next(queue).await.remove(0);
     assert_eq!((again.lease.id, again.attempts), (id, 0));
+    assert!(again.delivery.is_redriven);
     assert!(again.age <= redriven.elapsed() + Duration::from_millis(5));
     assert!(again.lease.epoch > first.epoch);
     assert_lease_lost(queue, &first, Outcome::Delivered).await;

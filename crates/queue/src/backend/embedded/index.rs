@@ -2,7 +2,7 @@
 //!
 //! A plain struct without a clock: all times are microseconds since 1970, given by the caller.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use protocol::Space;
@@ -39,6 +39,8 @@ pub(super) struct Index {
     pub(super) ledger: Ledger,
     pub(super) retention: Retention,
     pub(super) dead: BTreeMap<u64, Dead>,
+    /// Deliveries that were redriven. A redrive is a separate journal record, so their own records may not say so.
+    pub(super) redriven: HashSet<DeliveryId>,
     /// Bytes that are needed of each segment.
     pub(super) needed: BTreeMap<u32, u64>,
     /// The dead letters by space and position.
@@ -79,6 +81,7 @@ impl Index {
             lease_table: LeaseTable::new(limits, cached_bytes_max, now),
             retention,
             dead: BTreeMap::new(),
+            redriven: HashSet::new(),
             needed: BTreeMap::new(),
             retained: DeadLetters::default(),
             arriving_bytes: 0,
@@ -125,6 +128,7 @@ impl Index {
     /// Removes a delivery that is neither queued nor leased.
     pub(super) fn remove(&mut self, id: DeliveryId) -> Option<Entry> {
         let entry = self.lease_table.remove(id)?;
+        self.redriven.remove(&id);
         release(&mut self.needed, entry.kept);
         if let Status::Dead(position) = entry.status {
             self.forget_dead(position);

@@ -188,7 +188,11 @@ fn read_record(
         }
         ids.contains(&row.id.0) || waits && index.lease_table.has_cache_for(ahead)
     };
-    Ok(put.deliveries(is_wanted))
+    let mut deliveries = put.deliveries(is_wanted);
+    for delivery in &mut deliveries {
+        delivery.is_redriven |= index.redriven.contains(&delivery.id);
+    }
+    Ok(deliveries)
 }
 
 /// Reads a delivery from the journal.
@@ -205,7 +209,9 @@ fn delivery(shared: &Shared, id: DeliveryId, place: Place) -> Result<Delivery, U
         Ok(Record::Put(put)) => put.deliveries(|row| row.id.0 == id).pop(),
         _ => None,
     };
-    delivery.ok_or(Unreadable::Damaged(place))
+    let mut delivery = delivery.ok_or(Unreadable::Damaged(place))?;
+    delivery.is_redriven |= shared.index.lock().redriven.contains(&id);
+    Ok(delivery)
 }
 
 /// Why a delivery became a dead letter.

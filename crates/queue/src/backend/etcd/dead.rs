@@ -88,7 +88,9 @@ impl Shared {
         };
         let now = self.clock.now();
         let mut ops = self.ends_of(&stored);
-        let deliveries = vec![stored.letter.delivery];
+        let mut delivery = stored.letter.delivery;
+        delivery.is_redriven = true;
+        let deliveries = vec![delivery];
         let put = Record::Put(Put::accepted(&deliveries, now)).write();
         let written = {
             let mut state = self.state.lock();

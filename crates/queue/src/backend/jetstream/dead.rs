@@ -201,6 +201,7 @@ impl Shared {
         };
         let delivery = Delivery {
             not_before: None,
+            is_redriven: true,
             ..delivery
         };
         let deliveries = vec![delivery];

@@ -127,6 +127,7 @@ impl Index {
         if let Some(entry) = self.lease_table.entries.get_mut(&id) {
             entry.status = Status::Waiting;
             (entry.attempts, entry.since, entry.due) = (0, now, 0);
+            self.redriven.insert(id);
         }
     }
 

@@ -166,3 +166,25 @@ async fn oldest_dead_letters_are_dropped() {
         assert_eq!(found, newest);
     }
 }
+
+#[tokio::test]
+async fn redrive_is_reported_after_a_restart_and_after_compaction() {
+    for batches in [0, 50] {
+        let disk = SimDisk::default();
+        let queue = open(&disk);
+        queue.enqueue(large("dies", 1)).await.unwrap();
+        let lease = queue.lease(MANY).await.unwrap()[0].lease;
+        queue.settle(&lease, dlq_outcome()).await.unwrap();
+        assert_eq!(queue.redrive(lease.id).await, Ok(true));
+        // The delivery stays leased while others fill the journal.
+        assert_eq!(queue.lease(MANY).await.unwrap().len(), 1);
+        for _ in 0..batches {
+            queue.enqueue(large("f", 2)).await.unwrap();
+            deliver_all(&queue).await;
+        }
+        drop(queue);
+        assert_eq!(segment::number(&disk.segments()[0]) > Some(1), batches > 0);
+        let leased = open(&disk).lease(MANY).await.unwrap();
+        assert!(leased[0].delivery.is_redriven, "{batches}");
+    }
+}

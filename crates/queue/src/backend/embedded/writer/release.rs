@@ -141,6 +141,7 @@ impl Writer {
                 since: entry.since,
                 due: entry.due,
                 death: None,
+                is_redriven: row.is_redriven || index.redriven.contains(&row.id.0),
                 ..row.clone()
             });
         }

@@ -387,6 +387,8 @@ impl CompletionEvent<'_> {
             ordinal: 0,
             accepted_at: support::clock::now(),
             not_before: None,
+            priority: queue::Priority::Normal,
+            group_ticket: None,
             may_overflow: false,
             is_redriven: false,
         }

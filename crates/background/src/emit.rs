@@ -407,6 +407,8 @@ fn delivery(
         ordinal,
         accepted_at,
         not_before: None,
+        priority: queue::Priority::Normal,
+        group_ticket: None,
         may_overflow: when_full == Some(WhenFull::DeadLetter),
         is_redriven: false,
     }

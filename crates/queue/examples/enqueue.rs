@@ -161,6 +161,8 @@ fn delivery() -> Delivery {
         ordinal: 0,
         accepted_at: SystemTime::now(),
         not_before: None,
+        priority: queue::Priority::Normal,
+        group_ticket: None,
         may_overflow: false,
         is_redriven: false,
     }

@@ -24,6 +24,7 @@ pub mod embedded;
 pub mod etcd;
 mod failure_detector;
 mod fair_queue;
+mod group_ticket;
 #[cfg(feature = "jetstream")]
 pub mod jetstream;
 mod lane;
@@ -39,6 +40,7 @@ pub use books::{Audit, Books, Change, Counters};
 pub use embedded::EmbeddedQueue;
 pub use etcd::EtcdQueue;
 pub use failure_detector::FailureDetector;
+pub use group_ticket::GroupTicket;
 #[cfg(feature = "jetstream")]
 pub use jetstream::JetStreamQueue;
 pub use limits::Limits;
@@ -75,6 +77,9 @@ pub struct Delivery {
     pub accepted_at: SystemTime,
     /// The earliest moment at which it may be leased; `None` for at once.
     pub not_before: Option<SystemTime>,
+    pub priority: Priority,
+    /// Set for an event that was released from a group. A job's execution record names its group instead.
+    pub group_ticket: Option<Box<GroupTicket>>,
     /// Whether it becomes a dead letter, instead of its event being refused, when its function is failing and has no room. This
     /// matters only to [`Queue::enqueue`], and is not stored.
     pub may_overflow: bool,
@@ -97,6 +102,15 @@ impl Delivery {
         let overdue = due.and_then(|due| self.accepted_at.duration_since(due).ok());
         Duration::from_micros(queued_us) + overdue.unwrap_or_default()
     }
+}
+
+/// The priority of an event or invocation among the deliveries of its function.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Priority {
+    Normal,
+    /// An earlier member of the same group is queued or running. These deliveries wait in a separate lane, so that a large
+    /// group does not delay the first member of another group.
+    FurtherInGroup,
 }
 
 /// What a delivery belongs to.

@@ -15,6 +15,7 @@ pub mod delivery;
 pub use backend::JetStreamQueue;
 pub use backend::{
     Audit, Delivery, DeliveryGuarantee, DeliveryId, DlqEntry, EmbeddedQueue, Error, EtcdQueue,
-    Handling, Lease, LeasedDelivery, Location, MemoryQueue, Origin, Outcome, Permits, Queue, Stats,
+    GroupTicket, Handling, Lease, LeasedDelivery, Location, MemoryQueue, Origin, Outcome, Permits,
+    Priority, Queue, Stats,
 };
 pub use delivery::{Attempt, Completion, Deliver, DeliveryLoop};

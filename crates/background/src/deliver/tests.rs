@@ -30,6 +30,8 @@ async fn subscription_retry_settings_override_those_of_function() {
             ordinal: 0,
             accepted_at: std::time::SystemTime::now(),
             not_before: None,
+            priority: queue::Priority::Normal,
+            group_ticket: None,
             may_overflow: false,
             is_redriven: false,
         };
@@ -119,6 +121,8 @@ async fn delivery_to_an_alias_has_the_retry_settings_of_its_version() {
             ordinal: 0,
             accepted_at: std::time::SystemTime::now(),
             not_before: None,
+            priority: queue::Priority::Normal,
+            group_ticket: None,
             may_overflow: false,
             is_redriven: false,
         };

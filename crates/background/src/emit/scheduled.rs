@@ -99,6 +99,8 @@ fn delivery_to(function_id: &FunctionId, schedule: &ScheduleRecord, event: &Even
         ordinal: 0,
         accepted_at: support::clock::now(),
         not_before: None,
+        priority: queue::Priority::Normal,
+        group_ticket: None,
         may_overflow: false,
         is_redriven: false,
     }

@@ -287,6 +287,8 @@ fn delivery(
         ordinal: 0,
         accepted_at: new.accepted_at,
         not_before: new.not_before,
+        priority: queue::Priority::Normal,
+        group_ticket: None,
         may_overflow: false,
         is_redriven: false,
     }

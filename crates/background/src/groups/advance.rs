@@ -4,7 +4,7 @@ use config::retry_on_conflict;
 use config::store::{Entry, Error as StoreError, Precondition, Transaction, Write};
 use futures_util::future::join_all;
 use protocol::{Component, Effect, ErrorCode, Failure, Function, FunctionId, Record, Space};
-use queue::{Delivery, Origin};
+use queue::{Origin, Priority};
 use serde::{Deserialize, Serialize};
 use support::clock::{self, now_ms};
 
@@ -133,7 +133,7 @@ impl Emitter {
         let failure = if let Some(mut delivery) = claimed {
             (delivery.accepted_at, delivery.not_before) = (clock::now(), None);
             if is_further {
-                delivery.ordinal |= Delivery::FURTHER_IN_GROUP;
+                delivery.priority = Priority::FurtherInGroup;
             }
             match self.enqueue(vec![delivery]).await {
                 Ok(()) => return Ok(true),

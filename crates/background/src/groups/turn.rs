@@ -13,17 +13,13 @@ use parking_lot::Mutex;
 use protocol::time::{duration_ms, unix_ms};
 use protocol::{Component, Effect, ErrorCode, ExecutionId, Failure};
 use queue::delivery::attempts_exhausted;
-use queue::{Attempt, Delivery, DeliveryId, LeasedDelivery};
-use serde::de::IgnoredAny;
+use queue::{Attempt, Delivery, DeliveryId, GroupTicket, LeasedDelivery};
 use serde::{Deserialize, Serialize};
 use support::clock::now_ms;
 use tokio::time::{Instant, sleep};
 
 use super::timers::{self, Timer, is_written};
 use super::{Groups, MemberRecord, to_json};
-
-/// The last element of a ticket. Most events can be told from those with a ticket by their last bytes.
-const TICKET_END: &str = "#group";
 
 /// The prefix of the [`Tombstone`]s, which are named like their members.
 const TOMBSTONES: &str = "group-failures/";
@@ -73,29 +69,33 @@ impl Groups {
     /// # Errors
     /// A refusal that returns it to its queue.
     pub(crate) async fn turn(&self, leased: &LeasedDelivery) -> Result<Turn<'_>, Failure> {
-        match ticket(&leased.delivery) {
-            Some((key, claim)) => Box::pin(self.read_turn(leased, &key, claim))
-                .await
-                .map_err(|error| refusal(&error)),
+        match &leased.delivery.group_ticket {
+            Some(ticket) => {
+                Box::pin(self.read_turn(leased, &ticket.member_key, ticket.fencing_token))
+                    .await
+                    .map_err(|error| refusal(&error))
+            }
             None => Ok(Turn::Ungrouped),
         }
     }
 
     /// Shortens the life of an event's tombstone, now that its dead letter is stored.
     pub(crate) async fn expire_tombstone(&self, delivery: &Delivery) -> Result<(), StoreError> {
-        let Some((key, claim)) = ticket(delivery) else {
+        let Some(ticket) = &delivery.group_ticket else {
             return Ok(());
         };
-        let tombstone = self.read_tombstone(&key).await?;
-        let Some(Tombstone { at_ms, .. }) = tombstone.filter(|it| it.claim == claim) else {
+        let key = &ticket.member_key;
+        let tombstone = self.read_tombstone(key).await?;
+        let Some(Tombstone { at_ms, .. }) = tombstone.filter(|it| it.claim == ticket.fencing_token)
+        else {
             return Ok(());
         };
-        let late = tombstone_removal(&key, at_ms + TOMBSTONE_AGE_MAX_MS);
+        let late = tombstone_removal(key, at_ms + TOMBSTONE_AGE_MAX_MS);
         let transaction = Transaction {
             preconditions: Vec::new(),
             writes: vec![
                 Write::Delete(late.key().to_owned()),
-                tombstone_removal(&key, at_ms + TOMBSTONE_AGE_MS),
+                tombstone_removal(key, at_ms + TOMBSTONE_AGE_MS),
             ],
         };
         self.commits.commit(transaction).await.map(drop)
@@ -248,24 +248,16 @@ impl EventMember<'_> {
 
 /// Prepares the parked delivery of an event for the queue. Each claim has its own id.
 pub(super) fn with_ticket(parked: Delivery, key: &str, claim: u32) -> Delivery {
-    let ticket = rmp_serde::to_vec(&(key, claim, TICKET_END)).expect("a ticket can be serialized");
+    let ticket = GroupTicket {
+        member_key: key.to_owned(),
+        fencing_token: claim,
+    };
     let id = u128::from_be_bytes(parked.id.into_bytes()) ^ u128::from(claim.saturating_sub(1));
     Delivery {
         id: DeliveryId::from_bytes(id.to_be_bytes()),
-        event: [&parked.event[..], &ticket[..]].concat().into(),
+        group_ticket: Some(Box::new(ticket)),
         ..parked
     }
-}
-
-fn ticket(delivery: &Delivery) -> Option<(String, u32)> {
-    let mut rest = &delivery.event[..];
-    if !rest.ends_with(TICKET_END.as_bytes()) {
-        return None;
-    }
-    // A sender can choose the last bytes of an event, but not what follows it.
-    rmp_serde::from_read::<_, IgnoredAny>(&mut rest).ok()?;
-    let (key, claim, _): (String, u32, IgnoredAny) = rmp_serde::from_slice(rest).ok()?;
-    Some((key, claim))
 }
 
 /// Recognizes a late redrive by an earlier version, which resets the age but does not set `is_redriven`. Without this

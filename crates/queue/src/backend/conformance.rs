@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{
     Bound, Delivery, DeliveryGuarantee, DeliveryId, Error, Lease, LeasedDelivery, Limits, Origin,
-    Outcome, Permits, Queue, Stats,
+    Outcome, Permits, Priority, Queue, Stats,
 };
 
 mod backlogs;
@@ -151,6 +151,8 @@ fn delivery(function: &str, ordinal: u32, bytes: usize) -> Delivery {
         ordinal,
         accepted_at: SystemTime::now(),
         not_before: None,
+        priority: Priority::Normal,
+        group_ticket: None,
         may_overflow: false,
         is_redriven: false,
     }

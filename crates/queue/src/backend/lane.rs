@@ -11,7 +11,7 @@ use protocol::{FunctionId, Space};
 use support::Backoff;
 
 use super::lease_table::micros;
-use super::{Delivery, Origin, Outcome, WaitCause};
+use super::{Delivery, Origin, Outcome, Priority, WaitCause};
 
 /// The pauses of a function that keeps refusing the first in line.
 const REFUSAL_BACKOFF: Backoff = Backoff::capped(Duration::from_millis(10), Duration::from_secs(1));
@@ -85,9 +85,6 @@ pub(super) struct LeaseState {
 impl Delivery {
     /// The `ordinal` of the first delivery of a workflow that is new work. All others go before these.
     pub const NEW_WORKFLOW: u32 = 1;
-
-    /// The bit in the `ordinal` of an event or invocation whose group has an earlier one in a queue or running.
-    pub const FURTHER_IN_GROUP: u32 = 1 << 31;
 }
 
 impl LaneKey {
@@ -95,7 +92,7 @@ impl LaneKey {
         Self {
             space: delivery.space.clone(),
             function_id: delivery.function_id.clone(),
-            kind: LaneKind::of(&delivery.origin, delivery.ordinal),
+            kind: LaneKind::of(&delivery.origin, delivery.ordinal, delivery.priority),
         }
     }
 
@@ -109,8 +106,8 @@ impl LaneKey {
 }
 
 impl LaneKind {
-    pub(super) fn of(origin: &Origin, ordinal: u32) -> Self {
-        let is_further = ordinal & Delivery::FURTHER_IN_GROUP != 0;
+    pub(super) fn of(origin: &Origin, ordinal: u32, priority: Priority) -> Self {
+        let is_further = priority == Priority::FurtherInGroup;
         match origin {
             Origin::Subscription(_) | Origin::Execution(_) if is_further => Self::FurtherInGroup,
             Origin::Subscription(_) | Origin::Execution(_) => Self::Calls,

@@ -172,12 +172,12 @@ impl Limits {
 
 /// The size that a delivery counts for, in bytes.
 pub(super) fn room(delivery: &Delivery) -> usize {
-    delivery.event.len() + DELIVERY_BYTES
+    delivery.stored_len() + DELIVERY_BYTES
 }
 
 /// The size that a delivery of this event counts for, in bytes.
-pub(super) fn room_of(event: &[u8]) -> u32 {
-    u32::try_from(event.len() + DELIVERY_BYTES).unwrap_or(u32::MAX)
+pub(super) fn room_of(stored_len: usize) -> u32 {
+    u32::try_from(stored_len + DELIVERY_BYTES).unwrap_or(u32::MAX)
 }
 
 #[expect(

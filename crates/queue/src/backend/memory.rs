@@ -234,7 +234,7 @@ impl State {
                 .map(|moment| moment.duration_since(support::clock::now()));
             let entry = Entry {
                 lane,
-                room: room_of(&delivery.event),
+                room: room_of(delivery.stored_len()),
                 kept: Arc::new(delivery),
                 attempts: 0,
                 status: Status::Waiting,

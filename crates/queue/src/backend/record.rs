@@ -1,5 +1,6 @@
 //! The format in which deliveries are stored: msgpack maps with short keys, so that later versions can add fields.
 
+use std::borrow::Cow;
 use std::collections::HashMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -7,10 +8,13 @@ use bytes::Bytes;
 use protocol::{AliasName, ExecutionId, Failure, FunctionId, Space, SubscriptionId};
 use serde::{Deserialize, Serialize};
 
-use super::{Delivery, DeliveryId, Origin};
+use super::{Delivery, DeliveryId, GroupTicket, Origin, Priority};
 
 /// The size of a row in bytes, approximately.
 const ROW_BYTES: usize = 192;
+
+/// The bit of a stored ordinal that encodes [`Priority::FurtherInGroup`].
+const FURTHER_IN_GROUP: u32 = 1 << 31;
 
 /// One record. A record about an unknown delivery belongs to one that ended and whose segment was released.
 #[derive(Debug, Serialize, Deserialize)]
@@ -45,10 +49,15 @@ pub(super) enum Record<'a> {
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Put<'a> {
     #[serde(rename = "e", borrow)]
-    pub(super) events: Vec<&'a serde_bytes::Bytes>,
+    pub(super) events: Vec<StoredEvent<'a>>,
     #[serde(rename = "d")]
     pub(super) deliveries: Vec<Row>,
 }
+
+/// An encoded event, followed by its [`GroupTicket`] if it has one.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(transparent)]
+pub(super) struct StoredEvent<'a>(#[serde(borrow, with = "serde_bytes")] Cow<'a, [u8]>);
 
 /// A delivery and its state.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -75,6 +84,7 @@ pub(super) struct Row {
     /// Instead of any of these.
     #[serde(rename = "k", default, skip_serializing_if = "Option::is_none")]
     pub(super) workflow_id: Option<ExecutionId>,
+    /// Also encodes the priority: see [`Row::ordinal_and_priority`].
     #[serde(rename = "o")]
     pub(super) ordinal: u32,
     #[serde(rename = "t")]
@@ -139,9 +149,31 @@ impl Delivery {
             _ => None,
         }
     }
+
+    /// The size of the event in storage, including its group ticket.
+    pub(super) fn stored_len(&self) -> usize {
+        let ticket = self.group_ticket.as_ref();
+        self.event.len() + ticket.map_or(0, |ticket| ticket.encode().len())
+    }
+
+    fn stored_event(&self) -> StoredEvent<'_> {
+        StoredEvent(match &self.group_ticket {
+            Some(ticket) => Cow::Owned([&self.event[..], &ticket.encode()].concat()),
+            None => Cow::Borrowed(&self.event[..]),
+        })
+    }
 }
 
 impl Row {
+    /// Splits the stored ordinal. A workflow uses all of its bits for a timer number.
+    pub(super) fn ordinal_and_priority(&self) -> (u32, Priority) {
+        if self.workflow_id.is_none() && self.ordinal & FURTHER_IN_GROUP != 0 {
+            (self.ordinal & !FURTHER_IN_GROUP, Priority::FurtherInGroup)
+        } else {
+            (self.ordinal, Priority::Normal)
+        }
+    }
+
     /// The earliest time of its next lease by this node's clock, which may differ from that of the node that wrote it.
     pub(super) fn due_here(&self) -> u64 {
         let is_ahead = |not_before: &u64| *not_before > micros(support::clock::now());
@@ -176,7 +208,7 @@ impl<'a> Record<'a> {
     fn size_hint(&self) -> usize {
         match self {
             Self::Put(put) => {
-                let events: usize = put.events.iter().map(|event| event.len()).sum();
+                let events: usize = put.events.iter().map(|event| event.0.len()).sum();
                 events + ROW_BYTES * (1 + put.deliveries.len())
             }
             _ => 0,
@@ -193,15 +225,16 @@ impl<'a> Put<'a> {
     /// Deliveries that are accepted now.
     pub(super) fn accepted(deliveries: &'a [Delivery], now: u64) -> Self {
         let mut put = Self::default();
-        let mut last: Option<&Bytes> = None;
+        let mut last: Option<&Delivery> = None;
         for (delivery, since) in deliveries.iter().zip(since(now)) {
             // Deliveries of an event follow each other, and share its bytes.
             let is_shared = last.is_some_and(|last| {
-                last.as_ptr() == delivery.event.as_ptr() && last.len() == delivery.event.len()
+                std::ptr::eq::<[u8]>(last.event.as_ref(), delivery.event.as_ref())
+                    && last.group_ticket == delivery.group_ticket
             });
             if !is_shared {
-                put.events.push(serde_bytes::Bytes::new(&delivery.event));
-                last = Some(&delivery.event);
+                put.events.push(delivery.stored_event());
+                last = Some(delivery);
             }
             let event = index(put.events.len() - 1);
             let not_before = delivery.not_before.map(micros);
@@ -221,7 +254,10 @@ impl<'a> Put<'a> {
                 execution_id,
                 end_of,
                 workflow_id,
-                ordinal: delivery.ordinal,
+                ordinal: match delivery.priority {
+                    Priority::Normal => delivery.ordinal,
+                    Priority::FurtherInGroup => delivery.ordinal | FURTHER_IN_GROUP,
+                },
                 accepted_at: micros(delivery.accepted_at),
                 not_before,
                 since,
@@ -235,9 +271,8 @@ impl<'a> Put<'a> {
     }
 
     /// The event of one of its deliveries; `None` if the record does not contain that event.
-    pub(super) fn event(&self, row: &Row) -> Option<&'a [u8]> {
-        let event: &'a serde_bytes::Bytes = self.events.get(row.event as usize)?;
-        Some(event)
+    pub(super) fn event(&self, row: &Row) -> Option<&[u8]> {
+        Some(&self.events.get(row.event as usize)?.0)
     }
 
     /// The deliveries for which `is_wanted` is true. Those of one event share its bytes.
@@ -245,7 +280,12 @@ impl<'a> Put<'a> {
         let mut events: HashMap<u32, Bytes> = HashMap::new();
         let rows = self.deliveries.iter().filter(|row| is_wanted(row));
         let deliveries = rows.filter_map(|row| {
-            let bytes = self.event(row)?;
+            let stored = self.event(row)?;
+            let (bytes, group_ticket) = match GroupTicket::split(stored) {
+                Some((event, ticket)) => (event, Some(Box::new(ticket))),
+                None => (stored, None),
+            };
+            let (ordinal, priority) = row.ordinal_and_priority();
             let event = events.entry(row.event);
             let event = event.or_insert_with(|| Bytes::copy_from_slice(bytes));
             Some(Delivery {
@@ -255,9 +295,11 @@ impl<'a> Put<'a> {
                 function_id: row.function_id.clone(),
                 alias: row.alias.clone(),
                 origin: row.origin()?,
-                ordinal: row.ordinal,
+                ordinal,
                 accepted_at: system_time(row.accepted_at),
                 not_before: row.not_before.map(system_time),
+                priority,
+                group_ticket,
                 may_overflow: false,
                 is_redriven: row.is_redriven,
             })
@@ -275,7 +317,7 @@ impl<'a> Put<'a> {
             };
             if last != Some(row.event) {
                 last = Some(row.event);
-                put.events.push(event);
+                put.events.push(event.clone());
             }
             row.event = index(put.events.len() - 1);
             put.deliveries.push(row);
@@ -403,6 +445,30 @@ mod tests {
     }
 
     #[test]
+    fn ticket_is_stored_after_the_event_and_priority_in_the_ordinal() {
+        let mut grouped = conformance::deliveries("f", 1).remove(0);
+        let mut packed = grouped.clone();
+        packed.event = Bytes::from_static(b"\xa1e\x93\xa1k\x02\xa6#group");
+        packed.ordinal = 1 << 31;
+        grouped.event = Bytes::from_static(b"\xa1e");
+        grouped.priority = Priority::FurtherInGroup;
+        grouped.group_ticket = Some(Box::new(GroupTicket {
+            member_key: "k".into(),
+            fencing_token: 2,
+        }));
+        assert_eq!(grouped.encode(), packed.encode());
+        assert_eq!(grouped.stored_len(), packed.event.len());
+        let read = Delivery::decode(&packed.encode()).unwrap();
+        assert_eq!((read.ordinal, read.priority), (0, grouped.priority));
+        assert_eq!(
+            (read.event, read.group_ticket),
+            (grouped.event, grouped.group_ticket)
+        );
+        // The same bytes inside an event are not a ticket.
+        assert_eq!(GroupTicket::split(b"\xc4\x0b\x93\xa1k\x02\xa6#group"), None);
+    }
+
+    #[test]
     fn other_origins_and_the_alias_are_read_back_as_they_were() {
         for origin in [
             Origin::Execution(ExecutionId::at(SystemTime::now())),
@@ -419,6 +485,8 @@ mod tests {
                 ordinal: 0,
                 accepted_at: system_time(5),
                 not_before: None,
+                priority: Priority::Normal,
+                group_ticket: None,
                 may_overflow: false,
                 is_redriven: false,
             };

@@ -2,7 +2,7 @@
 
 use metrics::{Counter, Histogram};
 
-use crate::backend::{Delivery, LeasedDelivery, Origin, Outcome};
+use crate::backend::{LeasedDelivery, Origin, Outcome};
 
 /// The metrics of a delivery loop.
 #[derive(Debug, Clone)]
@@ -68,7 +68,7 @@ impl Meters {
             return;
         }
         self.waited.record(leased.age);
-        if leased.delivery.ordinal & !Delivery::FURTHER_IN_GROUP == 0 {
+        if leased.delivery.ordinal == 0 {
             self.processed.increment(1);
         }
     }

@@ -56,7 +56,7 @@ pub(super) fn accepted(lane: LaneKey, delivery: Delivery, since: u64) -> (Delive
     let entry = Entry {
         lane,
         kept: JournalLocation::default(),
-        room: room_of(&delivery.event),
+        room: room_of(delivery.stored_len()),
         attempts: 0,
         status: Status::Waiting,
         since,

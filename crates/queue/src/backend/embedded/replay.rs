@@ -61,7 +61,7 @@ impl Replay {
             let entry = Entry {
                 lane,
                 kept: JournalLocation { place, share },
-                room: room_of(event),
+                room: room_of(event.len()),
                 attempts: row.attempts,
                 status: Status::Waiting,
                 since: row.since,
@@ -88,12 +88,13 @@ impl Replay {
     }
 
     fn lane(&mut self, row: &Row) -> LaneKey {
+        let (ordinal, priority) = row.ordinal_and_priority();
         let key = LaneKey {
             space: row.space.clone(),
             function_id: row.function_id.clone(),
-            kind: row
-                .origin()
-                .map_or(LaneKind::Calls, |origin| LaneKind::of(&origin, row.ordinal)),
+            kind: row.origin().map_or(LaneKind::Calls, |origin| {
+                LaneKind::of(&origin, ordinal, priority)
+            }),
         };
         match self.lanes.get(&key) {
             Some(lane) => lane.clone(),

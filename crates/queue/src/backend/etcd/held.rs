@@ -123,7 +123,7 @@ fn entry(
     let id = delivery.id;
     let entry = Entry {
         lane,
-        room: room_of(&delivery.event),
+        room: room_of(delivery.stored_len()),
         kept: BatchEntry {
             batch,
             place,

@@ -405,7 +405,7 @@ impl State {
     /// Whether a delivery repeats one that this node holds, or has accepted without a confirmation.
     pub(super) fn is_repeated(&self, delivery: &Delivery) -> bool {
         let id = delivery.id;
-        let size = delivery.event.len();
+        let size = delivery.stored_len();
         self.held.lease_table.entries.contains_key(&id) || self.unconfirmed.contains(&(id, size))
     }
 
@@ -417,7 +417,7 @@ impl State {
         for (id, entry) in &batch.entries {
             let delivery = &entry.kept.delivery;
             if matches!(delivery.origin, Origin::Subscription(_)) {
-                self.unconfirmed.insert((*id, delivery.event.len()));
+                self.unconfirmed.insert((*id, delivery.stored_len()));
             }
         }
     }

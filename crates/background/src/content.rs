@@ -5,6 +5,9 @@ use base64::Engine;
 use protocol::api::ExecutionResult;
 use protocol::destination::Content;
 use protocol::event::is_json;
+use protocol::{Component, Effect, ErrorCode, Failure};
+use queue::Delivery;
+use serde::de::DeserializeOwned;
 use serde_json::value::{RawValue, to_raw_value};
 
 /// Bytes in readable form.
@@ -69,6 +72,16 @@ pub fn payload(bytes: &[u8], content_type: &str, bytes_max: usize) -> Content {
         value,
         encoding,
     }
+}
+
+/// Decodes the content of a delivery, which the error calls `kind`.
+pub(crate) fn decode<T: DeserializeOwned>(delivery: &Delivery, kind: &str) -> Result<T, Failure> {
+    rmp_serde::from_slice(&delivery.event).map_err(|error| {
+        let message = format!("the queued {kind} cannot be decoded: {error}");
+        let code = ErrorCode::Internal;
+        let queue = Component::Queue;
+        Failure::new(code, queue, Effect::Refused, message)
+    })
 }
 
 /// Truncates the value of a result.

@@ -18,7 +18,6 @@ use queue::{
     Attempt, Completion as Settled, Deliver, Delivery, DeliveryGuarantee, LeasedDelivery, Origin,
     Outcome,
 };
-use serde::de::DeserializeOwned;
 use support::Backoff;
 use tokio::time::Instant;
 
@@ -26,11 +25,11 @@ use crate::callee::{Callee, alias_of, delivery_settings};
 use crate::destinations::{self, CompletionNotice};
 use crate::emit::Emitter;
 use crate::event_log::StepKind;
-use crate::executions::deliver as executions;
 use crate::groups::{EventMember, Turn};
 use crate::scheduler::overlap;
-use crate::{loops, node, pause, workflows};
+use crate::{content, loops, node, pause, workflows};
 
+mod execution;
 mod notify;
 
 /// The pause before a retry of a delivery that failed for good, but whose `onFailure` could not be notified.
@@ -181,7 +180,7 @@ impl DeliveryInvoker {
     /// Delivers an event to a subscriber, if its group allows that.
     async fn deliver_event(&self, attempt: &Attempt<'_>) -> Result<Settled, Failure> {
         let delivery = &attempt.leased.delivery;
-        let member = match self.emitter.groups().turn(attempt.leased).await? {
+        let member = match self.emitter.jobs().groups().turn(attempt.leased).await? {
             Turn::Ungrouped => None,
             Turn::Held(member) => Some(member),
             Turn::Over => return Ok(Settled::Void),
@@ -192,7 +191,7 @@ impl DeliveryInvoker {
         }
         self.call_and_notify(attempt, read(delivery)?, member.as_deref())
             .await?;
-        overlap::end_run(&self.emitter, delivery).await;
+        overlap::end_run(self.emitter.jobs(), delivery).await;
         if let Some(member) = member {
             let retry_for = self.emitter.executions().settings().record_timeout;
             Box::pin(member.succeed(retry_for)).await?;
@@ -207,13 +206,13 @@ impl DeliveryInvoker {
         failure: &Failure,
         reason: &Failure,
     ) -> Result<bool, Failure> {
-        let member = match self.emitter.groups().turn(leased).await? {
+        let member = match self.emitter.jobs().groups().turn(leased).await? {
             Turn::Ungrouped => None,
             Turn::Held(member) => Some(member),
             Turn::Over => return Ok(false),
             Turn::Failed(_) => return Ok(true),
         };
-        overlap::end_run(&self.emitter, &leased.delivery).await;
+        overlap::end_run(self.emitter.jobs(), &leased.delivery).await;
         self.notify_failure(leased, failure).await?;
         if let Some(member) = member {
             member.fail(reason).await?;
@@ -283,7 +282,7 @@ impl Deliver for DeliveryInvoker {
         let function_spec = function.and_then(|registered| {
             let is_qualified = matches!(delivery.origin, Origin::Execution(_))
                 && registered.function.delivery_qualifiers().next().is_some();
-            let qualifier = is_qualified.then(|| executions::qualifier(delivery));
+            let qualifier = is_qualified.then(|| execution::qualifier(delivery));
             let qualifier = qualifier.flatten().or_else(|| alias_of(delivery));
             let version = Callee::of(&registry, delivery)
                 .ok()
@@ -323,7 +322,7 @@ impl Deliver for DeliveryInvoker {
     ) -> Outcome {
         let delivery = &leased.delivery;
         if let Origin::Execution(id) = delivery.origin {
-            return executions::failed(&self.emitter, delivery, id, failure, outcome).await;
+            return execution::failed(&self.emitter, delivery, id, failure, outcome).await;
         }
         if let Origin::Workflow(_) = delivery.origin {
             // Its timer queues it again.
@@ -366,7 +365,13 @@ impl Deliver for DeliveryInvoker {
     }
 
     async fn dead_letter_stored(&self, delivery: &Delivery) {
-        if let Err(error) = self.emitter.groups().expire_tombstone(delivery).await {
+        if let Err(error) = self
+            .emitter
+            .jobs()
+            .groups()
+            .expire_tombstone(delivery)
+            .await
+        {
             tracing::debug!(delivery = %delivery.id, %error, "the tombstone of a dead letter stays for its longest time");
         }
     }
@@ -376,7 +381,7 @@ impl Deliver for DeliveryInvoker {
         match delivery.origin {
             Origin::Execution(id) => {
                 let function = self.callee(delivery)?.current;
-                executions::run(&self.emitter, attempt, id, &function).await
+                execution::run(&self.emitter, attempt, id, &function).await
             }
             Origin::Workflow(id) => {
                 let node = self.emitter.node();
@@ -421,17 +426,7 @@ impl StartGate for EventGate<'_> {
 }
 
 fn read(delivery: &Delivery) -> Result<Event, Failure> {
-    decode(delivery, "event")
-}
-
-/// Decodes the content of a delivery, which the error calls `kind`.
-pub(crate) fn decode<T: DeserializeOwned>(delivery: &Delivery, kind: &str) -> Result<T, Failure> {
-    rmp_serde::from_slice(&delivery.event).map_err(|error| {
-        let message = format!("the queued {kind} cannot be decoded: {error}");
-        let code = ErrorCode::Internal;
-        let queue = Component::Queue;
-        Failure::new(code, queue, Effect::Refused, message)
-    })
+    content::decode(delivery, "event")
 }
 
 /// A function whose answers have a status code has accepted an event only if that is 2xx, whatever its provider.

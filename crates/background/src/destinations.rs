@@ -3,17 +3,14 @@
 //! A notification is an event in the queue like others. Its id is derived from the id of what ended, so that a repeated
 //! notification has the same id. It is queued before the ended delivery is removed.
 
-use std::fmt;
-use std::sync::Arc;
 use std::time::Duration;
 
 use boxed_async::boxed_async;
 use bytes::Bytes;
 use catalog::Registry;
-use config::settings::DestinationsSettings;
 use protocol::destination::{
-    DEPTH_EXTENSION, ENDED_EVENT_TYPE, InvocationEnded, Message, MessageArn, QueuedNotification,
-    Reason, derive_id, destinations,
+    DEPTH_EXTENSION, ENDED_EVENT_TYPE, InvocationEnded, QueuedNotification, Reason, derive_id,
+    destinations,
 };
 use protocol::event::{AwsAccount, rfc3339};
 use protocol::execution::Status;
@@ -43,54 +40,6 @@ pub(crate) use deliver::{emit, post};
 
 /// The pauses between attempts to queue a notification.
 const BACKOFF: Backoff = Backoff::capped(Duration::from_millis(50), Duration::from_secs(2));
-
-/// Posts to URLs of destinations.
-#[boxed_async]
-pub trait WebhookSender: Send + Sync + fmt::Debug + 'static {
-    /// Posts a request, and waits for a successful status.
-    ///
-    /// # Errors
-    /// Why the request failed, with the status if there was one.
-    async fn post(&self, url: &str, letter: WebhookRequest) -> Result<(), Failure>;
-}
-
-/// Sends messages to the SQS queues and SNS topics of destinations.
-#[boxed_async]
-pub trait MessageSender: Send + Sync + fmt::Debug + 'static {
-    /// Sends a message for a space, with the node's credentials.
-    ///
-    /// # Errors
-    /// Why it was not accepted; `Forbidden` if the space may not use the credentials.
-    async fn send(
-        &self,
-        space: &Space,
-        target: &MessageArn,
-        message: &Message,
-        timeout: Duration,
-    ) -> Result<(), Failure>;
-}
-
-/// A request to a URL.
-#[derive(Debug, Clone)]
-pub struct WebhookRequest {
-    /// Headers, by name in lower case, besides the content type.
-    pub headers: Vec<(String, Bytes)>,
-    /// The media type of the body.
-    pub content_type: String,
-    /// The body.
-    pub body: Bytes,
-}
-
-/// What a node needs to notify destinations.
-#[derive(Debug, Clone)]
-pub struct Destinations {
-    /// The limits.
-    pub settings: DestinationsSettings,
-    /// Posts to URLs.
-    pub post: Arc<dyn WebhookSender>,
-    /// Sends to queues and topics.
-    pub messages: Arc<dyn MessageSender>,
-}
 
 /// The end of an execution or delivery, for which destinations may have to be notified.
 pub(crate) struct CompletionEvent<'a> {
@@ -440,6 +389,6 @@ impl CompletionNotice {
     /// # Errors
     /// When this version cannot decode it.
     pub fn read(delivery: &Delivery) -> Result<Self, Failure> {
-        crate::deliver::decode(delivery, "notification")
+        content::decode(delivery, "notification")
     }
 }

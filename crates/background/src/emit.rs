@@ -9,35 +9,32 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use catalog::Registry;
 use config::settings::LambdaSettings;
-use limits::ExternalUsage;
 use metrics::Counter;
 use plugins::{Hooks, Stage};
 use protocol::event::AwsAccount;
 use protocol::subscription::WhenFull;
-use protocol::{Component, Effect, ErrorCode, Event, Failure, FunctionId, Space, Subscription};
+use protocol::{Event, Failure, FunctionId, Space, Subscription};
 use queue::{Delivery, DeliveryId, MemoryQueue, Origin, Queue};
+use tokio::sync::watch;
 use workflows::Workflows;
 
 mod own;
 mod scheduled;
 mod system;
 
-pub use system::{Outcome, SystemEventDetails};
+pub use crate::plugins::{Outcome, SystemEventDetails};
 
 use crate::callee::Callee;
-use crate::destinations::Destinations;
 use crate::event_log::{EventLog, Step, StepKind};
-use crate::executions::Executions;
-use crate::groups::{self, Groups};
+use crate::executions::{Executions, JobContext};
+use crate::groups;
 use crate::node::{Node, loaded};
 use crate::plugins::{EventSubject, Plugins};
+use crate::senders::Destinations;
 
 /// Queues events for their subscribers: those of clients, and system events of the node.
 pub struct Emitter {
-    node: Arc<dyn Node>,
-    executions: Executions,
-    workflows: Option<Arc<Workflows>>,
-    queue: Arc<dyn Queue>,
+    jobs: JobContext,
     /// System events have their own queue, so that they cannot displace others.
     system: Arc<MemoryQueue>,
     /// Plugins that hook into events.
@@ -100,10 +97,7 @@ impl Emitter {
         let custom =
             |name: &'static str| metrics::counter!(name, "space" => "", "type" => "custom");
         Self {
-            executions: executions.attach(Arc::clone(&node), Arc::clone(&queue)),
-            node,
-            workflows: None,
-            queue,
+            jobs: JobContext::new(node, queue, executions),
             system,
             plugins: Plugins::default(),
             destinations,
@@ -120,24 +114,35 @@ impl Emitter {
 
     /// The emitter's node.
     pub(crate) fn node(&self) -> &dyn Node {
-        self.node.as_ref()
+        self.jobs.node()
     }
 
     /// Asynchronous invocations.
     pub fn executions(&self) -> &Executions {
-        &self.executions
+        self.jobs.executions()
     }
 
-    /// The groups of jobs, events and workflows.
-    pub(crate) fn groups(&self) -> &Groups {
-        &self.executions.groups
+    /// The dependencies for submitting jobs.
+    pub fn jobs(&self) -> &JobContext {
+        &self.jobs
+    }
+
+    /// Queues delayed jobs when they are due, and group members when it is their turn. No timers fire while `paused` is
+    /// true. Never returns.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: another node, or this one after a restart, completes the work.
+    pub async fn run_timers(self: Arc<Self>, paused: watch::Receiver<bool>) {
+        let timers = self.jobs.delay_timers();
+        let groups = self.jobs.group_dispatcher();
+        tokio::join!(timers.run(&paused), groups.run(&paused));
     }
 
     /// Adds the workflows.
     #[must_use]
-    pub fn with_workflows(self, workflows: Arc<Workflows>) -> Self {
-        let workflows = Some(workflows);
-        Self { workflows, ..self }
+    pub fn with_workflows(mut self, workflows: Arc<Workflows>) -> Self {
+        self.jobs.set_workflows(workflows);
+        self
     }
 
     /// The executions of durable functions.
@@ -145,11 +150,7 @@ impl Emitter {
     /// # Errors
     /// When the emitter was built without them.
     pub fn workflows(&self) -> Result<&Workflows, Failure> {
-        self.workflows.as_deref().ok_or_else(|| {
-            let code = ErrorCode::NotFound;
-            let gateway = Component::Gateway;
-            Failure::new(code, gateway, Effect::Refused, "this node has no workflows")
-        })
+        self.jobs.workflows()
     }
 
     /// How destinations are notified.
@@ -164,7 +165,7 @@ impl Emitter {
 
     /// The queue of custom events.
     pub fn queue(&self) -> &dyn Queue {
-        self.queue.as_ref()
+        self.jobs.queue().inner()
     }
 
     /// The last steps of events.
@@ -256,10 +257,16 @@ impl Emitter {
             let members = groups::take_grouped(&registry, emission.event, &mut deliveries, before);
             grouped.extend(members);
         }
+        let queue = self.jobs.queue();
         let queued = if !grouped.is_empty() {
-            Box::pin(self.enqueue_grouped(deliveries, grouped)).await
+            Box::pin(
+                self.jobs
+                    .groups()
+                    .enqueue_events(queue, deliveries, grouped),
+            )
+            .await
         } else if !deliveries.is_empty() {
-            self.enqueue(deliveries).await
+            queue.enqueue(deliveries).await
         } else {
             Ok(())
         };
@@ -272,45 +279,6 @@ impl Emitter {
             self.meters.processed.increment(unsubscribed);
         }
         Ok(unsubscribed < count)
-    }
-
-    /// Queues all deliveries or none, within the quotas of their spaces.
-    ///
-    /// # Errors
-    /// When a space exceeds its quota, or the queue does not accept them.
-    pub(crate) async fn enqueue(&self, deliveries: Vec<Delivery>) -> Result<(), Failure> {
-        let _permits = self.admit_queued(&deliveries).await?;
-        let queued = self.queue.enqueue(deliveries).await;
-        queued.map_err(|error| Failure::from(&error))
-    }
-
-    /// Checks the quotas of the spaces for these deliveries. Keep the result until they are queued.
-    pub(crate) async fn admit_queued(
-        &self,
-        deliveries: &[Delivery],
-    ) -> Result<impl Send + use<>, Failure> {
-        let mut permits = Vec::new();
-        if let Some(quotas) = self.node.quotas() {
-            let mut counts: BTreeMap<&Space, usize> = BTreeMap::new();
-            for delivery in deliveries {
-                *counts.entry(&delivery.space).or_default() += 1;
-            }
-            for (space, count) in counts {
-                let admission = quotas.admit_queued(space, count, || self.waiting_of(space));
-                permits.extend(
-                    admission
-                        .await
-                        .map_err(|exceeded| Failure::from(&exceeded))?,
-                );
-            }
-        }
-        Ok(permits)
-    }
-
-    fn waiting_of(&self, space: &Space) -> ExternalUsage {
-        let queue = Arc::clone(&self.queue);
-        let space = space.clone();
-        Arc::new(move || queue.waiting_of(&space) as u64)
     }
 
     /// Adds a delivery for each subscriber of an event. The event is encoded once for all that get the same form, and not at all
@@ -382,7 +350,7 @@ impl Emission<'_> {
 impl fmt::Debug for Emitter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Emitter")
-            .field("queue", &self.queue)
+            .field("queue", &self.queue())
             .finish_non_exhaustive()
     }
 }

@@ -22,12 +22,13 @@ use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 
 use crate::emit::{self, Emission, Emitter};
+use crate::key_retention;
 
 mod sweep;
 #[cfg(test)]
 mod tests;
 
-pub(crate) const PREFIX: &str = "eventkeys/";
+const PREFIX: &str = key_retention::OF_EVENTS.prefix;
 
 /// The space in the store key of an event that is for all spaces. No space has this name.
 const ALL_SPACES: &str = "*";

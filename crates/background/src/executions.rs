@@ -26,24 +26,24 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::groups::{Groups, Member};
+use crate::groups::{self, Groups, Member};
+use crate::key_retention;
 use crate::node::Node;
-use crate::parked::ParkedUsage;
+use crate::parked::{DELAYED_AREA, ParkedUsage};
 
 mod accept;
+mod atomic_enqueue;
 mod cancel;
-mod conversion;
+mod context;
+pub(crate) mod conversion;
 mod delayed;
-pub(crate) mod deliver;
 mod grouped;
 mod index;
-mod joined;
 mod list;
 mod maintenance;
 mod notification;
 mod payloads;
 mod recent;
-mod release;
 mod retry;
 mod run;
 mod submit;
@@ -51,22 +51,23 @@ mod sweep;
 mod synchronous;
 #[cfg(test)]
 mod tests;
+mod timers;
 
 pub use accept::{Accepted, Claim, IdempotencyKey, NewExecution};
-pub(crate) use delayed::AREA as DELAYED_AREA;
-pub(crate) use grouped::Reclaim;
+pub use context::JobContext;
 pub use list::Filter;
 pub use maintenance::Capacity;
 pub use notification::{CompletionNotifier, PendingNotification};
-pub(crate) use release::with_claim;
 pub use retry::retry;
 pub use run::{BeginOutcome, EndOutcome, Run};
+pub(crate) use submit::Submitted;
 pub use submit::{Options, StartTime, check, submit};
 pub use synchronous::SynchronousRunEnd;
+use timers::DelayTimers;
 
 const EXECUTIONS: &str = "executions/";
 const RESULTS: &str = "results/";
-pub(crate) const KEYS: &str = "idempotency/";
+const KEYS: &str = key_retention::OF_EXECUTIONS.prefix;
 const CANCELLED: &str = "cancelled/";
 
 /// Records per page read from the store.
@@ -85,7 +86,7 @@ pub struct Executions {
     /// The bytes of payloads that this node has stored since it last removed those beyond the limits.
     untrimmed_bytes: Arc<AtomicU64>,
     delayed_usage: Arc<ParkedUsage>,
-    pub(crate) groups: Arc<Groups>,
+    groups: Arc<Groups>,
     /// Notified when this node has stored a timer that is due soon.
     timer_stored: Arc<Notify>,
     /// The node and its queue, once they belong to an emitter.
@@ -221,6 +222,16 @@ impl Error {
     }
 }
 
+impl From<groups::Error> for Error {
+    fn from(error: groups::Error) -> Self {
+        match error {
+            groups::Error::Contended(error) => Self::Contended(error),
+            groups::Error::Failed(failure) => Self::Failed(failure),
+            groups::Error::Store(error) => Self::Store(error),
+        }
+    }
+}
+
 impl From<&Error> for Failure {
     fn from(error: &Error) -> Self {
         let component = match error {
@@ -243,7 +254,7 @@ impl Executions {
             groups: Arc::new(groups),
             recent: Arc::default(),
             untrimmed_bytes: Arc::default(),
-            delayed_usage: Arc::new(ParkedUsage::new(Arc::clone(&store), delayed::AREA)),
+            delayed_usage: Arc::new(ParkedUsage::new(Arc::clone(&store), DELAYED_AREA)),
             timer_stored: Arc::default(),
             node: None,
             queue: None,
@@ -255,7 +266,7 @@ impl Executions {
     }
 
     /// Adds the node, which knows the paused functions, and its queue, from which cancelled executions are removed.
-    pub(crate) fn attach(self, node: Arc<dyn Node>, queue: Arc<dyn Queue>) -> Self {
+    fn attach(self, node: Arc<dyn Node>, queue: Arc<dyn Queue>) -> Self {
         Self {
             node: Some(node),
             queue: Some(queue),
@@ -471,6 +482,17 @@ fn end(execution: &mut Execution, status: Status, now: u64) {
     if let Some(last) = execution.attempts.last_mut() {
         last.ended_at_ms.get_or_insert(now);
     }
+}
+
+/// Returns a delivery to its queue, whose next lease finds out what is left to do. As a refusal it never gives up the execution,
+/// which another node may be running.
+pub(crate) fn changed_meanwhile() -> Failure {
+    Failure::new(
+        ErrorCode::Overloaded,
+        Component::Store,
+        Effect::Refused,
+        "the execution changed during this attempt",
+    )
 }
 
 fn not_found(space: &Space, id: ExecutionId) -> Error {

@@ -4,22 +4,29 @@
 //! `groups/<space>/<function>/<hash>/`: first `!`, which lists the members that were released to a queue, then all members in order.
 //! Joining and leaving write only keys of their own, so they never conflict. Both store a timer, which makes some node advance the group.
 
+use std::fmt;
 use std::sync::Arc;
 
+use boxed_async::boxed_async;
 use bytes::Bytes;
+use config::store::retry::ContentionError;
 use config::store::{
     Error as StoreError, GroupCommit, GroupRead, Precondition, Transaction, Write,
 };
 use config::{Revision, Store};
 use parking_lot::Mutex;
-use protocol::{Component, Effect, ErrorCode, ExecutionId, Failure, FunctionId, Space};
+use protocol::{
+    Component, Effect, ErrorCode, ExecutionId, Failure, Function, FunctionId, Record, Space,
+};
+use queue::Delivery;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use support::clock::now_ms;
 use support::failure_log::FailureLog;
 
-use crate::executions::{DELAYED_AREA, Error};
-use crate::parked::{Parked, ParkedUsage};
+use crate::node::Node;
+use crate::parked::{DELAYED_AREA, Parked, ParkedUsage};
+use crate::quota_queue::QuotaQueue;
 
 mod advance;
 mod check;
@@ -31,6 +38,7 @@ mod timers;
 mod turn;
 mod wakeups;
 
+pub(crate) use check::Finding;
 pub(crate) use events::take_grouped;
 pub(crate) use sequence::Position;
 use sequence::Sequence;
@@ -59,6 +67,50 @@ pub(crate) struct Groups {
     wakeups: Wakeups,
     /// Throttles the warning about events that could not join their groups.
     ungrouped: Mutex<FailureLog>,
+}
+
+/// Queues the members of groups when it is their turn, and replaces lost deliveries.
+#[derive(Debug)]
+pub(crate) struct GroupDispatcher {
+    groups: Arc<Groups>,
+    node: Arc<dyn Node>,
+    queue: QuotaQueue,
+    jobs: Box<dyn GroupedJobs>,
+}
+
+/// Operations on the members that are jobs or workflows, whose state is stored outside their group.
+#[boxed_async]
+pub(crate) trait GroupedJobs: Send + Sync + fmt::Debug {
+    /// Prepares a job's parked delivery for the queue. Returns `None` if the delivery is damaged.
+    fn with_claim(&self, parked: Delivery, id: ExecutionId, claim: u32) -> Option<Delivery>;
+
+    /// Fails a job that can never be queued.
+    async fn give_up(
+        &self,
+        space: &Space,
+        id: ExecutionId,
+        claim: u32,
+        failure: &Failure,
+    ) -> Result<(), Error>;
+
+    /// Checks a job or workflow. A job that has started no attempt since `idle_since_ms` is given a new fencing token.
+    async fn examine(
+        &self,
+        space: &Space,
+        id: ExecutionId,
+        idle_since_ms: u64,
+    ) -> Result<Finding, Error>;
+}
+
+/// Why a group could not be read or changed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error(transparent)]
+    Contended(#[from] ContentionError),
+    #[error(transparent)]
+    Failed(#[from] Failure),
+    #[error(transparent)]
+    Store(#[from] StoreError),
 }
 
 /// One group of one function.
@@ -119,6 +171,24 @@ impl Groups {
     /// A position after those of all members that any node has stored so far.
     pub(crate) async fn next_position(&self) -> Result<Position, Error> {
         self.sequence.next(&*self.store).await
+    }
+
+    /// The same for work that another node may have accepted. Only the store can say that there is no limit, as this node may lag.
+    pub(crate) async fn confirmed_limit(
+        &self,
+        node: &dyn Node,
+        space: &Space,
+        function_id: &FunctionId,
+    ) -> Result<Option<u32>, StoreError> {
+        if let Some(limit) = limit(node, space, function_id) {
+            return Ok(Some(limit));
+        }
+        let key = Function::key_of(space.as_str(), function_id.as_str());
+        let Some(entry) = self.store.get(&key).await? else {
+            return Ok(None);
+        };
+        let function = serde_json::from_slice::<Function>(&entry.value);
+        Ok(function.map_or(Some(1), |function| function.concurrent_per_group()))
     }
 
     /// Reserves room for the encoded delivery of a new member. Returns the transaction that parks it; further parts are stored before.
@@ -207,6 +277,22 @@ impl Groups {
     }
 }
 
+impl GroupDispatcher {
+    pub(crate) fn new(
+        groups: Arc<Groups>,
+        node: Arc<dyn Node>,
+        queue: QuotaQueue,
+        jobs: Box<dyn GroupedJobs>,
+    ) -> Self {
+        Self {
+            groups,
+            node,
+            queue,
+            jobs,
+        }
+    }
+}
+
 impl GroupId {
     pub(crate) fn new(space: &Space, function_id: &FunctionId, name: &str) -> Self {
         Self {
@@ -270,6 +356,13 @@ impl MemberRecord {
     fn put(&self) -> Write {
         Write::Put(self.member.key(), to_json(self))
     }
+}
+
+/// The `delivery.concurrentPerGroup` of a function. That of the current record applies to all versions.
+pub(crate) fn limit(node: &dyn Node, space: &Space, function_id: &FunctionId) -> Option<u32> {
+    let registry = node.registry();
+    let registered = registry.function(space, function_id)?;
+    registered.function.concurrent_per_group()
 }
 
 /// The prefix of all groups of a function.

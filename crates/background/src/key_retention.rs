@@ -13,18 +13,16 @@ use protocol::time::duration_ms;
 use serde::{Deserialize, Serialize};
 use support::clock::now_ms;
 
-use crate::{event_keys, executions};
-
 /// The keys of executions.
 pub(crate) const OF_EXECUTIONS: KeyKind = KeyKind {
     name: "executions",
-    prefix: executions::KEYS,
+    prefix: "idempotency/",
 };
 
 /// The keys of events.
 pub(crate) const OF_EVENTS: KeyKind = KeyKind {
     name: "events",
-    prefix: event_keys::PREFIX,
+    prefix: "eventkeys/",
 };
 
 /// Keys per page read from the store.
@@ -40,7 +38,7 @@ const NAMED_SPACES_MAX: usize = 20;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct KeyKind {
     name: &'static str,
-    prefix: &'static str,
+    pub(crate) prefix: &'static str,
 }
 
 /// The last removal of keys before the end of their window.

@@ -17,18 +17,20 @@ mod node;
 mod parked;
 mod pause;
 pub mod plugins;
+mod quota_queue;
 pub mod scheduler;
+mod senders;
 pub mod sources;
 #[cfg(any(test, feature = "test-util"))]
 pub mod testing;
 mod workflows;
 
 pub use deliver::DeliveryInvoker;
-pub use destinations::{Destinations, MessageSender, WebhookRequest, WebhookSender};
 pub use emit::Emitter;
 pub use executions::Executions;
 pub use key_retention::KeyEviction;
 pub use node::Node;
 pub use pause::PausedFunction;
 pub use scheduler::Scheduler;
+pub use senders::{Destinations, MessageSender, WebhookRequest, WebhookSender};
 pub use sources::EventSources;

@@ -16,19 +16,25 @@ use bytes::Bytes;
 use config::Store;
 use config::store::{Error as StoreError, GroupRead, Write};
 use futures_util::future::try_join_all;
-use protocol::{Effect, FunctionId, Space};
+use protocol::{Component, Effect, ErrorCode, Failure, FunctionId, Space};
 use queue::Delivery;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 const PREFIX: &str = "parked/";
 
+/// The area that holds the deliveries of delayed executions.
+pub(crate) const DELAYED_AREA: &str = "delayed";
+
+/// What its release and a queue add to an encoded delivery at most.
+const QUEUE_OVERHEAD_BYTES: usize = 1024;
+
 /// The classes of parts, from 512 bytes to [`PART_BYTES`].
 const CLASSES: RangeInclusive<u32> = 9..=19;
 const PART_BYTES: usize = 512 << 10;
 
 /// The size of the largest delivery, whose parts one transaction can still delete.
-pub(crate) const BYTES_MAX: usize = 64 * PART_BYTES;
+const BYTES_MAX: usize = 64 * PART_BYTES;
 
 /// The size of the largest delivery that is read together with others.
 const SHARED_READ_BYTES_MAX: usize = 16 << 10;
@@ -263,6 +269,20 @@ impl ParkedUsage {
         }
         Ok((bytes, used))
     }
+}
+
+/// Checks that a delivery fits both the store and a queue that accepts batches of up to `batch_max` bytes.
+pub(crate) fn check_size(bytes: usize, batch_max: usize) -> Result<(), Failure> {
+    let size_max = BYTES_MAX.min(batch_max.saturating_sub(QUEUE_OVERHEAD_BYTES));
+    if bytes <= size_max {
+        return Ok(());
+    }
+    let why = format!(
+        "the invocation has {bytes} bytes, expected at most {size_max}, which the store and the queue accept"
+    );
+    let code = ErrorCode::PayloadTooLarge;
+    let queue = Component::Queue;
+    Err(Failure::new(code, queue, Effect::Refused, why))
 }
 
 /// The bytes that a part of this class counts for.

@@ -7,8 +7,10 @@ use plugins::{Hooks, Mode, PluginRejection, Stage, Subject};
 use protocol::{Component, Effect, ErrorCode, Failure};
 use tokio::time::timeout;
 
+mod details;
 mod event;
 
+pub use details::{Outcome, SystemEventDetails};
 pub use event::{EventSubject, read_data};
 
 /// The plugins of this node, if it has any.

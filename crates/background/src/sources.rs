@@ -28,7 +28,7 @@ mod target;
 use self::leases::Leases;
 pub use self::pattern::Pattern;
 pub use self::sqs::{Queue, SqsApi, SqsError};
-use crate::Node;
+use crate::node::Node;
 
 /// Mappings, each as `<space>/<uuid>`.
 type Keys = BTreeSet<String>;

@@ -17,10 +17,11 @@ use queue::backend::memory;
 use queue::delivery::{self, Retry};
 use queue::{DeliveryLoop, MemoryQueue, Queue};
 
-use crate::{
-    DeliveryInvoker, Destinations, Emitter, Executions, MessageSender, Node, WebhookRequest,
-    WebhookSender,
-};
+use crate::deliver::DeliveryInvoker;
+use crate::emit::Emitter;
+use crate::executions::Executions;
+use crate::node::Node;
+use crate::senders::{Destinations, MessageSender, WebhookRequest, WebhookSender};
 
 /// An emitter, its queues, and their delivery to a node.
 #[derive(Debug)]

@@ -46,7 +46,7 @@ impl EndHook for Emitter {
     async fn run(&self, ended: EndedWorkflow) -> Result<Vec<QueuedNotification>, Failure> {
         // At the second end of a resumed workflow, the member is gone.
         if let Some(member) = ended.head.notify().member {
-            let left = self.groups().leave(&member).await;
+            let left = self.jobs().groups().leave(&member).await;
             left.map_err(|error| Failure {
                 effect: Effect::Refused,
                 ..Failure::from(&error)
@@ -102,7 +102,7 @@ pub(crate) async fn start(
     if let Some(member) = member.filter(|it| head.notify().member == Some(it.key())) {
         member.hand_over(id).await?;
     }
-    let extended = overlap::extend_run(emitter, delivery, id).await;
+    let extended = overlap::extend_run(emitter.jobs(), delivery, id).await;
     extended.map_err(|error| Failure {
         effect: Effect::Refused,
         ..Failure::from(&error)

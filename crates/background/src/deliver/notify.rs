@@ -6,11 +6,10 @@ use protocol::{Component, Destination, Effect, ErrorCode, Event, Failure, Reply,
 use queue::{Attempt, Delivery, DeliveryGuarantee, LeasedDelivery, Origin};
 use support::clock::now_ms;
 
-use super::{DeliveryInvoker, read, trace_of};
+use super::{DeliveryInvoker, execution, read, trace_of};
 use crate::callee::alias_of;
 use crate::content;
 use crate::destinations::{self, CompletionEvent, CompletionNotice, Invoked, Payloads};
-use crate::executions::deliver as executions;
 use crate::groups::EventMember;
 
 impl DeliveryInvoker {
@@ -34,7 +33,7 @@ impl DeliveryInvoker {
         }
         let value_max = self.value_max();
         // A result that does not match its content type is no failure for functions without destinations, so it is omitted here.
-        let result = executions::stored_result(&completed, value_max).ok();
+        let result = execution::stored_result(&completed, value_max).ok();
         let ended = InvocationEnded {
             result,
             attempts: leased.attempts + 1,

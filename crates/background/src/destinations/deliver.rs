@@ -7,8 +7,9 @@ use protocol::{Component, Destination, Effect, ErrorCode, Failure};
 use queue::{Delivery, DeliveryId, Origin};
 use serde::{Deserialize, Serialize};
 
-use super::{WebhookRequest, depth_of, derive_id};
+use super::{depth_of, derive_id};
 use crate::emit::Emitter;
+use crate::senders::WebhookRequest;
 
 /// The path of the emitted events, which subscriptions can match.
 const PATH: &str = "/";

@@ -45,7 +45,7 @@ impl Emitter {
             meters.processed.increment(1);
             return Ok(());
         }
-        self.enqueue(deliveries).await?;
+        self.jobs.queue().enqueue(deliveries).await?;
         meters.received.increment(1);
         Ok(())
     }

@@ -22,7 +22,7 @@ impl Fire for Emitter {
         let is_exclusive = schedule.skips_overlap() && schedule.function_id.is_some();
         let run = deliveries.first().filter(|_| is_exclusive).cloned();
         if let Some(run) = &run
-            && !overlap::begin_run(self, schedule, run, now_ms()).await?
+            && !overlap::begin_run(&self.jobs, schedule, run, now_ms()).await?
         {
             return Ok(SlotOutcome::Skipped);
         }
@@ -30,7 +30,7 @@ impl Fire for Emitter {
         if let (Some(run), Err(failure)) = (&run, &accepted)
             && failure.effect == Effect::Refused
         {
-            overlap::end_run(self, run).await;
+            overlap::end_run(&self.jobs, run).await;
         }
         accepted.map(|()| SlotOutcome::Queued)
     }

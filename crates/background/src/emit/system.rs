@@ -4,7 +4,6 @@
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use base64::Engine;
 use bytes::Bytes;
 use catalog::Registry;
 use plugins::{Mode, Stage};
@@ -12,7 +11,7 @@ use protocol::event::Payload;
 use protocol::time::unix_ms;
 use protocol::{Event, Failure, FunctionId, Space, Subscription};
 
-use super::{Emitter, delivery, write};
+use super::{Emitter, Outcome, SystemEventDetails, delivery, write};
 
 /// The path of system events.
 const PATH: &str = "/";
@@ -25,38 +24,6 @@ fn typed_name(stage: Stage) -> &'static str {
         Stage::Invoked => "eventgateway.function.invoked",
         Stage::InvocationFailed => "eventgateway.function.invocationFailed",
     }
-}
-
-/// The content of a system event, besides the event that it is about.
-#[derive(Debug)]
-pub enum SystemEventDetails<'a> {
-    /// An event was received.
-    Received {
-        /// The path.
-        path: &'a str,
-        /// The headers, flattened.
-        headers: Vec<(String, String)>,
-    },
-    /// A function is called for an event.
-    Call {
-        /// The function's space.
-        space: &'a Space,
-        /// The function.
-        function_id: &'a FunctionId,
-        /// The outcome of the call.
-        outcome: Outcome<'a>,
-    },
-}
-
-/// The outcome of a call.
-#[derive(Debug, Clone, Copy)]
-pub enum Outcome<'a> {
-    /// The call has not ended.
-    Open,
-    /// The function's response.
-    Answered(&'a Bytes),
-    /// The error message.
-    Failed(&'a str),
 }
 
 /// None of these blocks, and without subscribers each costs only a lookup in the index.
@@ -72,12 +39,12 @@ impl Emitter {
 
     /// Whether `received` has any subscriber, so that the caller can skip building the event.
     pub fn has_received_subscribers(&self) -> bool {
-        self.has_subscribers(&self.node.registry(), Stage::Received)
+        self.has_subscribers(&self.node().registry(), Stage::Received)
     }
 
     /// Whether a subscriber or a plugin gets events at any stage.
     pub fn is_observed(&self) -> bool {
-        let registry = self.node.registry();
+        let registry = self.node().registry();
         Stage::ALL.into_iter().any(|stage| {
             self.has_subscribers(&registry, stage) || self.plugins.any(stage, Mode::Sync)
         })
@@ -148,7 +115,7 @@ impl Emitter {
             self.plugins
                 .run_async(stage, about().write(&event.to_envelope()));
         }
-        let registry = self.node.registry();
+        let registry = self.node().registry();
         let subscriptions = &registry.subscriptions;
         if !subscriptions.may_match(stage.name()) && !subscriptions.knows(typed_name(stage)) {
             return;
@@ -202,70 +169,6 @@ impl Emitter {
             self.meters.system_dropped.increment(1);
         }
     }
-}
-
-impl<'a> SystemEventDetails<'a> {
-    /// The content of the event before a function is called.
-    pub fn invoking(space: &'a Space, function_id: &'a FunctionId) -> Self {
-        Self::Call {
-            space,
-            function_id,
-            outcome: Outcome::Open,
-        }
-    }
-
-    /// Encodes it as a JSON object; `envelope` is the event in the recipient's format.
-    pub fn write(&self, envelope: &[u8]) -> Bytes {
-        let mut json = Vec::with_capacity(envelope.len() + 256);
-        match self {
-            Self::Received { path, headers } => {
-                json.extend_from_slice(br#"{"path":"#);
-                write_text(path, &mut json);
-                json.extend_from_slice(br#","event":"#);
-                json.extend_from_slice(envelope);
-                json.extend_from_slice(br#","headers":{"#);
-                for (index, (name, value)) in headers.iter().enumerate() {
-                    if index > 0 {
-                        json.push(b',');
-                    }
-                    write_text(name, &mut json);
-                    json.push(b':');
-                    write_text(value, &mut json);
-                }
-                json.push(b'}');
-            }
-            Self::Call {
-                space,
-                function_id,
-                outcome,
-            } => {
-                json.extend_from_slice(br#"{"space":"#);
-                write_text(space.as_str(), &mut json);
-                json.extend_from_slice(br#","functionId":"#);
-                write_text(function_id.as_str(), &mut json);
-                json.extend_from_slice(br#","event":"#);
-                json.extend_from_slice(envelope);
-                match outcome {
-                    Outcome::Open => {}
-                    Outcome::Answered(result) => {
-                        json.extend_from_slice(br#","result":"#);
-                        let result = base64::engine::general_purpose::STANDARD.encode(result);
-                        write_text(&result, &mut json);
-                    }
-                    Outcome::Failed(why) => {
-                        json.extend_from_slice(br#","error":"#);
-                        write_text(why, &mut json);
-                    }
-                }
-            }
-        }
-        json.push(b'}');
-        json.into()
-    }
-}
-
-fn write_text(text: &str, json: &mut Vec<u8>) {
-    serde_json::to_writer(json, text).expect("a string can be serialized");
 }
 
 fn system_event(name: &'static str, data: Bytes, now: SystemTime) -> Event {

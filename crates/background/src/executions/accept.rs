@@ -19,7 +19,7 @@ use sha2::{Digest, Sha256};
 use support::Backoff;
 use tokio::time::{Duration, Instant};
 
-use super::joined::Queueing;
+use super::atomic_enqueue::Queueing;
 use super::{Error, Executions, KEYS, Record, VersionedRecord, count, execution_key};
 use crate::groups::Position;
 

@@ -8,14 +8,12 @@ use protocol::{Component, Effect, ErrorCode, ExecutionId, Failure};
 use queue::Completion;
 use workflows::{CompletionOptions, StartOptions};
 
-use super::deliver::changed_meanwhile;
 use super::index::{CHECKS, IndexEntry, LOST_AFTER_MS};
-use super::{VersionedRecord, execution_key};
-use crate::emit::Emitter;
+use super::{JobContext, VersionedRecord, changed_meanwhile, execution_key};
 
 /// Whether a request would start a workflow.
-pub(super) fn is_needed(emitter: &Emitter, request: &Request) -> bool {
-    let registry = emitter.node().registry();
+pub(crate) fn is_needed(jobs: &JobContext, request: &Request) -> bool {
+    let registry = jobs.node().registry();
     let registered = registry.at(&request.space, &request.function_id, request.version);
     registered.is_some_and(|it| it.function.is_durable())
 }
@@ -24,8 +22,8 @@ pub(super) fn is_needed(emitter: &Emitter, request: &Request) -> bool {
 ///
 /// # Errors
 /// When the workflow is not known to be stored. That uses no attempt, unless the payload is not valid for a workflow.
-pub(super) async fn convert(
-    emitter: &Emitter,
+pub(crate) async fn convert(
+    jobs: &JobContext,
     (id, claim): (ExecutionId, u32),
     request: &Request,
 ) -> Result<Completion, Failure> {
@@ -33,7 +31,7 @@ pub(super) async fn convert(
         effect: Effect::Refused,
         ..failure
     };
-    let executions = emitter.executions();
+    let executions = jobs.executions();
     executions.recent.forget(id);
     let stored = executions.read(&request.space, id).await;
     let stored = stored.map_err(|error| refused(Failure::from(&error)))?;
@@ -64,7 +62,7 @@ pub(super) async fn convert(
         not_before: None,
         notify,
     };
-    match emitter
+    match jobs
         .workflows()?
         .replace_job(id, request, start, removal)
         .await

@@ -11,22 +11,16 @@ use protocol::{Component, Effect, ErrorCode, ExecutionId, Failure, FunctionId, S
 use queue::Delivery;
 use serde::{Deserialize, Serialize};
 
-use super::release::POLL_INTERVAL_MS;
+use super::timers::POLL_INTERVAL_MS;
 use super::{Error, Executions, PAGE, Record, count, key_under, now_ms, parse};
-use crate::parked::{self, Parked};
+use crate::parked::{self, DELAYED_AREA, Parked};
 
 pub(super) const RECORDS: &str = "delayed/";
 pub(super) const TIMERS: &str = "execution-timers/";
 pub(super) const OVERDUE: &str = "execution-overdue/";
 
-/// The area of the parked deliveries.
-pub(crate) const AREA: &str = "delayed";
-
 /// How long storing the parts of a large delivery may take. After that, they are removed as abandoned.
 const UPLOAD_TIMEOUT_MS: u64 = 60_000;
-
-/// What its release and a queue add to an encoded delivery at most.
-const QUEUE_OVERHEAD_BYTES: usize = 1024;
 
 /// The value of a timer. It also leads to a parked delivery that has no record.
 #[derive(Debug, Serialize, Deserialize)]
@@ -103,19 +97,10 @@ impl Executions {
     }
 
     /// Checks that the store takes a delivery of this size, and that the queue will.
-    pub(crate) fn check_parked_size(&self, bytes: usize) -> Result<(), Failure> {
+    pub(super) fn check_parked_size(&self, bytes: usize) -> Result<(), Failure> {
         let queue = self.queue.as_ref();
         let batch_max = queue.map_or(usize::MAX, |queue| queue.batch_bytes_max());
-        let size_max = parked::BYTES_MAX.min(batch_max.saturating_sub(QUEUE_OVERHEAD_BYTES));
-        if bytes <= size_max {
-            return Ok(());
-        }
-        let why = format!(
-            "the invocation has {bytes} bytes, expected at most {size_max}, which the store and the queue accept"
-        );
-        let code = ErrorCode::PayloadTooLarge;
-        let queue = Component::Queue;
-        Err(Failure::new(code, queue, Effect::Refused, why))
+        parked::check_size(bytes, batch_max)
     }
 
     /// Checks the size of a delivery, and reserves room for it in the store.
@@ -203,7 +188,12 @@ impl Timer {
     }
 
     pub(super) fn parked(&self) -> Parked {
-        Parked::new(AREA, (&self.space, &self.function_id), self.id, self.bytes)
+        Parked::new(
+            DELAYED_AREA,
+            (&self.space, &self.function_id),
+            self.id,
+            self.bytes,
+        )
     }
 
     pub(super) fn overdue_key(&self) -> String {

@@ -3,26 +3,15 @@
 
 use std::time::Duration;
 
+use boxed_async::boxed_async;
 use config::store::{Transaction, Write};
 use protocol::execution::Status;
-use protocol::{ExecutionId, Space};
+use protocol::{ExecutionId, Failure, Space};
 use queue::Delivery;
 
 use super::delayed::Timer;
-use super::{Error, Executions, Record, VersionedRecord, count, execution_key};
-use crate::groups::{GroupId, Member, Position};
-
-/// The outcome of [`Executions::reclaim`].
-#[derive(Debug)]
-pub(crate) enum Reclaim {
-    /// The caller must queue it with this claim.
-    Claimed(u32),
-    /// An attempt has started lately.
-    Active,
-    Ended,
-    /// There is no such job. It may have become a workflow.
-    Missing,
-}
+use super::{Error, Executions, JobContext, Record, VersionedRecord, count, execution_key, timers};
+use crate::groups::{self, Finding, GroupId, GroupedJobs, Member, Position};
 
 impl Executions {
     /// Stores a new execution as a member of its group, together with the transaction.
@@ -80,28 +69,71 @@ impl Executions {
         }
         Ok(has_joined)
     }
+}
 
-    /// Makes a new claim on a job that has not started an attempt since this time.
-    pub(crate) async fn reclaim(
+#[boxed_async]
+impl GroupedJobs for JobContext {
+    fn with_claim(&self, parked: Delivery, id: ExecutionId, claim: u32) -> Option<Delivery> {
+        timers::with_claim(parked, id, claim)
+    }
+
+    async fn give_up(
+        &self,
+        space: &Space,
+        id: ExecutionId,
+        claim: u32,
+        failure: &Failure,
+    ) -> Result<(), groups::Error> {
+        let given_up = self.executions().give_up(space, id, claim, failure, true);
+        given_up.await.map(drop).map_err(group_error)
+    }
+
+    async fn examine(
         &self,
         space: &Space,
         id: ExecutionId,
         idle_since_ms: u64,
-    ) -> Result<Reclaim, Error> {
-        let changed = self.change(space, id, Duration::ZERO, |record| {
-            let last = record.execution.attempts.last();
-            let is_idle = last.is_none_or(|last| last.started_at_ms < idle_since_ms);
-            (is_idle && !record.execution.status.is_end()).then(|| {
-                record.claim += 1;
-                Vec::new()
-            })
-        });
-        Ok(match changed.await? {
-            None => Reclaim::Missing,
-            Some((record, true)) => Reclaim::Claimed(record.claim),
-            Some((record, false)) if record.execution.status.is_end() => Reclaim::Ended,
-            Some(_) => Reclaim::Active,
+    ) -> Result<Finding, groups::Error> {
+        let changed = self
+            .executions()
+            .change(space, id, Duration::ZERO, |record| {
+                let last = record.execution.attempts.last();
+                let is_idle = last.is_none_or(|last| last.started_at_ms < idle_since_ms);
+                (is_idle && !record.execution.status.is_end()).then(|| {
+                    record.claim += 1;
+                    Vec::new()
+                })
+            });
+        Ok(match changed.await.map_err(group_error)? {
+            // The job may have become a workflow.
+            None => examine_workflow(self, space, id).await?,
+            Some((record, true)) => Finding::Lost(record.claim),
+            Some((record, false)) if record.execution.status.is_end() => Finding::Gone,
+            Some(_) => Finding::Active,
         })
+    }
+}
+
+/// A workflow has its own timers. One that was removed with its space has not run its end hook.
+async fn examine_workflow(
+    jobs: &JobContext,
+    space: &Space,
+    id: ExecutionId,
+) -> Result<Finding, Failure> {
+    let Ok(service) = jobs.workflows() else {
+        return Ok(Finding::Gone);
+    };
+    match service.head(space, id).await {
+        Ok(head) if head.status == workflows::Status::Running => Ok(Finding::Active),
+        Ok(_) | Err(workflows::Error::NotFound(_)) => Ok(Finding::Gone),
+        Err(error) => Err(error.into()),
+    }
+}
+
+fn group_error(error: Error) -> groups::Error {
+    match error {
+        Error::Store(error) => error.into(),
+        error => Failure::from(&error).into(),
     }
 }
 

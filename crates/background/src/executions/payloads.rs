@@ -71,7 +71,7 @@ impl Executions {
     }
 
     /// Keeps the queued invocation of an execution that is about to fail, unless it has ended already.
-    pub(super) async fn store_payload(
+    pub(crate) async fn store_payload(
         &self,
         space: &Space,
         id: ExecutionId,

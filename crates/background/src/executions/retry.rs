@@ -7,8 +7,7 @@ use protocol::execution::Status;
 use protocol::invocation::TraceContext;
 use protocol::{ExecutionId, Space};
 
-use super::{Error, Options, not_found, submit};
-use crate::emit::Emitter;
+use super::{Error, JobContext, Options, not_found, submit};
 
 /// Submits the payload of an execution that failed or expired once more, to the same function and version or alias, and with the same
 /// callback and group. An execution is retried once: a repeated call returns the same new one. The result and `age_max` are those of
@@ -17,12 +16,12 @@ use crate::emit::Emitter;
 /// # Errors
 /// [`Error::NotFound`], [`Error::NotRetryable`], or why the new execution is not accepted.
 pub async fn retry(
-    emitter: &Emitter,
+    jobs: &JobContext,
     space: &Space,
     id: ExecutionId,
     age_max: Duration,
 ) -> Result<(ExecutionId, Option<Status>), Error> {
-    let executions = emitter.executions();
+    let executions = jobs.executions();
     let stored = executions.read(space, id).await?;
     let failed = stored.ok_or_else(|| not_found(space, id))?.record.execution;
     if let Some(new) = failed.retried_as {
@@ -55,7 +54,7 @@ pub async fn retry(
         group: failed.group,
         ..Options::default()
     };
-    let (new, status) = submit(emitter, (request, submitted.qualifier), &options, age_max).await?;
+    let (new, status) = submit(jobs, (request, submitted.qualifier), &options, age_max).await?;
     let linked = executions.change(space, id, Duration::ZERO, |record| {
         record.execution.retried_as = Some(new);
         Some(Vec::new())

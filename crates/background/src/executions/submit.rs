@@ -13,11 +13,10 @@ use queue::{Delivery, Origin};
 use serde::{Deserialize, Serialize};
 
 use super::accept::{Parking, Placement};
-use super::joined::Queueing;
-use super::{Accepted, Error, IdempotencyKey, NewExecution, delivery_id};
-use crate::emit::Emitter;
-use crate::loops;
+use super::atomic_enqueue::Queueing;
+use super::{Accepted, Error, IdempotencyKey, JobContext, NewExecution, delivery_id};
 use crate::node::loaded;
+use crate::{groups, loops};
 
 /// A caller's options for an asynchronous invocation.
 #[derive(Debug, Default, PartialEq)]
@@ -48,24 +47,24 @@ pub enum StartTime {
 
 /// An invocation as it is queued.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Submitted {
+pub(crate) struct Submitted {
     /// The number of the claim on the execution that queued it.
     #[serde(rename = "c")]
-    pub(super) claim: u32,
+    pub(crate) claim: u32,
     #[serde(rename = "p")]
-    pub(super) payload: Bytes,
+    pub(crate) payload: Bytes,
     #[serde(rename = "t")]
-    pub(super) content_type: String,
+    pub(crate) content_type: String,
     #[serde(rename = "w", default)]
-    pub(super) trace: TraceContext,
+    pub(crate) trace: TraceContext,
     /// The version to run; an alias is resolved when the execution begins.
     #[serde(rename = "q", default, skip_serializing_if = "Option::is_none")]
-    pub(super) qualifier: Option<Qualifier>,
+    pub(crate) qualifier: Option<Qualifier>,
 }
 
 impl Submitted {
     /// Encodes it without spare capacity, since many may wait.
-    pub(super) fn encode(&self) -> Bytes {
+    pub(crate) fn encode(&self) -> Bytes {
         let event = rmp_serde::to_vec_named(self).expect("an invocation can be serialized");
         event.into_boxed_slice().into()
     }
@@ -102,9 +101,9 @@ impl StartTime {
 ///
 /// # Errors
 /// When [`submit`] would refuse it for one of these.
-pub fn check(emitter: &Emitter, request: &invoker::Request, start: StartTime) -> Result<(), Error> {
-    function(emitter, request)?;
-    let delay_max = emitter.executions().settings().delay_max;
+pub fn check(jobs: &JobContext, request: &invoker::Request, start: StartTime) -> Result<(), Error> {
+    function(jobs, request)?;
+    let delay_max = jobs.executions().settings().delay_max;
     start.not_before(support::clock::now(), delay_max)?;
     Ok(())
 }
@@ -116,17 +115,17 @@ pub fn check(emitter: &Emitter, request: &invoker::Request, start: StartTime) ->
 /// # Errors
 /// When it is not accepted.
 pub async fn submit(
-    emitter: &Emitter,
+    jobs: &JobContext,
     (request, qualifier): (invoker::Request, Option<Qualifier>),
     options: &Options,
     age_max: Duration,
 ) -> Result<(ExecutionId, Option<Status>), Error> {
-    let function = function(emitter, &request)?;
-    let executions = emitter.executions();
+    let function = function(jobs, &request)?;
+    let executions = jobs.executions();
     let accepted_at = support::clock::now();
     let delay_max = executions.settings().delay_max;
     let not_before = options.start.not_before(accepted_at, delay_max)?;
-    let own_age_max = qualified_age_max(emitter, &request, qualifier.as_ref());
+    let own_age_max = qualified_age_max(jobs, &request, qualifier.as_ref());
     let function_age_max = own_age_max.unwrap_or_else(|| function.delivery.as_ref()?.age_max());
     let key = options.key.as_deref();
     let group = options.group.as_deref();
@@ -148,9 +147,10 @@ pub async fn submit(
             payload: &request.payload,
         }),
     };
-    let is_grouped = group.is_some() && emitter.group_limit(new.space, new.function_id).is_some();
+    let is_grouped =
+        group.is_some() && groups::limit(jobs.node(), new.space, new.function_id).is_some();
     let position = if is_grouped && not_before.is_none() {
-        Some(Box::pin(emitter.groups().next_position()).await?)
+        Some(Box::pin(jobs.groups().next_position()).await?)
     } else {
         None
     };
@@ -158,12 +158,12 @@ pub async fn submit(
     let name = key.filter(|_| function.is_durable());
     let workflow_name = name.map(protocol::workflow::name_of_key);
     if function.is_durable()
-        && (!is_grouped || Box::pin(is_taken(emitter, &new, workflow_name.as_deref())).await?)
+        && (!is_grouped || Box::pin(is_taken(jobs, &new, workflow_name.as_deref())).await?)
     {
-        return Box::pin(start_workflow(emitter, &request, &new)).await;
+        return Box::pin(start_workflow(jobs, &request, &new)).await;
     }
     let is_parked = is_grouped
-        || (not_before.is_some() && emitter.node().cluster_supports(Feature::ExecutionTimers));
+        || (not_before.is_some() && jobs.node().cluster_supports(Feature::ExecutionTimers));
     // A parked delivery is claimed when it is released.
     let make_delivery = &|id| delivery(&request, &new, id, u32::from(!is_parked));
     let placement = if is_parked {
@@ -174,11 +174,11 @@ pub async fn submit(
         }))
     } else {
         let queueing = Queueing {
-            emitter,
+            queue: jobs.queue(),
             make_delivery,
         };
         queueing
-            .is_possible()
+            .is_possible(executions)
             .then_some(Placement::Queued(queueing))
     };
     let accepted = executions.accept_with(&new, placement.as_ref()).await;
@@ -197,7 +197,7 @@ pub async fn submit(
         Accepted::New(claim) => {
             let id = claim.id;
             let deliveries = vec![delivery(&request, &new, id, claim.number)];
-            if let Err(failure) = emitter.enqueue(deliveries).await {
+            if let Err(failure) = jobs.queue().enqueue(deliveries).await {
                 executions.withdraw(claim).await;
                 return Err(failure.into());
             }
@@ -208,14 +208,14 @@ pub async fn submit(
 
 /// Whether a workflow of the function has this name.
 async fn is_taken(
-    emitter: &Emitter,
+    jobs: &JobContext,
     new: &NewExecution<'_>,
     name: Option<&str>,
 ) -> Result<bool, Failure> {
     let Some(name) = name else {
         return Ok(false);
     };
-    let found = emitter
+    let found = jobs
         .workflows()?
         .id_of_name(new.space, new.function_id, name);
     Ok(found.await?.is_some())
@@ -223,12 +223,12 @@ async fn is_taken(
 
 /// The execution of a durable function is a workflow, and its idempotency key is the workflow's name.
 async fn start_workflow(
-    emitter: &Emitter,
+    jobs: &JobContext,
     request: &invoker::Request,
     new: &NewExecution<'_>,
 ) -> Result<(ExecutionId, Option<Status>), Error> {
     // The key may be that of a job from before the function was durable.
-    if let Some(job) = emitter.executions().find_by_key(new).await? {
+    if let Some(job) = jobs.executions().find_by_key(new).await? {
         return Ok(job);
     }
     let mut request = request.clone();
@@ -236,7 +236,7 @@ async fn start_workflow(
         Some(_) => None,
         None => Some(loops::next_hop(
             request.trace.chain.as_deref(),
-            &*function(emitter, &request)?,
+            &*function(jobs, &request)?,
             0,
         )?),
     };
@@ -251,7 +251,7 @@ async fn start_workflow(
             ..workflows::CompletionOptions::default()
         },
     };
-    match emitter.workflows()?.start(&request, start).await {
+    match jobs.workflows()?.start(&request, start).await {
         Ok(head) => Ok((head.id, Some(head.status.of_execution()))),
         Err(workflows::Error::NameTaken { id, .. }) => Err(Error::KeyReused(id)),
         Err(error) => Err(Failure::from(error).into()),
@@ -295,8 +295,8 @@ fn delivery(
 }
 
 /// Finds the function of a request, and checks the size of the payload.
-fn function(emitter: &Emitter, request: &invoker::Request) -> Result<Arc<Function>, Error> {
-    let registry = loaded(emitter.node())?;
+fn function(jobs: &JobContext, request: &invoker::Request) -> Result<Arc<Function>, Error> {
+    let registry = loaded(jobs.node())?;
     let space = &request.space;
     let id = &request.function_id;
     let Some(registered) = registry.at(space, id, request.version) else {
@@ -319,12 +319,12 @@ fn function(emitter: &Emitter, request: &invoker::Request) -> Result<Arc<Functio
 
 /// The maximum age by the settings of a version or an alias, if it has settings. They are in the function's current record.
 fn qualified_age_max(
-    emitter: &Emitter,
+    jobs: &JobContext,
     request: &invoker::Request,
     qualifier: Option<&Qualifier>,
 ) -> Option<Option<Duration>> {
     let qualifier = qualifier?;
-    let registry = emitter.node().registry();
+    let registry = jobs.node().registry();
     let current = registry.function(&request.space, &request.function_id)?;
     let own = current.function.qualified_delivery(qualifier)?;
     Some(own.delivery.age_max())

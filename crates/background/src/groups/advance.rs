@@ -3,16 +3,14 @@
 use config::retry_on_conflict;
 use config::store::{Entry, Error as StoreError, Precondition, Transaction, Write};
 use futures_util::future::join_all;
-use protocol::{Component, Effect, ErrorCode, Failure, Function, FunctionId, Record, Space};
+use protocol::{Component, Effect, ErrorCode, Failure};
 use queue::{Origin, Priority};
 use serde::{Deserialize, Serialize};
 use support::clock::{self, now_ms};
 
 use super::check::{CHECK_AFTER_MS, Check};
 use super::timers::{self, LEASE_MS, deletion, is_written};
-use super::{GroupId, Groups, MemberRecord, Wakeup, to_json, turn};
-use crate::emit::Emitter;
-use crate::executions::{self, Error};
+use super::{Error, GroupDispatcher, GroupId, Groups, MemberRecord, Wakeup, to_json, turn};
 
 /// The name of the record that lists the released members. It sorts before their names.
 const HEAD: &str = "!";
@@ -44,35 +42,11 @@ struct Step {
     next: Option<Wakeup>,
 }
 
-impl Emitter {
-    /// The `delivery.concurrentPerGroup` of a function. That of the current record applies to all versions.
-    pub(crate) fn group_limit(&self, space: &Space, function_id: &FunctionId) -> Option<u32> {
-        let registry = self.node().registry();
-        let registered = registry.function(space, function_id)?;
-        registered.function.concurrent_per_group()
-    }
-
-    /// The same for work that another node may have accepted. Only the store can say that there is no limit, as this node may lag.
-    pub(crate) async fn confirmed_group_limit(
-        &self,
-        space: &Space,
-        function_id: &FunctionId,
-    ) -> Result<Option<u32>, StoreError> {
-        if let Some(limit) = self.group_limit(space, function_id) {
-            return Ok(Some(limit));
-        }
-        let key = Function::key_of(space.as_str(), function_id.as_str());
-        let Some(entry) = self.groups().store.get(&key).await? else {
-            return Ok(None);
-        };
-        let function = serde_json::from_slice::<Function>(&entry.value);
-        Ok(function.map_or(Some(1), |function| function.concurrent_per_group()))
-    }
-
+impl GroupDispatcher {
     /// Advances a group, and then removes the timers that would have done so.
     pub(super) async fn advance(&self, group: &GroupId, timers: Vec<String>) -> Result<(), Error> {
-        let groups = self.groups();
-        let limit = self.confirmed_group_limit(&group.space, &group.function_id);
+        let groups = &self.groups;
+        let limit = groups.confirmed_limit(&*self.node, &group.space, &group.function_id);
         let limit = limit.await?.unwrap_or(DRAIN_LIMIT);
         let mut step = groups.release_next(group, limit as usize).await?;
         if let Some(wakeup) = step.next {
@@ -109,7 +83,7 @@ impl Emitter {
                 ..check
             };
             let postponed = queued.replacing(first, at_ms + CHECK_AFTER_MS);
-            is_written(self.groups().commits.commit(postponed).await)?;
+            is_written(self.groups.commits.commit(postponed).await)?;
         }
         Ok(())
     }
@@ -121,13 +95,13 @@ impl Emitter {
         claim: u32,
         is_further: bool,
     ) -> Result<bool, Error> {
-        let groups = self.groups();
+        let groups = &self.groups;
         let member = &record.member;
         let key = record.member.key();
         let parked = member.parked();
         let parked = parked.load_shared(&*groups.store, &groups.reads).await?;
         let claimed = parked.and_then(|parked| match parked.origin {
-            Origin::Execution(id) => executions::with_claim(parked, id, claim),
+            Origin::Execution(id) => self.jobs.with_claim(parked, id, claim),
             _ => Some(turn::with_ticket(parked, &key, claim)),
         });
         let failure = if let Some(mut delivery) = claimed {
@@ -135,7 +109,7 @@ impl Emitter {
             if is_further {
                 delivery.priority = Priority::FurtherInGroup;
             }
-            match self.enqueue(vec![delivery]).await {
+            match self.queue.enqueue(vec![delivery]).await {
                 Ok(()) => return Ok(true),
                 // The cluster has moved to a queue with a lower limit.
                 Err(failure) if failure.code == ErrorCode::PayloadTooLarge => failure,
@@ -148,8 +122,7 @@ impl Emitter {
         let space = &member.group.space;
         if let Some(id) = record.execution {
             // No change if it has ended meanwhile. The sweep sends its notifications.
-            let given_up = self.executions().give_up(space, id, claim, &failure, true);
-            given_up.await?;
+            self.jobs.give_up(space, id, claim, &failure).await?;
         } else if groups.read(&key).await?.is_some() {
             tracing::error!(%space, function = %member.group.function_id, error = %failure, "event of a group lost");
             groups.leave(&key).await?;

@@ -5,14 +5,12 @@ use std::time::Duration;
 
 use config::Revision;
 use config::store::{Precondition, Transaction, Write};
+use protocol::Function;
 use protocol::time::duration_ms;
-use protocol::{ExecutionId, Failure, Function, Space};
 use serde::{Deserialize, Serialize};
 
 use super::timers::{self, LEASE_MS, Timer, is_written};
-use super::{GroupId, MemberRecord};
-use crate::emit::Emitter;
-use crate::executions::{Error, Reclaim};
+use super::{Error, GroupDispatcher, GroupId, MemberRecord};
 
 /// The time from the release of a member to its first check, once it is in a queue.
 pub(super) const CHECK_AFTER_MS: u64 = 600_000;
@@ -38,7 +36,7 @@ pub(super) struct Check {
 }
 
 /// What a check has found.
-enum Finding {
+pub(crate) enum Finding {
     /// The member has left its group.
     Gone,
     /// It runs, or waits for a known reason.
@@ -62,7 +60,7 @@ impl Check {
     }
 }
 
-impl Emitter {
+impl GroupDispatcher {
     /// Checks a released member, and replaces its leased timer.
     pub(super) async fn check_member(
         &self,
@@ -70,7 +68,7 @@ impl Emitter {
         mut check: Check,
         now_ms: u64,
     ) -> Result<(), Error> {
-        let groups = self.groups();
+        let groups = &self.groups;
         let Some((record, revision)) = groups.read(&check.group.key(&check.name)).await? else {
             groups.wakeups.push(check.group, Some(leased));
             return Ok(());
@@ -109,7 +107,7 @@ impl Emitter {
     ) -> Result<Finding, Error> {
         let space = &record.member.group.space;
         let function_id = &record.member.group.function_id;
-        let registry = self.node().registry();
+        let registry = self.node.registry();
         if is_queued && registry.is_paused(space, function_id) {
             return Ok(Finding::Active);
         }
@@ -117,13 +115,7 @@ impl Emitter {
         let gap_ms = registered.map_or(0, |it| duration_ms(attempt_gap_max(&it.function)));
         let idle_since_ms = now_ms.saturating_sub(gap_ms + IDLE_MAX_MS);
         if let Some(id) = record.execution {
-            let reclaimed = self.executions().reclaim(space, id, idle_since_ms).await?;
-            return Ok(match reclaimed {
-                Reclaim::Claimed(claim) => Finding::Lost(claim),
-                Reclaim::Active => Finding::Active,
-                Reclaim::Ended => Finding::Gone,
-                Reclaim::Missing => self.examine_workflow(space, id).await?,
-            });
+            return self.jobs.examine(space, id, idle_since_ms).await;
         }
         if record.started_at_ms >= Some(idle_since_ms) {
             return Ok(Finding::Active);
@@ -136,24 +128,12 @@ impl Emitter {
             lost_attempts: lost_now.or(record.lost_attempts),
             ..record.clone()
         };
-        let is_claimed = is_written(self.groups().replace(&claimed, revision).await)?;
+        let is_claimed = is_written(self.groups.replace(&claimed, revision).await)?;
         Ok(if is_claimed {
             Finding::Lost(claimed.claim)
         } else {
             Finding::Active
         })
-    }
-
-    /// A workflow has its own timers. One that was removed with its space has not run its end hook.
-    async fn examine_workflow(&self, space: &Space, id: ExecutionId) -> Result<Finding, Failure> {
-        let Ok(service) = self.workflows() else {
-            return Ok(Finding::Gone);
-        };
-        match service.head(space, id).await {
-            Ok(head) if head.status == workflows::Status::Running => Ok(Finding::Active),
-            Ok(_) | Err(workflows::Error::NotFound(_)) => Ok(Finding::Gone),
-            Err(error) => Err(error.into()),
-        }
     }
 }
 

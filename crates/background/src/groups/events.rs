@@ -12,9 +12,9 @@ use queue::Delivery;
 use support::failure_log::FailureSummary;
 use tokio::time::Instant;
 
-use super::{GroupId, Member, Wakeup};
-use crate::emit::Emitter;
-use crate::executions::Error;
+use super::{Error, GroupId, Groups, Member, Wakeup};
+use crate::parked;
+use crate::quota_queue::QuotaQueue;
 
 /// Takes the deliveries of an event, which begin at `first`, that belong to a group.
 pub(crate) fn take_grouped(
@@ -44,25 +44,25 @@ pub(crate) fn take_grouped(
     grouped
 }
 
-impl Emitter {
+impl Groups {
     /// Queues the deliveries without a group, and then adds the others to their groups.
     ///
     /// # Errors
     /// The queue's. Its effect says whether some may have been accepted.
-    pub(crate) async fn enqueue_grouped(
+    pub(crate) async fn enqueue_events(
         &self,
+        queue: &QuotaQueue,
         plain: Vec<Delivery>,
         grouped: Vec<(GroupId, Delivery)>,
     ) -> Result<(), Failure> {
         let mut is_any_accepted = !plain.is_empty();
         if is_any_accepted {
-            self.enqueue(plain).await?;
+            queue.enqueue(plain).await?;
         }
-        let groups = self.groups();
         let mut commits = Vec::new();
         let mut joining = Vec::new();
         let mut left = Vec::new();
-        let position = groups.next_position().await;
+        let position = self.next_position().await;
         let position = position
             .inspect_err(|error| self.warn_ungrouped(error))
             .ok();
@@ -74,9 +74,9 @@ impl Emitter {
                 continue;
             };
             let name = position.name(index, delivery.id);
-            match self.park_event(group, name, &delivery).await {
+            match self.park_event(queue, group, name, &delivery).await {
                 Ok((transaction, wakeup)) => {
-                    commits.push(groups.commits.commit(transaction));
+                    commits.push(self.commits.commit(transaction));
                     joining.push((delivery, wakeup));
                 }
                 Err(error) => {
@@ -91,7 +91,7 @@ impl Emitter {
             match outcome {
                 Ok(_) => {
                     is_any_accepted = true;
-                    groups.wake(wakeup);
+                    self.wake(wakeup);
                 }
                 Err(error) => {
                     is_any_accepted |= error.effect() != Effect::Refused;
@@ -104,7 +104,7 @@ impl Emitter {
         if len == 0 {
             return Ok(());
         }
-        if let Err(mut failure) = self.enqueue(left).await {
+        if let Err(mut failure) = queue.enqueue(left).await {
             if is_any_accepted {
                 failure.effect = Effect::Interrupted;
                 failure.message += "; some subscribers may still get the event";
@@ -118,25 +118,26 @@ impl Emitter {
     /// The transaction that adds a delivery to its group.
     async fn park_event(
         &self,
+        queue: &QuotaQueue,
         group: GroupId,
         name: String,
         delivery: &Delivery,
     ) -> Result<(Transaction, Wakeup), Error> {
         let encoded = delivery.encode();
-        self.executions().check_parked_size(encoded.len())?;
+        parked::check_size(encoded.len(), queue.inner().batch_bytes_max())?;
         let member = Member {
             group,
             name,
             bytes: encoded.len(),
             delayed: None,
         };
-        let mut transaction = self.groups().park(&member, &encoded).await?;
+        let mut transaction = self.park(&member, &encoded).await?;
         let wakeup = member.join(None, 1, &mut transaction.writes);
         Ok((transaction, wakeup))
     }
 
     fn warn_ungrouped(&self, error: &Error) {
-        let due = self.groups().ungrouped.lock().record(Instant::now());
+        let due = self.ungrouped.lock().record(Instant::now());
         if let Some(FailureSummary { times, seconds }) = due {
             tracing::warn!(%error, times, seconds, "event cannot join its group, queueing it out of order");
         }

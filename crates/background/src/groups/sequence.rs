@@ -18,8 +18,7 @@ use support::clock::now_ms;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
-use super::to_json;
-use crate::executions::Error;
+use super::{Error, to_json};
 
 const PREFIX: &str = "group-epoch/";
 const ANCHOR: &str = "group-epoch/anchor";

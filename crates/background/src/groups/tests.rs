@@ -16,7 +16,7 @@ use super::timers::LEASE_MS;
 use super::*;
 use crate::DeliveryInvoker;
 use crate::emit::{Emission, Emitter};
-use crate::executions::{Options, StartTime, submit};
+use crate::executions::{Error, Options, StartTime, submit};
 use crate::fixtures::{TestNode, emitter, until};
 
 const DAY: Duration = Duration::from_secs(86_400);
@@ -111,7 +111,7 @@ async fn send_with(
         group: Some(group.to_owned()),
         ..Options::default()
     };
-    let submitted = Box::pin(submit(node, (request, None), &options, DAY));
+    let submitted = Box::pin(submit(node.jobs(), (request, None), &options, DAY));
     Ok(submitted.await?.0)
 }
 
@@ -135,9 +135,11 @@ async fn emit(node: &Emitter, group: &str, mark: char) {
 
 /// Advances the groups that a node has changed, and leases all of its queue.
 async fn release(node: &Emitter) -> Vec<LeasedDelivery> {
-    while let Some((group, timers)) = node.groups().wakeups.take() {
-        Box::pin(node.advance(&group, timers)).await.unwrap();
-        node.groups().wakeups.finish(group);
+    while let Some((group, timers)) = node.jobs().groups().wakeups.take() {
+        Box::pin(node.jobs().group_dispatcher().advance(&group, timers))
+            .await
+            .unwrap();
+        node.jobs().groups().wakeups.finish(group);
     }
     let free = 1_000;
     let total = 1_000;
@@ -147,7 +149,8 @@ async fn release(node: &Emitter) -> Vec<LeasedDelivery> {
 /// Fires the timers that are due within this time.
 async fn fire(node: &Emitter, after_ms: u64) {
     let at_ms = now_ms() + after_ms + 1_000;
-    while Box::pin(node.fire_group_timers(at_ms)).await.unwrap() {}
+    let dispatcher = node.jobs().group_dispatcher();
+    while Box::pin(dispatcher.fire_timers(at_ms)).await.unwrap() {}
 }
 
 /// Makes an attempt, and keeps the lease.
@@ -218,7 +221,7 @@ async fn another_node_replaces_a_missed_release_and_a_lost_delivery() {
 async fn start_event(node: &Emitter) {
     emit(node, "a", '1').await;
     let leased = release(node).await.remove(0);
-    let Turn::Held(member) = node.groups().turn(&leased).await.unwrap() else {
+    let Turn::Held(member) = node.jobs().groups().turn(&leased).await.unwrap() else {
         panic!("it is the first of its group");
     };
     member.start().await.unwrap();
@@ -313,9 +316,10 @@ async fn backlog_drains_when_the_limit_is_removed() {
         cluster.set_limit(None);
         until("all are queued", || node.queue().stats().waiting == 2).await;
     };
+    let dispatcher = node.jobs().group_dispatcher();
     tokio::select! {
         biased;
-        () = node.run_groups(&paused) => unreachable!(),
+        () = dispatcher.run(&paused) => unreachable!(),
         () = removal => {}
     }
 }
@@ -327,7 +331,8 @@ async fn delayed_job_joins_its_group_when_it_is_due() {
     let delayed = send_with(node, "a", "mark-2".to_owned(), StartTime::After(DAY));
     delayed.await.unwrap();
     send(node, "a", '1').await;
-    let due = Box::pin(node.release_due(now_ms() + 86_400_000));
+    let timers = node.jobs().delay_timers();
+    let due = Box::pin(timers.release_due(now_ms() + 86_400_000));
     due.await.unwrap();
     send(node, "a", '3').await;
     cluster.work().await;

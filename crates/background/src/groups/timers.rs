@@ -19,9 +19,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::check::Check;
-use super::{GroupId, function_prefix, to_json};
-use crate::emit::Emitter;
-use crate::executions::Error;
+use super::{Error, GroupDispatcher, GroupId, function_prefix, to_json};
 
 const TIMERS: &str = "group-timers/";
 
@@ -60,18 +58,18 @@ impl Timer {
     }
 }
 
-impl Emitter {
+impl GroupDispatcher {
     /// Advances groups. Fires no timers while `paused` is true. Never returns.
-    pub(crate) async fn run_groups(&self, paused: &watch::Receiver<bool>) {
+    pub(crate) async fn run(&self, paused: &watch::Receiver<bool>) {
         tokio::join!(
             Box::pin(self.follow_wakeups()),
-            Box::pin(self.follow_group_timers(paused)),
+            Box::pin(self.follow_timers(paused)),
             Box::pin(self.follow_limits()),
         );
     }
 
     async fn follow_wakeups(&self) {
-        let wakeups = &self.groups().wakeups;
+        let wakeups = &self.groups.wakeups;
         let mut advances = FuturesUnordered::new();
         let mut failures = FailureLog::default();
         loop {
@@ -95,12 +93,12 @@ impl Emitter {
         }
     }
 
-    async fn follow_group_timers(&self, paused: &watch::Receiver<bool>) {
+    async fn follow_timers(&self, paused: &watch::Receiver<bool>) {
         let mut failures = FailureLog::default();
         loop {
             let is_active = !*paused.borrow() && clock::is_known();
             if is_active {
-                match self.fire_group_timers(now_ms()).await {
+                match self.fire_timers(now_ms()).await {
                     Ok(true) => continue,
                     Ok(false) => {}
                     Err(error) => report(&error, &mut failures),
@@ -111,8 +109,8 @@ impl Emitter {
     }
 
     /// Leases a batch of due timers by moving them ahead, and fires them; true if more may be due.
-    pub(super) async fn fire_group_timers(&self, now_ms: u64) -> Result<bool, Error> {
-        let store = &self.groups().store;
+    pub(super) async fn fire_timers(&self, now_ms: u64) -> Result<bool, Error> {
+        let store = &self.groups.store;
         let end = key(now_ms, "");
         let due = store.list_range(TIMERS, (None, end.as_str()), BATCH_LEN);
         let due = due.await?;
@@ -127,7 +125,7 @@ impl Emitter {
                 &format!("{:016x}", rand::random::<u64>()),
             );
             match serde_json::from_slice::<Timer>(&entry.value) {
-                Ok(timer) => firing.push(self.fire_group_timer(leased.clone(), timer, now_ms)),
+                Ok(timer) => firing.push(self.fire_timer(leased.clone(), timer, now_ms)),
                 Err(error) => tracing::warn!(key = entry.key, %error, "malformed group timer"),
             }
             let unchanged = (entry.key.clone(), Precondition::At(entry.revision));
@@ -144,13 +142,8 @@ impl Emitter {
         Ok(true)
     }
 
-    async fn fire_group_timer(
-        &self,
-        leased: String,
-        timer: Timer,
-        now_ms: u64,
-    ) -> Result<(), Error> {
-        let groups = self.groups();
+    async fn fire_timer(&self, leased: String, timer: Timer, now_ms: u64) -> Result<(), Error> {
+        let groups = &self.groups;
         match timer {
             Timer::Advance(group) => groups.wakeups.push(group, Some(leased)),
             Timer::Check(check) => Box::pin(self.check_member(leased, check, now_ms)).await?,
@@ -164,12 +157,12 @@ impl Emitter {
 
     /// Advances all groups of a function whose limit was raised or removed, or that was deleted.
     async fn follow_limits(&self) {
-        let mut registry = self.node().registry();
+        let mut registry = self.node.registry();
         let mut known = limits_of(&registry);
         let mut failures = FailureLog::default();
         loop {
             sleep(POLL_INTERVAL).await;
-            let current = self.node().registry();
+            let current = self.node.registry();
             if Arc::ptr_eq(&current, &registry) {
                 continue;
             }
@@ -191,7 +184,7 @@ impl Emitter {
     }
 
     async fn wake_function(&self, space: &Space, function_id: &FunctionId) -> Result<(), Error> {
-        let groups = self.groups();
+        let groups = &self.groups;
         let prefix = function_prefix(space, function_id);
         let mut after = None::<String>;
         loop {

@@ -7,7 +7,7 @@ use protocol::Event;
 use protocol::event::{Payload, is_json};
 use serde_json::value::RawValue;
 
-use crate::emit::SystemEventDetails;
+use super::SystemEventDetails;
 
 /// An event, and the stage it is at.
 #[derive(Debug)]

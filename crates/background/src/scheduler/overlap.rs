@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use workflows::{Error as WorkflowError, Status};
 
 use crate::callee::{Callee, alias_of, delivery_settings};
-use crate::emit::Emitter;
+use crate::executions::JobContext;
 use crate::node::loaded;
 
 /// How long a run may wait and be retried before it counts as lost, if its function has no `delivery.maxAgeSeconds`.
@@ -45,13 +45,13 @@ struct WorkflowRecord {
 /// # Errors
 /// When the store fails, or another node has recorded a run meanwhile.
 pub(crate) async fn begin_run(
-    emitter: &Emitter,
+    jobs: &JobContext,
     schedule: &ScheduleRecord,
     delivery: &Delivery,
     now_ms: u64,
 ) -> Result<bool, Failure> {
-    let lost_after = lost_after(emitter, delivery)?;
-    let store = emitter.executions().store();
+    let lost_after = lost_after(jobs, delivery)?;
+    let store = jobs.executions().store();
     let key = run_key(schedule.space.as_str(), schedule.schedule_id.as_str());
     let run = RunRecord {
         delivery: delivery.id.to_string(),
@@ -73,7 +73,7 @@ pub(crate) async fn begin_run(
     }
     if let Some(entry) = &entry
         && let Ok(WorkflowRecord { workflow }) = serde_json::from_slice(&entry.value)
-        && is_running(emitter, &schedule.space, workflow).await?
+        && is_running(jobs, &schedule.space, workflow).await?
     {
         return Ok(false);
     }
@@ -90,24 +90,24 @@ pub(crate) async fn begin_run(
 /// # Errors
 /// When the store fails; the delivery must be repeated then.
 pub(crate) async fn extend_run(
-    emitter: &Emitter,
+    jobs: &JobContext,
     delivery: &Delivery,
     workflow: ExecutionId,
 ) -> Result<(), StoreError> {
-    let Some(key) = run_key_of(emitter, delivery) else {
+    let Some(key) = run_key_of(jobs, delivery) else {
         return Ok(());
     };
     let record = protocol::stored::encode(&WorkflowRecord { workflow });
-    replace(emitter.executions().store(), &key, delivery, Some(record)).await
+    replace(jobs.executions().store(), &key, delivery, Some(record)).await
 }
 
 /// Lets the schedule of a delivery fire again. It is for every delivery that succeeded or is given up; only those of schedules
 /// that skip slots reach the store.
-pub(crate) async fn end_run(emitter: &Emitter, delivery: &Delivery) {
-    let Some(key) = run_key_of(emitter, delivery) else {
+pub(crate) async fn end_run(jobs: &JobContext, delivery: &Delivery) {
+    let Some(key) = run_key_of(jobs, delivery) else {
         return;
     };
-    let executions = emitter.executions();
+    let executions = jobs.executions();
     let deadline = Instant::now() + executions.settings().record_timeout;
     let mut backoff = OUTAGE_BACKOFF;
     while let Err(error) = replace(executions.store(), &key, delivery, None).await {
@@ -120,21 +120,21 @@ pub(crate) async fn end_run(emitter: &Emitter, delivery: &Delivery) {
 }
 
 /// The key that may name this delivery as a run.
-fn run_key_of(emitter: &Emitter, delivery: &Delivery) -> Option<String> {
+fn run_key_of(jobs: &JobContext, delivery: &Delivery) -> Option<String> {
     let Origin::Subscription(subscription_id) = &delivery.origin else {
         return None;
     };
     let space = delivery.space.as_str();
     let id = subscription_id.schedule_id()?;
-    let registry = emitter.node().registry();
+    let registry = jobs.node().registry();
     // The node that fired may know a schedule that this one does not know yet.
     let known = registry.table::<ScheduleRecord>().get(space, id);
     let may_skip = known.is_none_or(|known| known.schedule.skips_overlap());
     may_skip.then(|| run_key(space, id))
 }
 
-async fn is_running(emitter: &Emitter, space: &Space, id: ExecutionId) -> Result<bool, Failure> {
-    match emitter.workflows()?.head(space, id).await {
+async fn is_running(jobs: &JobContext, space: &Space, id: ExecutionId) -> Result<bool, Failure> {
+    match jobs.workflows()?.head(space, id).await {
         Ok(head) => Ok(head.status == Status::Running),
         Err(WorkflowError::NotFound(_)) => Ok(false),
         Err(error) => Err(error.into()),
@@ -166,8 +166,8 @@ async fn replace(
 }
 
 /// The age at which a run counts as lost: its latest start, and then its time limit.
-fn lost_after(emitter: &Emitter, delivery: &Delivery) -> Result<Duration, Failure> {
-    let registry = loaded(emitter.node())?;
+fn lost_after(jobs: &JobContext, delivery: &Delivery) -> Result<Duration, Failure> {
+    let registry = loaded(jobs.node())?;
     let Ok(callee) = Callee::of(&registry, delivery) else {
         return Ok(WAIT_MAX);
     };

@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use super::batch::{Batch, Consumer};
 use super::meters::Meters;
 use super::{Queue, SqsApi};
-use crate::Node;
+use crate::node::Node;
 
 /// The most batches that are received at a time. An idle queue has one.
 const RECEIVERS_MAX: usize = 5;

@@ -152,7 +152,12 @@ impl Shop {
             ..Options::default()
         };
         let age_max = Duration::from_secs(60);
-        let submitted = Box::pin(submit(&self.emitter, (request, None), &options, age_max));
+        let submitted = Box::pin(submit(
+            self.emitter.jobs(),
+            (request, None),
+            &options,
+            age_max,
+        ));
         submitted.await.unwrap().0
     }
 
@@ -299,8 +304,9 @@ async fn workflow_holds_its_group_until_it_ends() {
         assert_eq!(head.status, Status::Failed);
     };
     let paused = watch::channel(false).1;
+    let dispatcher = emitter.jobs().group_dispatcher();
     tokio::select! {
-        () = emitter.run_groups(&paused) => unreachable!(),
+        () = dispatcher.run(&paused) => unreachable!(),
         () = Box::pin(steps) => {}
     }
 }

@@ -161,7 +161,7 @@ fn exclusive(number: u64) -> Slot {
 /// Records a slot's run at this time as another node does, without queueing it here.
 async fn mark_remote_run(emitter: &Emitter, slot: &Slot, at_ms: u64) -> Delivery {
     let run = emitter.deliveries(slot).unwrap().remove(0);
-    let begun = overlap::begin_run(emitter, &slot.schedule, &run, at_ms).await;
+    let begun = overlap::begin_run(emitter.jobs(), &slot.schedule, &run, at_ms).await;
     assert!(begun.unwrap(), "slot {} is skipped", slot.slot_ms);
     run
 }
@@ -176,7 +176,7 @@ async fn slots_are_skipped_until_the_last_run_has_ended() {
         emitter.fire(&exclusive(1)).await.unwrap(),
         SlotOutcome::Skipped
     );
-    overlap::end_run(emitter, &run).await;
+    overlap::end_run(emitter.jobs(), &run).await;
     // The delivery of each of these ends its run.
     for number in [2, 3] {
         assert_eq!(called(&node, &queues, &exclusive(number)).await, ["f"]);
@@ -200,7 +200,7 @@ async fn lost_run_is_replaced_and_its_late_end_changes_nothing() {
     let two_hours_ago = now_ms() - 7_200_000;
     let lost = mark_remote_run(emitter, &exclusive(0), two_hours_ago).await;
     mark_remote_run(emitter, &exclusive(1), now_ms()).await;
-    overlap::end_run(emitter, &lost).await;
+    overlap::end_run(emitter.jobs(), &lost).await;
     assert_eq!(
         emitter.fire(&exclusive(2)).await.unwrap(),
         SlotOutcome::Skipped

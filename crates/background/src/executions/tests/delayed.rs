@@ -9,8 +9,8 @@ use protocol::{Feature, Function, InvocationId};
 use queue::backend::{conformance, memory};
 use queue::{LeasedDelivery, Permits};
 
-use super::super::release::LEASE_MS;
 use super::super::submit::Submitted;
+use super::super::timers::LEASE_MS;
 use super::*;
 use crate::emit::Emitter;
 use crate::fixtures::{emitter_with, until};
@@ -86,7 +86,7 @@ async fn send(
         trace: TraceContext::default(),
         begun: None,
     };
-    let submitted = Box::pin(submit(node, (request, None), &options, WEEK));
+    let submitted = Box::pin(submit(node.jobs(), (request, None), &options, WEEK));
     Ok(submitted.await?.0)
 }
 
@@ -99,6 +99,10 @@ fn after(delay: Duration) -> Options {
         start: StartTime::After(delay),
         ..Options::default()
     }
+}
+
+fn timers(node: &Emitter) -> DelayTimers {
+    node.jobs().delay_timers()
 }
 
 fn next_week_ms() -> u64 {
@@ -133,7 +137,7 @@ async fn delayed_execution_takes_no_room_in_a_queue_until_it_is_due() {
     for bytes in [200, 1_200_000] {
         let (store, [first, second]) = two_nodes(10_000);
         let id = send(&first, "default/f", bytes, after(WEEK)).await.unwrap();
-        second.release_due(now_ms()).await.unwrap();
+        timers(&second).release_due(now_ms()).await.unwrap();
         let parts = bytes.div_ceil(512 << 10);
         assert_eq!(stored(&*store).await, [1, parts, 1, 0]);
         assert_eq!(first.queue().stats(), queue::Stats::default());
@@ -142,7 +146,7 @@ async fn delayed_execution_takes_no_room_in_a_queue_until_it_is_due() {
         assert_eq!(execution.status, Status::Queued);
 
         for node in [&second, &first] {
-            node.release_due(next_week_ms()).await.unwrap();
+            timers(node).release_due(next_week_ms()).await.unwrap();
         }
         assert_eq!(stored(&*store).await, [0; 4]);
         assert_eq!(first.queue().stats().waiting, 0);
@@ -176,8 +180,11 @@ async fn interrupted_release_is_repeated_and_leaves_one_valid_delivery() {
         let id = delay(&other, "default/f").await.unwrap();
         *faulty.commit_delay.lock() = Duration::from_secs(2);
         let life = Duration::from_secs(2 * commits + 1);
-        let _ = tokio::time::timeout(life, dying.release_due(next_week_ms())).await;
-        other.release_due(next_week_ms() + LEASE_MS).await.unwrap();
+        let _ = tokio::time::timeout(life, timers(&dying).release_due(next_week_ms())).await;
+        timers(&other)
+            .release_due(next_week_ms() + LEASE_MS)
+            .await
+            .unwrap();
         assert_eq!(stored(&*store).await, [0; 4], "{commits}");
         let mut valid = 0;
         for node in [&dying, &other] {
@@ -198,11 +205,11 @@ async fn due_executions_wait_for_room_without_blocking_other_functions() {
     for name in ["default/f", "default/f", "default/f", "default/g"] {
         delay(&first, name).await.unwrap();
     }
-    first.release_due(next_week_ms()).await.unwrap();
-    first.release_overdue().await.unwrap();
+    timers(&first).release_due(next_week_ms()).await.unwrap();
+    timers(&first).release_overdue().await.unwrap();
     assert_eq!(first.queue().stats().waiting, 3);
     assert_eq!(stored(&*store).await, [0, 1, 0, 1]);
-    second.release_overdue().await.unwrap();
+    timers(&second).release_overdue().await.unwrap();
     assert_eq!(second.queue().stats().waiting, 1);
     assert_eq!(stored(&*store).await, [0; 4]);
 }

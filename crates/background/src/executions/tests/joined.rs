@@ -6,7 +6,7 @@ use config::store::FaultyStore;
 use queue::{Delivery, Origin, Permits};
 
 use super::super::accept::Placement;
-use super::super::joined::Queueing;
+use super::super::atomic_enqueue::Queueing;
 use super::*;
 use crate::Emitter;
 use crate::fixtures::{TestNode, emitter};
@@ -29,7 +29,7 @@ async fn accept(node: &Emitter, key: Option<(&str, &str)>) -> Result<ExecutionId
         ..queue::backend::conformance::deliveries("f", 1).remove(0)
     };
     let placement = Placement::Queued(Queueing {
-        emitter: node,
+        queue: node.jobs().queue(),
         make_delivery,
     });
     match Box::pin(node.executions().accept_with(&new, Some(&placement))).await? {
@@ -80,7 +80,7 @@ async fn delivery_is_not_given_up_before_its_record_arrives() {
     accepting.await.unwrap_err();
     let space = Space::default_space();
     let id = lease(&node).await;
-    let failure = super::super::deliver::changed_meanwhile();
+    let failure = changed_meanwhile();
     let give_up = || Box::pin(node.executions().give_up(&space, id, 1, &failure, false));
     give_up().await.unwrap_err();
     give_up().await.unwrap();

@@ -12,10 +12,12 @@ use protocol::{
 use queue::delivery::{attempts_exhausted, is_capacity_rejection};
 use queue::{Attempt, Completion, Delivery, Outcome};
 
-use super::submit::Submitted;
-use super::{BeginOutcome, EndOutcome, Executions, PendingNotification, Run, conversion};
 use crate::destinations::Payloads;
 use crate::emit::Emitter;
+use crate::executions::{
+    BeginOutcome, EndOutcome, Error, Executions, PendingNotification, Run, Submitted,
+    changed_meanwhile, conversion,
+};
 use crate::node::{admit, check_reserved, failed_before_call, loaded};
 use crate::{content, destinations, loops};
 
@@ -60,7 +62,7 @@ impl StartGate for RunGate<'_> {
 ///
 /// # Cancel safety
 /// Dropping the future cancels the invocation; the execution begins again with its next delivery.
-pub(crate) async fn run(
+pub(super) async fn run(
     emitter: &Emitter,
     attempt: &Attempt<'_>,
     id: ExecutionId,
@@ -72,7 +74,7 @@ pub(crate) async fn run(
     let executions = emitter.executions();
     let prepared = executions.prepare(&delivery.space, id, submitted.claim, attempts_max(attempt));
     let mut run = match prepared.await.map_err(|error| match error {
-        super::Error::Failed(failure) => failure,
+        Error::Failed(failure) => failure,
         error => record_failure(&error, Effect::Refused),
     })? {
         BeginOutcome::Run(run) => run,
@@ -89,9 +91,14 @@ pub(crate) async fn run(
     check_reserved(function)?;
     let request = request(emitter, (delivery, id), &mut submitted, function);
     if let Ok(request) = &request
-        && conversion::is_needed(emitter, request)
+        && conversion::is_needed(emitter.jobs(), request)
     {
-        return Box::pin(conversion::convert(emitter, (id, submitted.claim), request)).await;
+        return Box::pin(conversion::convert(
+            emitter.jobs(),
+            (id, submitted.claim),
+            request,
+        ))
+        .await;
     }
     run.set_version(request.as_ref().ok().and_then(|request| request.version));
     let gate = RunGate {
@@ -262,7 +269,7 @@ async fn fail(gate: &RunGate<'_>, failed: FailedInvocation) -> Result<Completion
 
 /// Records that an execution is given up, if `outcome` says so, and sends its notifications. Returns [`Outcome::Failed`] then:
 /// the delivery becomes no dead letter, as the record has the failure.
-pub(crate) async fn failed(
+pub(super) async fn failed(
     emitter: &Emitter,
     delivery: &Delivery,
     id: ExecutionId,
@@ -322,27 +329,16 @@ async fn give_up(
 }
 
 /// The version or alias of a queued execution.
-pub(crate) fn qualifier(delivery: &Delivery) -> Option<Qualifier> {
+pub(super) fn qualifier(delivery: &Delivery) -> Option<Qualifier> {
     read(delivery).ok()?.qualifier
 }
 
 fn read(delivery: &Delivery) -> Result<Submitted, Failure> {
-    crate::deliver::decode(delivery, "invocation")
-}
-
-/// Returns a delivery to its queue, whose next lease finds out what is left to do. As a refusal it never gives up the execution,
-/// which another node may be running.
-pub(super) fn changed_meanwhile() -> Failure {
-    Failure::new(
-        ErrorCode::Overloaded,
-        Component::Store,
-        Effect::Refused,
-        "the execution changed during this attempt",
-    )
+    content::decode(delivery, "invocation")
 }
 
 /// The failure for the queue when the store is unreachable.
-fn record_failure(error: &super::Error, effect: Effect) -> Failure {
+fn record_failure(error: &Error, effect: Effect) -> Failure {
     Failure::new(
         ErrorCode::StoreUnavailable,
         Component::Store,
@@ -352,7 +348,7 @@ fn record_failure(error: &super::Error, effect: Effect) -> Failure {
 }
 
 /// Converts a function's response to the stored result.
-pub(crate) fn stored_result(
+pub(super) fn stored_result(
     completed: &CompletedInvocation,
     bytes_max: usize,
 ) -> Result<api::ExecutionResult, Failure> {

@@ -10,23 +10,22 @@ use protocol::execution::Status;
 use protocol::{Effect, ExecutionId, Failure, Space};
 use queue::{Delivery, Location};
 
-use super::deliver::changed_meanwhile;
-use super::{Error, Executions, Record, VersionedRecord, count, execution_key};
-use crate::emit::Emitter;
+use super::{Error, Executions, Record, VersionedRecord, changed_meanwhile, count, execution_key};
+use crate::quota_queue::QuotaQueue;
 
 /// How a new execution is queued.
 pub(super) struct Queueing<'a> {
-    pub(super) emitter: &'a Emitter,
+    pub(super) queue: &'a QuotaQueue,
     pub(super) make_delivery: &'a (dyn Fn(ExecutionId) -> Delivery + Sync),
 }
 
 impl Queueing<'_> {
     /// Whether the queue and the store allow it.
-    pub(super) fn is_possible(&self) -> bool {
-        match self.emitter.queue().location() {
+    pub(super) fn is_possible(&self, executions: &Executions) -> bool {
+        match self.queue.inner().location() {
             Location::Store => true,
             // A write to etcd can take effect after the delivery loop has stopped waiting for it.
-            Location::Disk => self.emitter.executions().store.etcd().is_none(),
+            Location::Disk => executions.store.etcd().is_none(),
             Location::Other => false,
         }
     }
@@ -43,7 +42,7 @@ impl Executions {
         mut transaction: Transaction,
         queueing: &Queueing<'_>,
     ) -> Result<bool, Error> {
-        let emitter = queueing.emitter;
+        let queue = queueing.queue;
         let id = record.execution.id;
         record.execution.status = Status::Queued;
         let key = execution_key(&record.execution.space, id);
@@ -52,10 +51,10 @@ impl Executions {
         // Its delivery waits for this lock before it looks for the record.
         let slot = self.recent.slot(id);
         let mut recent = slot.lock().await;
-        let written = if emitter.queue().location() == Location::Store {
-            write_together(emitter, delivery, transaction).await
+        let written = if queue.inner().location() == Location::Store {
+            write_together(queue, delivery, transaction).await
         } else {
-            self.write_in_order(emitter, delivery, transaction).await
+            self.write_in_order(queue, delivery, transaction).await
         };
         let Some(revision) = written? else {
             return Ok(false);
@@ -88,12 +87,12 @@ impl Executions {
 
     async fn write_in_order(
         &self,
-        emitter: &Emitter,
+        queue: &QuotaQueue,
         delivery: Delivery,
         transaction: Transaction,
     ) -> Result<Option<Revision>, Failure> {
         let delivery_id = delivery.id;
-        emitter.enqueue(vec![delivery]).await?;
+        queue.enqueue(vec![delivery]).await?;
         let error = match self.commits.commit(transaction).await {
             Ok(revision) => return Ok(Some(revision)),
             Err(error) => error,
@@ -109,12 +108,12 @@ impl Executions {
 }
 
 async fn write_together(
-    emitter: &Emitter,
+    queue: &QuotaQueue,
     delivery: Delivery,
     transaction: Transaction,
 ) -> Result<Option<Revision>, Failure> {
     let deliveries = vec![delivery];
-    let _permits = emitter.admit_queued(&deliveries).await?;
-    let written = emitter.queue().enqueue_with(deliveries, transaction).await;
+    let _permits = queue.admit_queued(&deliveries).await?;
+    let written = queue.inner().enqueue_with(deliveries, transaction).await;
     written.map_err(|error| Failure::from(&error))
 }

@@ -18,8 +18,9 @@ use tokio::time::{Instant, sleep};
 
 use super::delayed::{OVERDUE, TIMERS, Timer, timer_key};
 use super::submit::Submitted;
-use super::{Error, delivery_id, now_ms};
-use crate::emit::Emitter;
+use super::{Error, Executions, delivery_id, now_ms};
+use crate::node::Node;
+use crate::quota_queue::QuotaQueue;
 
 /// The longest pause between two looks at the timers.
 pub(super) const POLL_INTERVAL_MS: u64 = 1_000;
@@ -47,17 +48,26 @@ enum Release {
     Superseded,
 }
 
-impl Emitter {
-    /// Queues delayed executions when they are due, except while `paused` is true, and the members of groups in their turn. Never returns.
-    ///
-    /// # Cancel safety
-    /// Safe: another node, or the next start, completes the work.
-    pub async fn run_timers(self: Arc<Self>, paused: watch::Receiver<bool>) {
-        tokio::join!(
-            self.follow_due(&paused),
-            self.follow_overdue(&paused),
-            self.run_groups(&paused)
-        );
+/// Fires the timers of delayed executions.
+#[derive(Debug)]
+pub(crate) struct DelayTimers {
+    executions: Executions,
+    node: Arc<dyn Node>,
+    queue: QuotaQueue,
+}
+
+impl DelayTimers {
+    pub(super) fn new(executions: Executions, node: Arc<dyn Node>, queue: QuotaQueue) -> Self {
+        Self {
+            executions,
+            node,
+            queue,
+        }
+    }
+
+    /// Queues delayed executions when they are due, except while `paused` is true. Never returns.
+    pub(crate) async fn run(&self, paused: &watch::Receiver<bool>) {
+        tokio::join!(self.follow_due(paused), self.follow_overdue(paused));
     }
 
     async fn follow_due(&self, paused: &watch::Receiver<bool>) {
@@ -70,7 +80,7 @@ impl Emitter {
             };
             tokio::select! {
                 () = sleep(pause) => {}
-                () = self.executions().timer_stored.notified() => {}
+                () = self.executions.timer_stored.notified() => {}
             }
         }
     }
@@ -90,7 +100,7 @@ impl Emitter {
     /// Fires a batch of due timers. Returns the pause until the next look.
     pub(crate) async fn release_due(&self, now_ms: u64) -> Result<Duration, Error> {
         let end = timer_key(now_ms + POLL_INTERVAL_MS, "");
-        let store = self.executions().store();
+        let store = self.executions.store();
         let mut timers = store
             .list_range(TIMERS, (None, end.as_str()), BATCH_LEN)
             .await?;
@@ -106,7 +116,7 @@ impl Emitter {
 
     /// Fires the oldest overdue timers of each function, until its queue refuses one. Returns the pause until the next look.
     pub(super) async fn release_overdue(&self) -> Result<Duration, Error> {
-        let store = self.executions().store();
+        let store = self.executions.store();
         let mut pause = OVERDUE_PAUSES.0;
         let mut after = None::<String>;
         loop {
@@ -144,7 +154,7 @@ impl Emitter {
             lease.writes.extend(moved);
         }
         // Not through the shared commits, which would pay for each conflict between nodes.
-        match self.executions().store().commit(lease).await {
+        match self.executions.store().commit(lease).await {
             Ok(_) => {}
             Err(StoreError::Precondition { .. }) => return Ok(false),
             Err(error) => return Err(error.into()),
@@ -172,7 +182,7 @@ impl Emitter {
             }
         };
         transaction.writes.push(Write::Delete(leased));
-        match self.executions().commits.commit(transaction).await {
+        match self.executions.commits.commit(transaction).await {
             Ok(_) | Err(StoreError::Precondition { .. }) => Ok(is_taken),
             Err(error) => Err(error.into()),
         }
@@ -180,7 +190,7 @@ impl Emitter {
 
     /// Moves a due execution from the store into the queue, or into its group. Every delayed execution passes here, and repeating it is safe.
     async fn release(&self, timer: &Timer) -> Result<Release, Error> {
-        let executions = self.executions();
+        let executions = &self.executions;
         let space = &timer.space;
         let id = timer.id;
         if timer.has_group && Box::pin(self.release_to_group(timer)).await? {
@@ -206,7 +216,7 @@ impl Emitter {
         };
         let stored = parked.load(executions.store()).await?;
         let failure = match stored.and_then(|stored| with_claim(stored, id, claim)) {
-            Some(delivery) => match self.enqueue(vec![delivery]).await {
+            Some(delivery) => match self.queue.enqueue(vec![delivery]).await {
                 Ok(()) => return self.finish_release(timer, claim).await,
                 // The cluster has moved to a queue with a lower limit.
                 Err(failure) if failure.code == ErrorCode::PayloadTooLarge => failure,
@@ -225,14 +235,17 @@ impl Emitter {
     /// Adds a due execution to its group; false if its function has no limit for groups, or it is no longer parked.
     async fn release_to_group(&self, timer: &Timer) -> Result<bool, Error> {
         // First, so that the timers of a batch keep their order.
-        let position = self.groups().next_position().await?;
-        let limit = self.confirmed_group_limit(&timer.space, &timer.function_id);
-        Ok(limit.await?.is_some() && self.executions().join_group(timer, position).await?)
+        let position = self.executions.groups.next_position().await?;
+        let limit =
+            self.executions
+                .groups
+                .confirmed_limit(&*self.node, &timer.space, &timer.function_id);
+        Ok(limit.await?.is_some() && self.executions.join_group(timer, position).await?)
     }
 
     /// Removes the parked delivery, now that the queue has it.
     async fn finish_release(&self, timer: &Timer, claim: u32) -> Result<Release, Error> {
-        let executions = self.executions();
+        let executions = &self.executions;
         let changed = executions.change(&timer.space, timer.id, Duration::ZERO, |record| {
             let is_own = record.claim == claim && record.parked_bytes.is_some();
             is_own.then(|| record.unpark())
@@ -245,7 +258,7 @@ impl Emitter {
 }
 
 /// Prepares a parked delivery for the queue. It keeps `not_before`, from which its age counts.
-pub(crate) fn with_claim(parked: Delivery, id: ExecutionId, claim: u32) -> Option<Delivery> {
+pub(super) fn with_claim(parked: Delivery, id: ExecutionId, claim: u32) -> Option<Delivery> {
     let mut submitted: Submitted = rmp_serde::from_slice(&parked.event).ok()?;
     submitted.claim = claim;
     Some(Delivery {

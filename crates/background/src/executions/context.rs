@@ -1,0 +1,77 @@
+//! The parts of a node that jobs depend on.
+
+use std::sync::Arc;
+
+use protocol::{Component, Effect, ErrorCode, Failure};
+use queue::Queue;
+use workflows::Workflows;
+
+use super::{DelayTimers, Executions};
+use crate::groups::{GroupDispatcher, Groups};
+use crate::node::Node;
+use crate::quota_queue::QuotaQueue;
+
+/// The dependencies for submitting a job: the node, its queue, the execution records and the workflows. Cheap to clone.
+#[derive(Debug, Clone)]
+pub struct JobContext {
+    node: Arc<dyn Node>,
+    queue: QuotaQueue,
+    executions: Executions,
+    workflows: Option<Arc<Workflows>>,
+}
+
+impl JobContext {
+    pub(crate) fn new(node: Arc<dyn Node>, queue: Arc<dyn Queue>, executions: Executions) -> Self {
+        Self {
+            executions: executions.attach(Arc::clone(&node), Arc::clone(&queue)),
+            queue: QuotaQueue::new(Arc::clone(&node), queue),
+            node,
+            workflows: None,
+        }
+    }
+
+    pub(crate) fn set_workflows(&mut self, workflows: Arc<Workflows>) {
+        self.workflows = Some(workflows);
+    }
+
+    pub(crate) fn node(&self) -> &dyn Node {
+        self.node.as_ref()
+    }
+
+    pub(crate) fn queue(&self) -> &QuotaQueue {
+        &self.queue
+    }
+
+    pub(crate) fn executions(&self) -> &Executions {
+        &self.executions
+    }
+
+    pub(crate) fn groups(&self) -> &Groups {
+        &self.executions.groups
+    }
+
+    pub(crate) fn workflows(&self) -> Result<&Workflows, Failure> {
+        self.workflows.as_deref().ok_or_else(|| {
+            let code = ErrorCode::NotFound;
+            let gateway = Component::Gateway;
+            Failure::new(code, gateway, Effect::Refused, "this node has no workflows")
+        })
+    }
+
+    pub(crate) fn delay_timers(&self) -> DelayTimers {
+        DelayTimers::new(
+            self.executions.clone(),
+            Arc::clone(&self.node),
+            self.queue.clone(),
+        )
+    }
+
+    pub(crate) fn group_dispatcher(&self) -> GroupDispatcher {
+        GroupDispatcher::new(
+            Arc::clone(&self.executions.groups),
+            Arc::clone(&self.node),
+            self.queue.clone(),
+            Box::new(self.clone()),
+        )
+    }
+}

@@ -55,6 +55,11 @@ impl Node for TestNode {
     fn quotas(&self) -> Option<&Quotas> {
         None
     }
+
+    /// Keeps delayed jobs in the queue, as during an upgrade. `executions/tests/delayed.rs` tests parked jobs.
+    fn cluster_supports(&self, _: protocol::Feature) -> bool {
+        false
+    }
 }
 
 /// Waits until a condition holds, and fails when that takes too long.

@@ -81,9 +81,7 @@ pub trait Node: Send + Sync + fmt::Debug + 'static {
     fn quotas(&self) -> Option<&Quotas>;
 
     /// Whether all nodes of the cluster are known to have a feature.
-    fn cluster_supports(&self, _feature: Feature) -> bool {
-        false
-    }
+    fn cluster_supports(&self, feature: Feature) -> bool;
 }
 
 #[boxed_async]

@@ -12,10 +12,12 @@ use config::store::MemoryStore;
 use parking_lot::Mutex;
 use plugins::Hooks;
 use protocol::destination::{Message, MessageArn};
+use protocol::time::duration_ms;
 use protocol::{Failure, Space};
 use queue::backend::memory;
 use queue::delivery::{self, Retry};
 use queue::{DeliveryLoop, MemoryQueue, Queue};
+use support::clock::now_ms;
 
 use crate::deliver::DeliveryInvoker;
 use crate::emit::Emitter;
@@ -147,5 +149,17 @@ impl Queues {
             posts,
             _loops: loops,
         }
+    }
+
+    /// Moves a batch of the delayed jobs that are due within this time to the queue, where they wait for the rest of
+    /// their delay. Timers do not fire on their own in tests.
+    ///
+    /// # Panics
+    /// Panics if the store fails.
+    pub async fn release_delayed(&self, within: Duration) {
+        let timers = self.emitter.jobs().delay_timers();
+        Box::pin(timers.release_due(now_ms() + duration_ms(within)))
+            .await
+            .unwrap();
     }
 }

@@ -256,7 +256,7 @@ impl KeyRecord {
 
     /// Reads a record; `None` if it is malformed, past its window, or an abandoned claim.
     fn read_current(entry: &Entry, now_ms: u64, window: Duration) -> Option<Self> {
-        let record: Self = serde_json::from_slice(&entry.value).ok()?;
+        let record: Self = entry.decode().ok()?;
         let age_max = if record.is_queued {
             window
         } else {

@@ -299,7 +299,7 @@ impl Executions {
             return Ok((execution, None));
         }
         let result = self.store.get(&result_key(space, id)).await?;
-        let result = result.and_then(|entry| serde_json::from_slice(&entry.value).ok());
+        let result = result.and_then(|entry| entry.decode().ok());
         Ok((execution, result))
     }
 

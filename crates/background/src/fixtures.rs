@@ -12,13 +12,10 @@ use protocol::invocation::{Body, StartKind};
 use protocol::{Phases, Reply};
 use queue::MemoryQueue;
 use queue::backend::memory;
-use tokio::time::Instant;
+pub(crate) use support::testing::until;
 
 use crate::testing::Posts;
 use crate::{Destinations, Emitter, Executions, Node};
-
-/// How long a test waits before it fails, on a paused clock.
-const BOUND: Duration = Duration::from_secs(30);
 
 /// A node with a given registry, whose functions respond with the payload.
 #[derive(Debug, Default)]
@@ -59,15 +56,6 @@ impl Node for TestNode {
     /// Keeps delayed jobs in the queue, as during an upgrade. `executions/tests/delayed.rs` tests parked jobs.
     fn cluster_supports(&self, _: protocol::Feature) -> bool {
         false
-    }
-}
-
-/// Waits until a condition holds, and fails when that takes too long.
-pub(crate) async fn until(what: &str, mut condition: impl FnMut() -> bool) {
-    let bound = Instant::now() + BOUND;
-    while !condition() {
-        assert!(Instant::now() < bound, "timed out waiting until {what}");
-        tokio::time::sleep(Duration::from_millis(1)).await;
     }
 }
 

@@ -256,11 +256,7 @@ impl Groups {
         let Some(entry) = self.reads.get(key).await? else {
             return Ok(None);
         };
-        let record = serde_json::from_slice(&entry.value).map_err(|error| {
-            let why = format!("record {key}: {error}");
-            StoreError::Damaged { why }
-        })?;
-        Ok(Some((record, entry.revision)))
+        Ok(Some((entry.decode()?, entry.revision)))
     }
 
     /// Replaces the record of a member, if the store has it at this revision.

@@ -107,11 +107,8 @@ pub(crate) async fn sweep(
     }
     removed.extend(evicted);
     for batch in removed.chunks(DELETIONS_PER_TRANSACTION) {
-        match store.commit(deletion(batch)).await {
-            // If a key was used again meanwhile, its batch is left for a later sweep.
-            Ok(_) | Err(StoreError::Precondition { .. }) => {}
-            Err(error) => return Err(error),
-        }
+        // If a key was reused in the meantime, its batch is left for a later sweep.
+        store.try_commit(deletion(batch)).await?;
     }
     let state = serde_json::to_vec(&state).expect("numbers and names can be serialized");
     store.put(&kind.state_key(), state.into(), None).await?;
@@ -146,7 +143,7 @@ impl KeyKind {
 
     async fn state(self, store: &dyn Store) -> Result<State, StoreError> {
         let entry = store.get(&self.state_key()).await?;
-        let state = entry.and_then(|entry| serde_json::from_slice(&entry.value).ok());
+        let state = entry.and_then(|entry| entry.decode().ok());
         Ok(state.unwrap_or_default())
     }
 }

@@ -6,9 +6,9 @@ use config::Store;
 use config::settings::ExecutionsSettings;
 use config::store::{Entry, Error as StoreError, Precondition};
 use protocol::time::duration_ms;
+use support::Pace;
 use support::clock::{now_ms, retention_lag_ms};
-use support::failure_log::FailureLog;
-use tokio::time::{Instant, MissedTickBehavior};
+use support::failure_log::FailureSummary;
 
 use super::{KeyRecord, PREFIX};
 use crate::emit::Emitter;
@@ -26,23 +26,14 @@ impl Emitter {
         let executions = self.executions();
         let store = executions.store();
         let settings = executions.settings();
-        let mut ticks = tokio::time::interval(settings.sweep_interval);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut failures = FailureLog::default();
-        loop {
-            ticks.tick().await;
-            match sweep_if_due(store, settings).await {
-                Ok(()) => {
-                    failures.reset(Instant::now());
-                }
-                Err(error) => {
-                    if let Some(due) = failures.record(Instant::now()) {
-                        let seconds = due.seconds;
-                        tracing::warn!(%error, seconds, "removing old idempotency keys of events failed");
-                    }
-                }
-            }
-        }
+        support::periodic(
+            Pace::Every(settings.sweep_interval),
+            || sweep_if_due(store, settings),
+            |error, FailureSummary { seconds, .. }| {
+                tracing::warn!(%error, seconds, "removing old idempotency keys of events failed");
+            },
+        )
+        .await;
     }
 }
 

@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use support::failure_log::FailureLog;
-use tokio::time::{Instant, MissedTickBehavior};
+use support::Pace;
+use support::failure_log::FailureSummary;
 
 use super::{CompletionNotifier, Error, Executions};
 use crate::key_retention::{self, KeyEviction};
@@ -46,22 +46,13 @@ impl Executions {
     }
 
     async fn sweep_periodically(&self, notifier: &dyn CompletionNotifier) {
-        let mut ticks = tokio::time::interval(self.settings.sweep_interval);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut failures = FailureLog::default();
-        loop {
-            ticks.tick().await;
-            match self.sweep_if_due(notifier).await {
-                Ok(_) => {
-                    failures.reset(Instant::now());
-                }
-                Err(error) => {
-                    if let Some(due) = failures.record(Instant::now()) {
-                        let seconds = due.seconds;
-                        tracing::warn!(%error, seconds, "removing old executions failed");
-                    }
-                }
-            }
-        }
+        support::periodic(
+            Pace::Every(self.settings.sweep_interval),
+            || self.sweep_if_due(notifier),
+            |error, FailureSummary { seconds, .. }| {
+                tracing::warn!(%error, seconds, "removing old executions failed");
+            },
+        )
+        .await;
     }
 }

@@ -55,9 +55,7 @@ impl Executions {
             return Ok(None);
         }
         let entry = self.store.get(&key(&execution.space, execution.id)).await?;
-        let Some(kept) =
-            entry.and_then(|entry| serde_json::from_slice::<Description>(&entry.value).ok())
-        else {
+        let Some(kept) = entry.and_then(|entry| entry.decode::<Description>().ok()) else {
             return Ok(None);
         };
         let mut queued = Vec::new();
@@ -150,7 +148,7 @@ impl Executions {
             all.extend(
                 entries
                     .iter()
-                    .filter_map(|entry| serde_json::from_slice::<Description>(&entry.value).ok()),
+                    .filter_map(|entry| entry.decode::<Description>().ok()),
             );
             match entries.last() {
                 Some(last) if entries.len() == PAGE => after = Some(last.key.clone()),

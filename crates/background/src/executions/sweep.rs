@@ -5,7 +5,9 @@ use std::collections::{BTreeSet, HashSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use config::store::{Entry, Error as StoreError, Precondition, Transaction, Write};
+use config::store::{
+    Entry, Error as StoreError, Precondition, Transaction, Write, unless_conflict,
+};
 use futures_util::future::try_join_all;
 use protocol::execution::{Status, Trouble};
 use protocol::time::{duration_ms, unix_ms};
@@ -159,8 +161,7 @@ impl Executions {
 
     async fn read_progress(&self, now: u64) -> Result<Progress, StoreError> {
         let entry = self.store.get(PROGRESS_KEY).await?;
-        let progress =
-            entry.and_then(|entry| serde_json::from_slice::<Progress>(&entry.value).ok());
+        let progress = entry.and_then(|entry| entry.decode::<Progress>().ok());
         // After the clock was set back, new records are among the old ones.
         let progress = progress.filter(|progress| progress.new_from_ms <= now);
         Ok(progress.unwrap_or_else(|| Progress {
@@ -396,7 +397,7 @@ impl Executions {
 
     async fn sweep_keys(&self, now: u64) -> Result<(usize, usize), StoreError> {
         let created_at_ms = |entry: &Entry| {
-            let record = serde_json::from_slice::<KeyRecord>(&entry.value).ok()?;
+            let record = entry.decode::<KeyRecord>().ok()?;
             self.is_in_window(&record, now)
                 .then_some(record.created_at_ms)
         };
@@ -436,9 +437,5 @@ fn unconditional(writes: Vec<Write>) -> Transaction {
 
 /// Whether a write succeeded; `false` after a concurrent change.
 fn is_done<T>(written: Result<T, StoreError>) -> Result<bool, StoreError> {
-    match written {
-        Ok(_) => Ok(true),
-        Err(StoreError::Precondition { .. }) => Ok(false),
-        Err(error) => Err(error),
-    }
+    Ok(unless_conflict(written)?.is_some())
 }

@@ -7,7 +7,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use config::store::{Entry, Error as StoreError, Precondition, Transaction, Write};
+use config::store::{
+    Entry, Error as StoreError, Precondition, Transaction, Write, unless_conflict,
+};
 use futures_util::future::join_all;
 use protocol::{Component, Effect, ErrorCode, ExecutionId, Failure};
 use queue::Delivery;
@@ -154,10 +156,8 @@ impl DelayTimers {
             lease.writes.extend(moved);
         }
         // Not through the shared commits, which would pay for each conflict between nodes.
-        match self.executions.store().commit(lease).await {
-            Ok(_) => {}
-            Err(StoreError::Precondition { .. }) => return Ok(false),
-            Err(error) => return Err(error.into()),
+        if !self.executions.store().try_commit(lease).await? {
+            return Ok(false);
         }
         let mut are_taken = true;
         for is_taken in join_all(firing).await {
@@ -182,10 +182,8 @@ impl DelayTimers {
             }
         };
         transaction.writes.push(Write::Delete(leased));
-        match self.executions.commits.commit(transaction).await {
-            Ok(_) | Err(StoreError::Precondition { .. }) => Ok(is_taken),
-            Err(error) => Err(error.into()),
-        }
+        unless_conflict(self.executions.commits.commit(transaction).await)?;
+        Ok(is_taken)
     }
 
     /// Moves a due execution from the store into the queue, or into its group. Every delayed execution passes here, and repeating it is safe.

@@ -1,7 +1,9 @@
 //! Advances a group: forgets the released members that have left, and queues the next ones. Any node may do so at any time.
 
 use config::retry_on_conflict;
-use config::store::{Entry, Error as StoreError, Precondition, Transaction, Write};
+use config::store::{
+    Entry, Error as StoreError, Precondition, Transaction, Write, unless_conflict,
+};
 use futures_util::future::join_all;
 use protocol::{Component, Effect, ErrorCode, Failure};
 use queue::{Origin, Priority};
@@ -9,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use support::clock::{self, now_ms};
 
 use super::check::{CHECK_AFTER_MS, Check};
-use super::timers::{self, LEASE_MS, deletion, is_written};
+use super::timers::{self, LEASE_MS, deletion};
 use super::{Error, GroupDispatcher, GroupId, Groups, MemberRecord, Wakeup, to_json, turn};
 
 /// The name of the record that lists the released members. It sorts before their names.
@@ -83,7 +85,7 @@ impl GroupDispatcher {
                 ..check
             };
             let postponed = queued.replacing(first, at_ms + CHECK_AFTER_MS);
-            is_written(self.groups.commits.commit(postponed).await)?;
+            unless_conflict(self.groups.commits.commit(postponed).await)?;
         }
         Ok(())
     }
@@ -143,7 +145,7 @@ impl Groups {
             let has_head = page.first().is_some_and(|first| first.key == head_key);
             let head = has_head.then(|| page.remove(0));
             let before: Vec<Released> = match &head {
-                Some(head) => parse(head)?,
+                Some(head) => head.decode()?,
                 None => Vec::new(),
             };
             let mut step = Step::default();
@@ -181,7 +183,7 @@ impl Groups {
             } else {
                 Write::Put(head_key.clone(), to_json(&released))
             });
-            if is_written(self.commits.commit(transaction).await)? {
+            if unless_conflict(self.commits.commit(transaction).await)?.is_some() {
                 return Ok(step);
             }
         })
@@ -202,7 +204,7 @@ impl Step {
             self.next = Some(Wakeup::store(group, &mut transaction.writes));
         }
         for entry in waiting {
-            let record: MemberRecord = parse(&entry)?;
+            let record: MemberRecord = entry.decode()?;
             let name = record.member.name.clone();
             let check = Check {
                 group: group.clone(),
@@ -218,11 +220,4 @@ impl Step {
         }
         Ok(transaction)
     }
-}
-
-fn parse<T: serde::de::DeserializeOwned>(entry: &Entry) -> Result<T, StoreError> {
-    serde_json::from_slice(&entry.value).map_err(|error| {
-        let why = format!("record {}: {error}", entry.key);
-        StoreError::Damaged { why }
-    })
 }

@@ -4,12 +4,12 @@
 use std::time::Duration;
 
 use config::Revision;
-use config::store::{Precondition, Transaction, Write};
+use config::store::{Precondition, Transaction, Write, unless_conflict};
 use protocol::Function;
 use protocol::time::duration_ms;
 use serde::{Deserialize, Serialize};
 
-use super::timers::{self, LEASE_MS, Timer, is_written};
+use super::timers::{self, LEASE_MS, Timer};
 use super::{Error, GroupDispatcher, GroupId, MemberRecord};
 
 /// The time from the release of a member to its first check, once it is in a queue.
@@ -93,7 +93,7 @@ impl GroupDispatcher {
             age_ms.clamp(LEASE_MS, OFFER_PAUSE_MAX_MS)
         };
         let next = check.replacing(leased, now_ms + pause_ms);
-        is_written(groups.commits.commit(next).await)?;
+        unless_conflict(groups.commits.commit(next).await)?;
         Ok(())
     }
 
@@ -128,7 +128,7 @@ impl GroupDispatcher {
             lost_attempts: lost_now.or(record.lost_attempts),
             ..record.clone()
         };
-        let is_claimed = is_written(self.groups.replace(&claimed, revision).await)?;
+        let is_claimed = unless_conflict(self.groups.replace(&claimed, revision).await)?.is_some();
         Ok(if is_claimed {
             Finding::Lost(claimed.claim)
         } else {

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use config::store::retry::STORE_TIMEOUT;
-use config::store::{Error as StoreError, Precondition};
+use config::store::{Error as StoreError, Precondition, unless_conflict};
 use config::{Revision, Store, retry_on_conflict};
 use protocol::Effect;
 use serde::{Deserialize, Serialize};
@@ -94,7 +94,7 @@ async fn read(store: &dyn Store) -> Result<(u64, u64), Error> {
         let listing = store.list_within(PREFIX, STORE_TIMEOUT).await?;
         let anchor = listing.entries.iter().find(|entry| entry.key == ANCHOR);
         let stored = listing.entries.iter().find(|entry| entry.key == EPOCH);
-        let epoch = stored.and_then(|entry| serde_json::from_slice::<Epoch>(&entry.value).ok());
+        let epoch = stored.and_then(|entry| entry.decode::<Epoch>().ok());
         let (key, value, previous) = match (anchor, epoch) {
             (None, _) => (ANCHOR, Bytes::from_static(b"1"), None),
             (Some(anchor), Some(epoch)) if epoch.anchor == anchor.revision => {
@@ -109,9 +109,6 @@ async fn read(store: &dyn Store) -> Result<(u64, u64), Error> {
             }
         };
         let unchanged = previous.map_or(Precondition::Absent, Precondition::At);
-        match store.put(key, value, Some(unchanged)).await {
-            Ok(_) | Err(StoreError::Precondition { .. }) => {}
-            Err(error) => return Err(error.into()),
-        }
+        unless_conflict(store.put(key, value, Some(unchanged)).await)?;
     })
 }

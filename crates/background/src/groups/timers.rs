@@ -134,7 +134,7 @@ impl GroupDispatcher {
             lease.writes.extend(moved);
         }
         // Not through the shared commits, which would pay for each conflict between nodes.
-        if is_written(store.commit(lease).await)? {
+        if store.try_commit(lease).await? {
             for outcome in join_all(firing).await {
                 outcome?;
             }
@@ -216,15 +216,6 @@ pub(super) fn deletion(keys: Vec<String>) -> Transaction {
     Transaction {
         preconditions: Vec::new(),
         writes: keys.into_iter().map(Write::Delete).collect(),
-    }
-}
-
-/// Whether a write succeeded; false after a concurrent change.
-pub(super) fn is_written<T>(written: Result<T, StoreError>) -> Result<bool, StoreError> {
-    match written {
-        Ok(_) => Ok(true),
-        Err(StoreError::Precondition { .. }) => Ok(false),
-        Err(error) => Err(error),
     }
 }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use config::Revision;
 use config::store::retry::OUTAGE_BACKOFF;
-use config::store::{Error as StoreError, Precondition, Transaction, Write};
+use config::store::{Error as StoreError, Precondition, Transaction, Write, unless_conflict};
 use parking_lot::Mutex;
 use protocol::time::{duration_ms, unix_ms};
 use protocol::{Component, Effect, ErrorCode, ExecutionId, Failure};
@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use support::clock::now_ms;
 use tokio::time::{Instant, sleep};
 
-use super::timers::{self, Timer, is_written};
+use super::timers::{self, Timer};
 use super::{Groups, MemberRecord, to_json};
 
 /// The prefix of the [`Tombstone`]s, which are named like their members.
@@ -103,7 +103,7 @@ impl Groups {
 
     async fn read_tombstone(&self, member_key: &str) -> Result<Option<Tombstone>, StoreError> {
         let entry = self.store.get(&tombstone_key(member_key)).await?;
-        Ok(entry.and_then(|entry| serde_json::from_slice(&entry.value).ok()))
+        Ok(entry.and_then(|entry| entry.decode().ok()))
     }
 
     async fn read_turn(
@@ -180,7 +180,7 @@ impl EventMember<'_> {
             ..self.record.clone()
         };
         // After a concurrent change, the workflow has ended, or another delivery finds it.
-        let written = is_written(self.groups.replace(&linked, self.revision()).await);
+        let written = unless_conflict(self.groups.replace(&linked, self.revision()).await);
         written.map(drop).map_err(|error| refusal(&error))
     }
 

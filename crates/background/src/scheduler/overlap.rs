@@ -9,7 +9,7 @@ use std::time::Duration;
 use catalog::progress::run_key;
 use config::Store;
 use config::store::retry::OUTAGE_BACKOFF;
-use config::store::{Entry, Error as StoreError, Precondition};
+use config::store::{Entry, Error as StoreError, Precondition, unless_conflict};
 use protocol::time::duration_ms;
 use protocol::{ExecutionId, Failure, ScheduleRecord, Space};
 use queue::{Delivery, Origin};
@@ -159,10 +159,7 @@ async fn replace(
         Some(record) => store.put(key, record.into(), unchanged).await.map(drop),
         None => store.delete(key, unchanged).await.map(drop),
     };
-    match written {
-        Ok(()) | Err(StoreError::Precondition { .. }) => Ok(()),
-        Err(error) => Err(error),
-    }
+    unless_conflict(written).map(drop)
 }
 
 /// The age at which a run counts as lost: its latest start, and then its time limit.
@@ -179,5 +176,5 @@ fn lost_after(jobs: &JobContext, delivery: &Delivery) -> Result<Duration, Failur
 
 /// Reads a record; an unreadable one counts as missing.
 fn read(entry: &Entry) -> Option<RunRecord> {
-    serde_json::from_slice(&entry.value).ok()
+    entry.decode().ok()
 }

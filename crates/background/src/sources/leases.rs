@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use cluster::Members;
 use config::store::claim::ClaimTimer;
-use config::store::{Entry, Error, Precondition, Transaction, Write};
+use config::store::{Entry, Error, Precondition, Transaction, Write, unless_conflict};
 use config::{Revision, Store};
 use protocol::{Generation, NodeId};
 use sha2::{Digest, Sha256};
@@ -185,7 +185,7 @@ impl Leases {
             };
             let known = self.peers.get(&node).map(|known| known.timer);
             let heartbeat = Heartbeat {
-                generation: serde_json::from_slice(&entry.value).ok(),
+                generation: entry.decode().ok(),
                 timer: ClaimTimer::observe(known, entry.revision),
             };
             let is_dead = self.is_stale(&heartbeat) && !self.is_gossiping(&node, &heartbeat);
@@ -262,15 +262,12 @@ fn heartbeat_key(node: &NodeId) -> String {
 }
 
 fn holder(lease: &Entry) -> Option<NodeId> {
-    serde_json::from_slice(&lease.value).ok()
+    lease.decode().ok()
 }
 
 /// Whether a conditional write was made; false when another node came first.
 fn was_applied(outcome: Result<Revision, Error>) -> Result<bool, Error> {
-    match outcome {
-        Err(Error::Precondition { .. }) => Ok(false),
-        outcome => outcome.map(|_| true),
-    }
+    Ok(unless_conflict(outcome)?.is_some())
 }
 
 #[cfg(test)]

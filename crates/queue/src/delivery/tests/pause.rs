@@ -1,5 +1,7 @@
 //! Deliveries of a paused function.
 
+use support::testing::until;
+
 use super::*;
 
 /// A function that notes the ordinal and the earlier attempts of each delivery that it gets.
@@ -29,14 +31,6 @@ impl Deliver for Pausable {
             .lock()
             .push((leased.delivery.ordinal, leased.attempts));
         Ok(Completion::Delivered)
-    }
-}
-
-async fn until(what: &str, condition: impl Fn() -> bool) {
-    let bound = Instant::now() + Duration::from_secs(60);
-    while !condition() {
-        assert!(Instant::now() < bound, "timed out waiting until {what}");
-        tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 

@@ -94,7 +94,10 @@ async fn main() -> Result<()> {
     let (writes, samples) = Box::pin(generated).await?;
     eprintln!("fill: writing {} records", writes.len());
     let path = Path::new(file);
-    if path.extension().is_some_and(|it| it == "redb") {
+    if path
+        .extension()
+        .is_some_and(|extension| extension == "redb")
+    {
         add_to_file(path, writes).await?;
     } else {
         let store = Box::pin(connect(path)).await?;

@@ -12,7 +12,7 @@ use serde_json::value::{RawValue, to_raw_value};
 
 /// Bytes in readable form.
 #[derive(Debug)]
-pub struct Shown {
+pub struct ReadableContent {
     /// The JSON that represents them.
     pub value: Box<RawValue>,
     /// `base64` if they are encoded so.
@@ -29,7 +29,7 @@ pub fn shown(
     bytes: &[u8],
     content_type: Option<&str>,
     bytes_max: usize,
-) -> Result<Shown, serde_json::Error> {
+) -> Result<ReadableContent, serde_json::Error> {
     let is_whole = bytes.len() <= bytes_max;
     let mut encoding = None;
     let value = if bytes.is_empty() {
@@ -48,7 +48,7 @@ pub fn shown(
         let start = &bytes[..bytes.len().min(bytes_max)];
         to_raw_value(&base64::engine::general_purpose::STANDARD.encode(start))
     };
-    Ok(Shown {
+    Ok(ReadableContent {
         value: value.expect("a string can be serialized"),
         encoding,
         truncated: !is_whole,
@@ -58,7 +58,7 @@ pub fn shown(
 /// Converts the payload of a notification; invalid JSON is converted as text or bytes.
 pub fn payload(bytes: &[u8], content_type: &str, bytes_max: usize) -> Content {
     let content_type = Some(content_type).filter(|name| !name.is_empty());
-    let Shown {
+    let ReadableContent {
         value,
         encoding,
         truncated,

@@ -25,7 +25,7 @@ use crate::callee::{Callee, alias_of, delivery_settings};
 use crate::destinations::{self, CompletionNotice};
 use crate::emit::Emitter;
 use crate::event_log::StepKind;
-use crate::groups::{EventMember, Turn};
+use crate::groups::{EventMember, GroupAdmission};
 use crate::scheduler::overlap;
 use crate::{content, loops, node, pause, workflows};
 
@@ -180,11 +180,11 @@ impl DeliveryInvoker {
     /// Delivers an event to a subscriber, if its group allows that.
     async fn deliver_event(&self, attempt: &Attempt<'_>) -> Result<Settled, Failure> {
         let delivery = &attempt.leased.delivery;
-        let member = match self.emitter.jobs().groups().turn(attempt.leased).await? {
-            Turn::Ungrouped => None,
-            Turn::Held(member) => Some(member),
-            Turn::Over => return Ok(Settled::Void),
-            Turn::Failed(reason) => return Err(*reason),
+        let member = match self.emitter.jobs().groups().admit(attempt.leased).await? {
+            GroupAdmission::Ungrouped => None,
+            GroupAdmission::Admitted(member) => Some(member),
+            GroupAdmission::Stale => return Ok(Settled::Void),
+            GroupAdmission::Failed(reason) => return Err(*reason),
         };
         if let Some(member) = &member {
             member.check_attempts(attempt)?;
@@ -206,11 +206,11 @@ impl DeliveryInvoker {
         failure: &Failure,
         reason: &Failure,
     ) -> Result<bool, Failure> {
-        let member = match self.emitter.jobs().groups().turn(leased).await? {
-            Turn::Ungrouped => None,
-            Turn::Held(member) => Some(member),
-            Turn::Over => return Ok(false),
-            Turn::Failed(_) => return Ok(true),
+        let member = match self.emitter.jobs().groups().admit(leased).await? {
+            GroupAdmission::Ungrouped => None,
+            GroupAdmission::Admitted(member) => Some(member),
+            GroupAdmission::Stale => return Ok(false),
+            GroupAdmission::Failed(_) => return Ok(true),
         };
         overlap::end_run(self.emitter.jobs(), &leased.delivery).await;
         self.notify_failure(leased, failure).await?;

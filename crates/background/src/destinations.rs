@@ -34,7 +34,7 @@ mod deliver;
 pub(crate) mod workflow;
 
 pub use aws::Payloads;
-pub(crate) use aws::{Invoked, takes_record};
+pub(crate) use aws::{InvocationDetails, takes_record};
 pub use deliver::CompletionNotice;
 pub(crate) use deliver::{emit, post};
 
@@ -46,7 +46,7 @@ pub(crate) struct CompletionEvent<'a> {
     /// The id of the execution or delivery.
     pub(crate) id: DeliveryId,
     pub(crate) data: InvocationEnded,
-    pub(crate) invoked: Invoked,
+    pub(crate) invoked: InvocationDetails,
     pub(crate) ended_at_ms: u64,
     /// How many notifications in a row led to it.
     pub(crate) depth: u32,
@@ -93,7 +93,7 @@ pub async fn notify_execution_end(
     let value_max = emitter.destinations().settings.value_max.as_u64();
     let bytes_max = usize::try_from(value_max).unwrap_or(usize::MAX);
     let payload = payloads.as_ref().map(|both| both.request(bytes_max));
-    let invoked = Invoked {
+    let invoked = InvocationDetails {
         qualifier: execution.qualifier,
         version: execution
             .attempts

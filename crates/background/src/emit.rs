@@ -18,7 +18,7 @@ use queue::{Delivery, DeliveryId, MemoryQueue, Origin, Queue};
 use tokio::sync::watch;
 use workflows::Workflows;
 
-mod own;
+mod internal;
 mod scheduled;
 mod system;
 
@@ -245,7 +245,7 @@ impl Emitter {
         let mut steps = Vec::new();
         for emission in emissions {
             let before = deliveries.len();
-            Self::address(&registry, emission, space, path, &mut deliveries);
+            Self::add_deliveries(&registry, emission, space, path, &mut deliveries);
             emission.check_readers(&registry, &deliveries[before..])?;
             let queued = |delivery| Step::of_delivery(emission.event, delivery, StepKind::Queued);
             steps.extend(deliveries[before..].iter().map(queued));
@@ -283,7 +283,7 @@ impl Emitter {
 
     /// Adds a delivery for each subscriber of an event. The event is encoded once for all that get the same form, and not at all
     /// without subscribers.
-    fn address(
+    fn add_deliveries(
         registry: &Registry,
         emission: &Emission<'_>,
         space: Option<&Space>,

@@ -83,7 +83,7 @@ struct KeyRecord {
 }
 
 /// A key that this request has claimed.
-struct Claim {
+struct KeyClaim {
     store_key: String,
     digest: String,
     revision: Revision,
@@ -158,7 +158,7 @@ impl Emitter {
     }
 
     /// Claims a key; `None` if its events are queued already.
-    async fn claim_key(&self, key: EventKey<'_>) -> Result<Option<Claim>, Error> {
+    async fn claim_key(&self, key: EventKey<'_>) -> Result<Option<KeyClaim>, Error> {
         let store = self.executions().store();
         let window = self.executions().settings().key_window;
         let store_key = key.store_key();
@@ -172,7 +172,7 @@ impl Emitter {
                 let value = KeyRecord::encode(&digest, false);
                 match store.put(&store_key, value, free).await {
                     Ok(revision) => {
-                        return Ok(Some(Claim {
+                        return Ok(Some(KeyClaim {
                             store_key,
                             digest,
                             revision,
@@ -206,7 +206,7 @@ impl Emitter {
     }
 
     /// The events are queued whatever the store answers. The mark has no precondition: it is true even if the claim was taken over.
-    async fn mark_key_queued(&self, claim: Claim) {
+    async fn mark_key_queued(&self, claim: KeyClaim) {
         let store = self.executions().store();
         let value = KeyRecord::encode(&claim.digest, true);
         let mut backoff = OUTAGE_BACKOFF;
@@ -221,7 +221,7 @@ impl Emitter {
         }
     }
 
-    async fn release_key(&self, claim: Claim) {
+    async fn release_key(&self, claim: KeyClaim) {
         let store = self.executions().store();
         let unchanged = Some(Precondition::At(claim.revision));
         if let Err(error) = store.delete(&claim.store_key, unchanged).await {

@@ -53,14 +53,14 @@ mod synchronous;
 mod tests;
 mod timers;
 
-pub use accept::{Accepted, Claim, IdempotencyKey, NewExecution};
+pub use accept::{Accepted, EnqueueClaim, IdempotencyKey, NewExecution};
 pub use context::JobContext;
 pub use list::Filter;
 pub use maintenance::Capacity;
 pub use notification::{CompletionNotifier, PendingNotification};
 pub use retry::retry;
 pub use run::{BeginOutcome, EndOutcome, Run};
-pub(crate) use submit::Submitted;
+pub(crate) use submit::QueuedInvocation;
 pub use submit::{Options, StartTime, check, submit};
 pub use synchronous::SynchronousRunEnd;
 use timers::DelayTimers;
@@ -109,21 +109,30 @@ struct Record {
     #[serde(flatten)]
     execution: Execution,
     /// Grows each time the execution is queued; queued deliveries with an earlier claim are void.
-    claim: u32,
+    #[serde(rename = "claim")]
+    fencing_token: u32,
     /// The attempts that count towards its limit. Earlier versions count them only in the queue.
     #[serde(default)]
     attempts_used: u32,
     /// It must have begun by then, or, if its caller waits, have ended; in milliseconds since 1970.
     expires_at_ms: u64,
     /// Whether it is a synchronous run, which is in no queue.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    is_waited_for: bool,
+    #[serde(
+        rename = "is_waited_for",
+        default,
+        skip_serializing_if = "std::ops::Not::not"
+    )]
+    is_synchronous: bool,
     /// The store key of its idempotency key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     key: Option<String>,
     /// Whether it has ended, and its notifications are pending.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    is_untold: bool,
+    #[serde(
+        rename = "is_untold",
+        default,
+        skip_serializing_if = "std::ops::Not::not"
+    )]
+    has_pending_notifications: bool,
     /// The size of its delivery, while that is parked in the store.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     parked_bytes: Option<usize>,
@@ -486,7 +495,7 @@ fn end(execution: &mut Execution, status: Status, now: u64) {
 
 /// Returns a delivery to its queue, whose next lease finds out what is left to do. As a refusal it never gives up the execution,
 /// which another node may be running.
-pub(crate) fn changed_meanwhile() -> Failure {
+pub(crate) fn concurrent_change() -> Failure {
     Failure::new(
         ErrorCode::Overloaded,
         Component::Store,
@@ -526,6 +535,6 @@ fn result_key(space: &Space, id: ExecutionId) -> String {
 }
 
 /// The id of the delivery that a claim on an execution queues. Any node can find it without a read.
-fn delivery_id(id: ExecutionId, claim: u32) -> DeliveryId {
-    DeliveryId::from_bytes((id.as_u128() ^ u128::from(claim)).to_be_bytes())
+fn delivery_id(id: ExecutionId, fencing_token: u32) -> DeliveryId {
+    DeliveryId::from_bytes((id.as_u128() ^ u128::from(fencing_token)).to_be_bytes())
 }

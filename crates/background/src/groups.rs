@@ -28,6 +28,7 @@ use crate::node::Node;
 use crate::parked::{DELAYED_AREA, Parked, ParkedUsage};
 use crate::quota_queue::QuotaQueue;
 
+mod admission;
 mod advance;
 mod check;
 mod events;
@@ -35,15 +36,14 @@ mod sequence;
 #[cfg(test)]
 mod tests;
 mod timers;
-mod turn;
 mod wakeups;
 
-pub(crate) use check::Finding;
+pub(crate) use admission::{EventMember, GroupAdmission};
+pub(crate) use check::MemberState;
 pub(crate) use events::take_grouped;
 pub(crate) use sequence::Position;
 use sequence::Sequence;
 use timers::Timer;
-pub(crate) use turn::{EventMember, Turn};
 pub(crate) use wakeups::Wakeup;
 use wakeups::Wakeups;
 
@@ -82,14 +82,19 @@ pub(crate) struct GroupDispatcher {
 #[boxed_async]
 pub(crate) trait GroupedJobs: Send + Sync + fmt::Debug {
     /// Prepares a job's parked delivery for the queue. Returns `None` if the delivery is damaged.
-    fn with_claim(&self, parked: Delivery, id: ExecutionId, claim: u32) -> Option<Delivery>;
+    fn with_fencing_token(
+        &self,
+        parked: Delivery,
+        id: ExecutionId,
+        fencing_token: u32,
+    ) -> Option<Delivery>;
 
     /// Fails a job that can never be queued.
     async fn give_up(
         &self,
         space: &Space,
         id: ExecutionId,
-        claim: u32,
+        fencing_token: u32,
         failure: &Failure,
     ) -> Result<(), Error>;
 
@@ -99,7 +104,7 @@ pub(crate) trait GroupedJobs: Send + Sync + fmt::Debug {
         space: &Space,
         id: ExecutionId,
         idle_since_ms: u64,
-    ) -> Result<Finding, Error>;
+    ) -> Result<MemberState, Error>;
 }
 
 /// Why a group could not be read or changed.
@@ -142,7 +147,8 @@ pub(crate) struct Member {
 struct MemberRecord {
     member: Member,
     /// The claim of a job's first delivery, or of an event's current one. Deliveries with an earlier claim are void.
-    claim: u32,
+    #[serde(rename = "claim")]
+    fencing_token: u32,
     /// The job, or the workflow that an event has started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     execution: Option<ExecutionId>,
@@ -318,12 +324,12 @@ impl Member {
     pub(crate) fn join(
         &self,
         job: Option<ExecutionId>,
-        claim: u32,
+        fencing_token: u32,
         writes: &mut Vec<Write>,
     ) -> Wakeup {
         let record = MemberRecord {
             member: self.clone(),
-            claim,
+            fencing_token,
             execution: job,
             started_at_ms: None,
             lost_attempts: None,

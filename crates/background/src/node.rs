@@ -120,7 +120,7 @@ impl Node for Control {
     ) -> Result<CompletedInvocation, Box<FailedInvocation>> {
         let meter = self.calls.of(&request.space, &request.function_id);
         let disk = self.output.disk();
-        let meter = meter.map(|it| (it, CallLogGuard::begin(disk, &request, gate.trigger())));
+        let meter = meter.map(|meter| (meter, CallLogGuard::begin(disk, &request, gate.trigger())));
         let id = request.id.clone();
         let version = request.version;
         let outcome = self.invoker.invoke_job(request, gate).await;
@@ -129,10 +129,10 @@ impl Node for Control {
             .as_ref()
             .is_err_and(|failed| queue::delivery::is_capacity_rejection(&failed.failure));
         match meter {
-            Some((_, listed)) if is_waiting => listed.discard(),
-            Some((meter, listed)) => {
+            Some((_, call_log)) if is_waiting => call_log.discard(),
+            Some((meter, call_log)) => {
                 meter.record(id, version, &outcome);
-                list(listed, &outcome, false);
+                log_call(call_log, &outcome, false);
             }
             None => {}
         }
@@ -156,33 +156,33 @@ async fn invoke_counted(
 ) -> Result<CompletedInvocation, Box<FailedInvocation>> {
     let meter = control.calls.of(&request.space, &request.function_id);
     let disk = control.output.disk();
-    let meter = meter.map(|it| (it, CallLogGuard::begin(disk, &request, trigger)));
+    let meter = meter.map(|meter| (meter, CallLogGuard::begin(disk, &request, trigger)));
     let id = request.id.clone();
     let version = request.version;
     let outcome = control.invoker.invoke(request).await;
-    if let Some((meter, listed)) = meter {
+    if let Some((meter, call_log)) = meter {
         meter.record(id, version, &outcome);
         let is_in_body = matches!(trigger, Trigger::Http(http) if http.has_status_in_body);
-        list(listed, &outcome, is_in_body);
+        log_call(call_log, &outcome, is_in_body);
     }
     outcome
 }
 
-fn list(
-    listed: CallLogGuard<'_>,
+fn log_call(
+    call_log: CallLogGuard<'_>,
     outcome: &Result<CompletedInvocation, Box<FailedInvocation>>,
     has_status_in_body: bool,
 ) {
     match outcome {
         Ok(CompletedInvocation { reply, node, .. }) => {
             if let Some(failure) = run_failure(reply, node) {
-                listed.failed(&failure);
+                call_log.failed(&failure);
                 return;
             }
             let in_body = has_status_in_body.then(|| status_in_body(reply)).flatten();
-            listed.answered(in_body.unwrap_or(reply.status), node);
+            call_log.answered(in_body.unwrap_or(reply.status), node);
         }
-        Err(failed) => listed.failed(&failed.failure),
+        Err(failed) => call_log.failed(&failed.failure),
     }
 }
 

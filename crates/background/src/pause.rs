@@ -44,7 +44,8 @@ impl Emitter {
         paused.sort();
         for backlog in self.queue().backlogs() {
             let key = (&backlog.space, &backlog.function_id);
-            if let Ok(index) = paused.binary_search_by(|it| (&it.space, &it.function_id).cmp(&key))
+            if let Ok(index) = paused
+                .binary_search_by(|function| (&function.space, &function.function_id).cmp(&key))
             {
                 paused[index].queued = backlog.waiting + backlog.leased;
             }

@@ -28,7 +28,7 @@ pub(crate) mod overlap;
 mod state;
 
 use fire::{AttemptRunner, Meters};
-use state::{AttemptResult, Key, Known, State};
+use state::{AttemptResult, Key, State, VersionedProgress};
 
 /// The longest sleep: a jump of the cluster time is noticed after that.
 const SLEEP_MAX: Duration = Duration::from_secs(5);
@@ -167,7 +167,7 @@ impl Run {
             queue_timeout: settings.takeover_after,
             counted_max: settings.counted_max,
             meters: Meters::new(),
-            trouble: parking_lot::Mutex::default(),
+            failure_logs: parking_lot::Mutex::default(),
         };
         let (ended, ends) = mpsc::channel(settings.firing_max);
         Self {
@@ -237,7 +237,7 @@ impl Run {
 
     fn on_listing(&mut self, listing: &Listing) {
         let known = listing.entries.iter().filter_map(known);
-        let known: HashMap<Key, Known> = known.collect();
+        let known: HashMap<Key, VersionedProgress> = known.collect();
         self.state.on_all_progress(known, self.now_ms());
     }
 
@@ -278,9 +278,9 @@ impl Run {
 }
 
 /// Parses a progress record, with the key of its schedule.
-fn known(entry: &Entry) -> Option<(Key, Known)> {
+fn known(entry: &Entry) -> Option<(Key, VersionedProgress)> {
     let key = entry.key.strip_prefix(PROGRESS_PREFIX)?;
-    let known = Known {
+    let known = VersionedProgress {
         progress: Progress::read(&entry.value)?,
         stored: entry.value.clone(),
         revision: entry.revision,

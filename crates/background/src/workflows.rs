@@ -99,7 +99,7 @@ pub(crate) async fn start(
     };
     let id = head.id;
     // Otherwise an earlier copy of the event has started the workflow.
-    if let Some(member) = member.filter(|it| head.notify().member == Some(it.key())) {
+    if let Some(member) = member.filter(|member| head.notify().member == Some(member.key())) {
         member.hand_over(id).await?;
     }
     let extended = overlap::extend_run(emitter.jobs(), delivery, id).await;

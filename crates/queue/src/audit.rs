@@ -91,10 +91,10 @@ pub async fn run(args: Args) {
         meters.update(&audit, &mut reported);
         let drift = audit.drift();
         let held = audit.held;
-        let pending = audit.books.pending();
+        let pending = audit.counts.pending();
         match drift_log.observe(drift) {
             Some(DriftChange::Drifted) => tracing::error!(
-                %node, backend, drift, pending, held, books = %audit.books,
+                %node, backend, drift, pending, held, books = %audit.counts,
                 "queue drift detected: {} (see docs/operate/troubleshooting.md)",
                 advice(drift)
             ),
@@ -150,7 +150,7 @@ impl Meters {
     /// Changes the gauges by the difference to the last audit, as other nodes in this process add to the same gauges.
     fn update(&self, audit: &Audit, reported: &mut ReportedGauges) {
         let now = ReportedGauges {
-            pending: audit.books.pending(),
+            pending: audit.counts.pending(),
             drift: audit.drift(),
         };
         let before = std::mem::replace(reported, now);

@@ -16,10 +16,10 @@ use protocol::{
 use tokio::time::Instant;
 
 mod backlog;
-mod books;
 mod clock;
 #[cfg(any(test, feature = "test-util"))]
 pub mod conformance;
+mod counters;
 pub mod embedded;
 pub mod etcd;
 mod failure_detector;
@@ -36,7 +36,7 @@ mod retention;
 pub mod transfer;
 
 pub use backlog::Backlog;
-pub use books::{Audit, Books, Change, Counters};
+pub use counters::{Audit, Change, Counters, DeliveryCounters};
 pub use embedded::EmbeddedQueue;
 pub use etcd::EtcdQueue;
 pub use failure_detector::FailureDetector;

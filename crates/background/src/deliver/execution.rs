@@ -15,8 +15,8 @@ use queue::{Attempt, Completion, Delivery, Outcome};
 use crate::destinations::Payloads;
 use crate::emit::Emitter;
 use crate::executions::{
-    BeginOutcome, EndOutcome, Error, Executions, PendingNotification, Run, Submitted,
-    changed_meanwhile, conversion,
+    BeginOutcome, EndOutcome, Error, Executions, PendingNotification, QueuedInvocation, Run,
+    concurrent_change, conversion,
 };
 use crate::node::{admit, check_reserved, failed_before_call, loaded};
 use crate::{content, destinations, loops};
@@ -45,7 +45,7 @@ impl StartGate for RunGate<'_> {
             .await
         {
             Ok(true) => Ok(()),
-            Ok(false) => Err(changed_meanwhile()),
+            Ok(false) => Err(concurrent_change()),
             Err(error) => Err(record_failure(&error, Effect::Refused)),
         }
     }
@@ -72,7 +72,12 @@ pub(super) async fn run(
     let delivery = &*attempt.leased.delivery;
     let mut submitted = read(delivery)?;
     let executions = emitter.executions();
-    let prepared = executions.prepare(&delivery.space, id, submitted.claim, attempts_max(attempt));
+    let prepared = executions.prepare(
+        &delivery.space,
+        id,
+        submitted.fencing_token,
+        attempts_max(attempt),
+    );
     let mut run = match prepared.await.map_err(|error| match error {
         Error::Failed(failure) => failure,
         error => record_failure(&error, Effect::Refused),
@@ -95,7 +100,7 @@ pub(super) async fn run(
     {
         return Box::pin(conversion::convert(
             emitter.jobs(),
-            (id, submitted.claim),
+            (id, submitted.fencing_token),
             request,
         ))
         .await;
@@ -131,7 +136,7 @@ pub(super) async fn run(
 fn request(
     emitter: &Emitter,
     (delivery, id): (&Delivery, ExecutionId),
-    submitted: &mut Submitted,
+    submitted: &mut QueuedInvocation,
     function: &Function,
 ) -> Result<Request, Failure> {
     let space = &delivery.space;
@@ -173,7 +178,7 @@ fn attempts_max(attempt: &Attempt<'_>) -> u32 {
 async fn succeed(
     emitter: &Emitter,
     gate: &RunGate<'_>,
-    submitted: &Submitted,
+    submitted: &QueuedInvocation,
     completed: CompletedInvocation,
 ) -> Result<Completion, Failure> {
     let executions = gate.executions;
@@ -215,7 +220,7 @@ async fn succeed(
     }
     match outcome {
         EndOutcome::Recorded => Ok(Completion::Delivered),
-        EndOutcome::Superseded => Err(changed_meanwhile()),
+        EndOutcome::Superseded => Err(concurrent_change()),
         EndOutcome::Obsolete => Ok(Completion::Void),
     }
 }
@@ -224,7 +229,7 @@ async fn succeed(
 async fn notify(
     emitter: &Emitter,
     notification: PendingNotification,
-    submitted: &Submitted,
+    submitted: &QueuedInvocation,
     result: Option<(api::ExecutionResult, Reply)>,
 ) -> Result<(), Failure> {
     let retry_for = emitter.executions().settings().record_timeout;
@@ -258,7 +263,7 @@ async fn fail(gate: &RunGate<'_>, failed: FailedInvocation) -> Result<Completion
         .await
     {
         Ok(EndOutcome::Recorded) => Err(failure),
-        Ok(EndOutcome::Superseded) => Err(changed_meanwhile()),
+        Ok(EndOutcome::Superseded) => Err(concurrent_change()),
         Ok(EndOutcome::Obsolete) => Ok(Completion::Void),
         Err(error) => {
             tracing::warn!(%error, "cannot record a failed attempt of an execution");
@@ -299,7 +304,9 @@ async fn give_up(
 ) -> Result<(), Failure> {
     let submitted = read(delivery).ok();
     // A malformed invocation never began, so it has its first claim.
-    let claim = submitted.as_ref().map_or(1, |submitted| submitted.claim);
+    let fencing_token = submitted
+        .as_ref()
+        .map_or(1, |submitted| submitted.fencing_token);
     let qualifier = submitted
         .as_ref()
         .and_then(|submitted| submitted.qualifier.as_ref());
@@ -309,10 +316,10 @@ async fn give_up(
     let space = &delivery.space;
     // First, so that no failed execution lacks its payload because its node died in between.
     let kept = executions
-        .store_payload(space, id, claim, &delivery.event)
+        .store_payload(space, id, fencing_token, &delivery.event)
         .await;
     kept.map_err(|error| Failure::from(&error))?;
-    let given_up = executions.give_up(space, id, claim, failure, has_destination);
+    let given_up = executions.give_up(space, id, fencing_token, failure, has_destination);
     let notification = given_up.await.map_err(|error| Failure::from(&error))?;
     match (notification, submitted) {
         (None, _) => Ok(()),
@@ -333,7 +340,7 @@ pub(super) fn qualifier(delivery: &Delivery) -> Option<Qualifier> {
     read(delivery).ok()?.qualifier
 }
 
-fn read(delivery: &Delivery) -> Result<Submitted, Failure> {
+fn read(delivery: &Delivery) -> Result<QueuedInvocation, Failure> {
     content::decode(delivery, "invocation")
 }
 

@@ -9,7 +9,7 @@ use support::clock::now_ms;
 use super::{DeliveryInvoker, execution, read, trace_of};
 use crate::callee::alias_of;
 use crate::content;
-use crate::destinations::{self, CompletionEvent, CompletionNotice, Invoked, Payloads};
+use crate::destinations::{self, CompletionEvent, CompletionNotice, InvocationDetails, Payloads};
 use crate::groups::EventMember;
 
 impl DeliveryInvoker {
@@ -154,7 +154,7 @@ impl DeliveryInvoker {
         let request = event.plain().data.bare_bytes(&event.data_type);
         let completion = CompletionEvent {
             id: delivery.id,
-            invoked: Invoked {
+            invoked: InvocationDetails {
                 qualifier: alias_of(delivery),
                 version,
                 payloads: Some(Payloads::new(request, &event.data_type, reply)),

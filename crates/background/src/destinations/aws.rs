@@ -39,7 +39,7 @@ pub struct Payloads {
 
 /// What AWS's formats need beyond the data of a notification, whose values are truncated.
 #[derive(Debug)]
-pub(crate) struct Invoked {
+pub(crate) struct InvocationDetails {
     /// The version or alias that the caller named.
     pub(crate) qualifier: Option<Qualifier>,
     /// The version that ran.

@@ -114,7 +114,7 @@ pub(crate) async fn emit(
     delivery: &Delivery,
     event: &Event,
 ) -> Result<(), Failure> {
-    let mut deliveries = emitter.own_deliveries(&delivery.space, event, PATH)?;
+    let mut deliveries = emitter.internal_deliveries(&delivery.space, event, PATH)?;
     for subscribed in &mut deliveries {
         // A repeated attempt derives the same id.
         if let Origin::Subscription(id) = &subscribed.origin {
@@ -122,5 +122,5 @@ pub(crate) async fn emit(
             subscribed.id = DeliveryId::from_bytes(name);
         }
     }
-    emitter.accept_own(deliveries).await
+    emitter.accept_internal(deliveries).await
 }

@@ -9,7 +9,7 @@ use protocol::{Failure, api};
 use queue::DeliveryId;
 use workflows::{EndedWorkflow, Head};
 
-use super::{CompletionEvent, Invoked, Payloads, function_has_destination, notify};
+use super::{CompletionEvent, InvocationDetails, Payloads, function_has_destination, notify};
 use crate::content;
 use crate::emit::Emitter;
 
@@ -76,7 +76,7 @@ pub(crate) async fn notify_end(
             result,
             error: execution.error,
         },
-        invoked: Invoked {
+        invoked: InvocationDetails {
             qualifier: start.qualifier,
             version: head.version,
             payloads,

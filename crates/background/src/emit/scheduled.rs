@@ -26,7 +26,7 @@ impl Fire for Emitter {
         {
             return Ok(SlotOutcome::Skipped);
         }
-        let accepted = self.accept_own(deliveries).await;
+        let accepted = self.accept_internal(deliveries).await;
         if let (Some(run), Err(failure)) = (&run, &accepted)
             && failure.effect == Effect::Refused
         {
@@ -42,7 +42,7 @@ impl Emitter {
         let event = event_of(schedule, *slot_ms);
         let mut deliveries = match &schedule.function_id {
             Some(function_id) => vec![delivery_to(function_id, schedule, &event)],
-            None => self.own_deliveries(&schedule.space, &event, PATH)?,
+            None => self.internal_deliveries(&schedule.space, &event, PATH)?,
         };
         for delivery in &mut deliveries {
             // A repeated attempt derives the same id, so that a queue recognizes a delivery that it still has.

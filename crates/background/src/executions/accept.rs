@@ -19,7 +19,7 @@ use sha2::{Digest, Sha256};
 use support::Backoff;
 use tokio::time::{Duration, Instant};
 
-use super::atomic_enqueue::Queueing;
+use super::atomic_enqueue::AtomicEnqueue;
 use super::{Error, Executions, KEYS, Record, VersionedRecord, count, execution_key};
 use crate::groups::Position;
 
@@ -65,7 +65,7 @@ pub struct IdempotencyKey<'a> {
 #[derive(Debug)]
 pub enum Accepted {
     /// The caller must queue it, and then call [`Executions::mark_queued`], or [`Executions::withdraw`] if that failed.
-    New(Box<Claim>),
+    New(Box<EnqueueClaim>),
     /// The execution is queued or waits in the store, since this call or an earlier one with its key.
     Known(ExecutionId, Status),
     /// The key names this execution, whose record has expired.
@@ -75,7 +75,7 @@ pub enum Accepted {
 /// Where the delivery of a new execution is stored with its record.
 pub(super) enum Placement<'a> {
     Parked(Parking<'a>),
-    Queued(Queueing<'a>),
+    Queued(AtomicEnqueue<'a>),
 }
 
 /// How an execution waits in the store, for its time or for its group.
@@ -88,11 +88,11 @@ pub(super) struct Parking<'a> {
 
 /// The right and obligation to queue an execution.
 #[derive(Debug)]
-pub struct Claim {
+pub struct EnqueueClaim {
     /// The execution.
     pub id: ExecutionId,
     /// The number of this claim on the execution; the delivery contains it.
-    pub number: u32,
+    pub fencing_token: u32,
     space: Space,
     revision: Revision,
     record: Record,
@@ -202,13 +202,16 @@ impl Executions {
     ///
     /// # Errors
     /// [`Error::GivenUp`], or the store's; then the client must not be told so.
-    pub async fn mark_queued(&self, claim: Box<Claim>) -> Result<Status, Error> {
-        let Claim {
-            id, number, space, ..
+    pub async fn mark_queued(&self, claim: Box<EnqueueClaim>) -> Result<Status, Error> {
+        let EnqueueClaim {
+            id,
+            fencing_token,
+            space,
+            ..
         } = *claim;
         let status_of = |record: &Record| {
             let status = record.execution.status;
-            (status != Status::Accepted && record.claim == number).then_some(status)
+            (status != Status::Accepted && record.fencing_token == fencing_token).then_some(status)
         };
         // Where it begins on this node meanwhile, that write says all that is needed.
         self.commits.wait_for_turn().await;
@@ -216,7 +219,8 @@ impl Executions {
         if status.is_none() {
             let changed = self.change(&space, id, Duration::ZERO, |record| {
                 // Otherwise it has already begun, or was cancelled or claimed.
-                let is_own = record.execution.status == Status::Accepted && record.claim == number;
+                let is_own = record.execution.status == Status::Accepted
+                    && record.fencing_token == fencing_token;
                 is_own.then(|| {
                     record.execution.status = Status::Queued;
                     Vec::new()
@@ -230,8 +234,8 @@ impl Executions {
     }
 
     /// Removes an execution that could not be queued, with its key.
-    pub async fn withdraw(&self, claim: Box<Claim>) {
-        let Claim {
+    pub async fn withdraw(&self, claim: Box<EnqueueClaim>) {
+        let EnqueueClaim {
             id,
             space,
             revision,
@@ -341,12 +345,12 @@ impl Executions {
                 retried_as: None,
                 workflow: None,
             },
-            claim: 1,
+            fencing_token: 1,
             attempts_used: 0,
             expires_at_ms: unix_ms(new.expires_at),
-            is_waited_for: false,
+            is_synchronous: false,
             key: key.map(|(key, _)| key.clone()),
-            is_untold: false,
+            has_pending_notifications: false,
             parked_bytes: None,
             member: None,
             workflow_name: None,
@@ -374,7 +378,7 @@ impl Executions {
         &self,
         record: Record,
         mut transaction: Transaction,
-    ) -> Result<Claim, StoreError> {
+    ) -> Result<EnqueueClaim, StoreError> {
         let space = record.execution.space.clone();
         let id = record.execution.id;
         let key = execution_key(&space, id);
@@ -382,9 +386,9 @@ impl Executions {
         transaction.preconditions.push(absent);
         transaction.writes.push(Write::Put(key, record.write()));
         let revision = self.commits.commit(transaction).await?;
-        Ok(Claim {
+        Ok(EnqueueClaim {
             id,
-            number: record.claim,
+            fencing_token: record.fencing_token,
             space,
             revision,
             record,
@@ -410,20 +414,24 @@ impl Executions {
     }
 
     /// Takes over an execution that its node did not queue in time.
-    async fn claim(&self, space: &Space, stored: VersionedRecord) -> Result<Claim, StoreError> {
+    async fn claim(
+        &self,
+        space: &Space,
+        stored: VersionedRecord,
+    ) -> Result<EnqueueClaim, StoreError> {
         let VersionedRecord {
             mut record,
             revision,
         } = stored;
-        record.claim += 1;
+        record.fencing_token += 1;
         let id = record.execution.id;
         let at = Some(Precondition::At(revision));
         let key = execution_key(space, id);
         let revision = self.store.put(&key, record.write(), at).await?;
         tracing::info!(execution = %id, node = record.execution.accepted_by, "execution not queued in time by the node that accepted it, queueing it here");
-        Ok(Claim {
+        Ok(EnqueueClaim {
             id,
-            number: record.claim,
+            fencing_token: record.fencing_token,
             space: space.clone(),
             revision,
             record,

@@ -10,16 +10,16 @@ use protocol::execution::Status;
 use protocol::{Effect, ExecutionId, Failure, Space};
 use queue::{Delivery, Location};
 
-use super::{Error, Executions, Record, VersionedRecord, changed_meanwhile, count, execution_key};
+use super::{Error, Executions, Record, VersionedRecord, concurrent_change, count, execution_key};
 use crate::quota_queue::QuotaQueue;
 
 /// How a new execution is queued.
-pub(super) struct Queueing<'a> {
+pub(super) struct AtomicEnqueue<'a> {
     pub(super) queue: &'a QuotaQueue,
     pub(super) make_delivery: &'a (dyn Fn(ExecutionId) -> Delivery + Sync),
 }
 
-impl Queueing<'_> {
+impl AtomicEnqueue<'_> {
     /// Whether the queue and the store allow it.
     pub(super) fn is_possible(&self, executions: &Executions) -> bool {
         match self.queue.inner().location() {
@@ -40,7 +40,7 @@ impl Executions {
         &self,
         mut record: Record,
         mut transaction: Transaction,
-        queueing: &Queueing<'_>,
+        queueing: &AtomicEnqueue<'_>,
     ) -> Result<bool, Error> {
         let queue = queueing.queue;
         let id = record.execution.id;
@@ -80,7 +80,7 @@ impl Executions {
         };
         match self.commits.commit(absent).await {
             Ok(_) => Ok(()),
-            Err(StoreError::Precondition { .. }) => Err(changed_meanwhile().into()),
+            Err(StoreError::Precondition { .. }) => Err(concurrent_change().into()),
             Err(error) => Err(error.into()),
         }
     }

@@ -33,7 +33,7 @@ impl Executions {
                 return None;
             }
             end(execution, Status::Cancelled, now);
-            record.is_untold = execution.callback.is_some();
+            record.has_pending_notifications = execution.callback.is_some();
             Some(marks(record, now))
         });
         let (record, is_written) = changed.await?.ok_or_else(|| not_found(space, id))?;
@@ -47,7 +47,8 @@ impl Executions {
             count(Status::Cancelled);
             // This node does not wait for the watch.
             self.running.lock().cancel(id);
-            self.remove_waiting(delivery_id(id, record.claim)).await;
+            self.remove_waiting(delivery_id(id, record.fencing_token))
+                .await;
         }
         Ok((execution, notification))
     }
@@ -58,10 +59,10 @@ impl Executions {
         let mut events = vec![WatchEvent::Reset(listing)];
         loop {
             let mut removals = Vec::new();
-            for (id, claim) in marked(events) {
+            for (id, fencing_token) in marked(events) {
                 self.recent.forget(id);
                 self.running.lock().cancel(id);
-                removals.push(self.remove_waiting(delivery_id(id, claim)));
+                removals.push(self.remove_waiting(delivery_id(id, fencing_token)));
             }
             join_all(removals).await;
             events = follower.next().await;
@@ -85,10 +86,10 @@ fn marks(record: &Record, now: u64) -> Vec<Write> {
         return Vec::new();
     }
     let id = record.execution.id;
-    let claim = record.claim;
+    let fencing_token = record.fencing_token;
     let mut keys = vec![format!("{CANCELLED}{id}")];
-    if claim > 1 {
-        keys.push(format!("{CANCELLED}{id}/{claim}"));
+    if fencing_token > 1 {
+        keys.push(format!("{CANCELLED}{id}/{fencing_token}"));
     }
     let put = |key| Write::Put(key, Bytes::from(now.to_string()));
     keys.into_iter().map(put).collect()
@@ -116,6 +117,6 @@ fn marked(events: Vec<WatchEvent>) -> Vec<(ExecutionId, u32)> {
 
 fn parse_mark(key: &str) -> Option<(ExecutionId, u32)> {
     let name = key.strip_prefix(CANCELLED)?;
-    let (id, claim) = name.split_once('/').unwrap_or((name, "1"));
-    Some((id.parse().ok()?, claim.parse().ok()?))
+    let (id, fencing_token) = name.split_once('/').unwrap_or((name, "1"));
+    Some((id.parse().ok()?, fencing_token.parse().ok()?))
 }

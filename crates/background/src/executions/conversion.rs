@@ -9,13 +9,13 @@ use queue::Completion;
 use workflows::{CompletionOptions, StartOptions};
 
 use super::index::{CHECKS, IndexEntry, LOST_AFTER_MS};
-use super::{JobContext, VersionedRecord, changed_meanwhile, execution_key};
+use super::{JobContext, VersionedRecord, concurrent_change, execution_key};
 
 /// Whether a request would start a workflow.
 pub(crate) fn is_needed(jobs: &JobContext, request: &Request) -> bool {
     let registry = jobs.node().registry();
     let registered = registry.at(&request.space, &request.function_id, request.version);
-    registered.is_some_and(|it| it.function.is_durable())
+    registered.is_some_and(|registered| registered.function.is_durable())
 }
 
 /// Replaces a job by its workflow, unless it has ended or belongs to another claim. Its idempotency key goes on naming the id.
@@ -24,7 +24,7 @@ pub(crate) fn is_needed(jobs: &JobContext, request: &Request) -> bool {
 /// When the workflow is not known to be stored. That uses no attempt, unless the payload is not valid for a workflow.
 pub(crate) async fn convert(
     jobs: &JobContext,
-    (id, claim): (ExecutionId, u32),
+    (id, fencing_token): (ExecutionId, u32),
     request: &Request,
 ) -> Result<Completion, Failure> {
     let refused = |failure| Failure {
@@ -38,7 +38,7 @@ pub(crate) async fn convert(
     let Some(VersionedRecord {
         mut record,
         revision,
-    }) = stored.filter(|it| it.record.is_open_for(claim))
+    }) = stored.filter(|stored| stored.record.is_open_for(fencing_token))
     else {
         return Ok(Completion::Void);
     };
@@ -68,7 +68,7 @@ pub(crate) async fn convert(
         .await
     {
         Ok(_) => Ok(Completion::Delivered),
-        Err(workflows::Error::Store(StoreError::Precondition { .. })) => Err(changed_meanwhile()),
+        Err(workflows::Error::Store(StoreError::Precondition { .. })) => Err(concurrent_change()),
         Err(workflows::Error::NameTaken { id, .. }) => {
             let why = format!("its Idempotency-Key has started workflow {id} meanwhile");
             let code = ErrorCode::InvalidRequest;

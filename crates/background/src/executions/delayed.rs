@@ -57,7 +57,7 @@ impl Executions {
         }
         record.execution.status = Status::Queued;
         // Its release makes the first claim.
-        record.claim = 0;
+        record.fencing_token = 0;
         record.parked_bytes = Some(timer.bytes);
         transaction.writes.extend([
             Write::Put(record_key(&timer.space, timer.id), record.write()),

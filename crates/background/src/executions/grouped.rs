@@ -11,7 +11,7 @@ use queue::Delivery;
 
 use super::delayed::Timer;
 use super::{Error, Executions, JobContext, Record, VersionedRecord, count, execution_key, timers};
-use crate::groups::{self, Finding, GroupId, GroupedJobs, Member, Position};
+use crate::groups::{self, GroupId, GroupedJobs, Member, MemberState, Position};
 
 impl Executions {
     /// Stores a new execution as a member of its group, together with the transaction.
@@ -29,7 +29,7 @@ impl Executions {
         let parking = self.groups.park(&member, &encoded).await?;
         transaction.preconditions.extend(parking.preconditions);
         transaction.writes.extend(parking.writes);
-        let wakeup = member.join(Some(id), record.claim, &mut transaction.writes);
+        let wakeup = member.join(Some(id), record.fencing_token, &mut transaction.writes);
         record.execution.status = Status::Queued;
         record.member = Some(Box::new(member));
         let key = execution_key(&record.execution.space, id);
@@ -58,8 +58,8 @@ impl Executions {
                 ..member_of(record, position, bytes)
             };
             let mut writes = Vec::new();
-            record.claim += 1;
-            wakeup = Some(member.join(Some(id), record.claim, &mut writes));
+            record.fencing_token += 1;
+            wakeup = Some(member.join(Some(id), record.fencing_token, &mut writes));
             (record.parked_bytes, record.member) = (None, Some(Box::new(member)));
             Some(writes)
         });
@@ -73,18 +73,25 @@ impl Executions {
 
 #[boxed_async]
 impl GroupedJobs for JobContext {
-    fn with_claim(&self, parked: Delivery, id: ExecutionId, claim: u32) -> Option<Delivery> {
-        timers::with_claim(parked, id, claim)
+    fn with_fencing_token(
+        &self,
+        parked: Delivery,
+        id: ExecutionId,
+        fencing_token: u32,
+    ) -> Option<Delivery> {
+        timers::with_fencing_token(parked, id, fencing_token)
     }
 
     async fn give_up(
         &self,
         space: &Space,
         id: ExecutionId,
-        claim: u32,
+        fencing_token: u32,
         failure: &Failure,
     ) -> Result<(), groups::Error> {
-        let given_up = self.executions().give_up(space, id, claim, failure, true);
+        let given_up = self
+            .executions()
+            .give_up(space, id, fencing_token, failure, true);
         given_up.await.map(drop).map_err(group_error)
     }
 
@@ -93,23 +100,23 @@ impl GroupedJobs for JobContext {
         space: &Space,
         id: ExecutionId,
         idle_since_ms: u64,
-    ) -> Result<Finding, groups::Error> {
+    ) -> Result<MemberState, groups::Error> {
         let changed = self
             .executions()
             .change(space, id, Duration::ZERO, |record| {
                 let last = record.execution.attempts.last();
                 let is_idle = last.is_none_or(|last| last.started_at_ms < idle_since_ms);
                 (is_idle && !record.execution.status.is_end()).then(|| {
-                    record.claim += 1;
+                    record.fencing_token += 1;
                     Vec::new()
                 })
             });
         Ok(match changed.await.map_err(group_error)? {
             // The job may have become a workflow.
             None => examine_workflow(self, space, id).await?,
-            Some((record, true)) => Finding::Lost(record.claim),
-            Some((record, false)) if record.execution.status.is_end() => Finding::Gone,
-            Some(_) => Finding::Active,
+            Some((record, true)) => MemberState::Lost(record.fencing_token),
+            Some((record, false)) if record.execution.status.is_end() => MemberState::Gone,
+            Some(_) => MemberState::Active,
         })
     }
 }
@@ -119,13 +126,13 @@ async fn examine_workflow(
     jobs: &JobContext,
     space: &Space,
     id: ExecutionId,
-) -> Result<Finding, Failure> {
+) -> Result<MemberState, Failure> {
     let Ok(service) = jobs.workflows() else {
-        return Ok(Finding::Gone);
+        return Ok(MemberState::Gone);
     };
     match service.head(space, id).await {
-        Ok(head) if head.status == workflows::Status::Running => Ok(Finding::Active),
-        Ok(_) | Err(workflows::Error::NotFound(_)) => Ok(Finding::Gone),
+        Ok(head) if head.status == workflows::Status::Running => Ok(MemberState::Active),
+        Ok(_) | Err(workflows::Error::NotFound(_)) => Ok(MemberState::Gone),
         Err(error) => Err(error.into()),
     }
 }

@@ -147,7 +147,7 @@ pub(super) fn writes(record: &Record) -> Vec<Write> {
         writes.push(lost().delete(CHECKS));
     }
     if ended_at_ms >= execution.accepted_at_ms + LATE_END_MS {
-        let put = if record.is_untold {
+        let put = if record.has_pending_notifications {
             IndexEntry::of_notification(record, ended_at_ms).put(CHECKS)
         } else {
             IndexEntry::of(record, ended_at_ms).put(ENDS)

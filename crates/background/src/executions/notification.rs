@@ -31,10 +31,10 @@ impl Executions {
         told: Vec<QueuedNotification>,
     ) -> Result<(), Error> {
         let changed = self.change(space, id, self.settings.record_timeout, |record| {
-            if !record.is_untold {
+            if !record.has_pending_notifications {
                 return None;
             }
-            record.is_untold = false;
+            record.has_pending_notifications = false;
             record.execution.told.clone_from(&told);
             Some(Vec::new())
         });
@@ -45,7 +45,7 @@ impl Executions {
 impl Record {
     /// The pending notification, if any.
     pub(super) fn pending_notification(&self) -> Option<PendingNotification> {
-        self.is_untold
+        self.has_pending_notifications
             .then(|| PendingNotification(self.execution.clone()))
     }
 }

@@ -16,7 +16,7 @@ use protocol::time::duration_ms;
 use protocol::{Execution, ExecutionId, Space, retention};
 use serde::{Deserialize, Serialize};
 
-use super::submit::Submitted;
+use super::submit::QueuedInvocation;
 use super::{Error, Executions, PAGE, now_ms};
 use crate::content;
 
@@ -29,7 +29,7 @@ const PART_BYTES: usize = 512 << 10;
 /// The description of a payload.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Description {
+struct PayloadManifest {
     space: Space,
     id: ExecutionId,
     bytes: u64,
@@ -50,12 +50,12 @@ impl Executions {
     pub(super) async fn read_payload(
         &self,
         execution: &Execution,
-    ) -> Result<Option<Submitted>, StoreError> {
+    ) -> Result<Option<QueuedInvocation>, StoreError> {
         if !matches!(execution.status, Status::Failed | Status::Expired) {
             return Ok(None);
         }
         let entry = self.store.get(&key(&execution.space, execution.id)).await?;
-        let Some(kept) = entry.and_then(|entry| entry.decode::<Description>().ok()) else {
+        let Some(kept) = entry.and_then(|entry| entry.decode::<PayloadManifest>().ok()) else {
             return Ok(None);
         };
         let mut queued = Vec::new();
@@ -73,16 +73,17 @@ impl Executions {
         &self,
         space: &Space,
         id: ExecutionId,
-        claim: u32,
+        fencing_token: u32,
         queued: &Bytes,
     ) -> Result<(), Error> {
         let bytes = queued.len() as u64;
         let bytes_max = self.settings.payloads_bytes_max.as_u64();
         let record = self.change(space, id, Duration::ZERO, |_| None).await?;
-        if bytes > bytes_max || !record.is_some_and(|(record, _)| record.is_open_for(claim)) {
+        if bytes > bytes_max || !record.is_some_and(|(record, _)| record.is_open_for(fencing_token))
+        {
             return Ok(());
         }
-        let kept = Description {
+        let kept = PayloadManifest {
             space: space.clone(),
             id,
             bytes,
@@ -128,7 +129,7 @@ impl Executions {
         Ok(left)
     }
 
-    async fn remove_payload(&self, kept: &Description) -> Result<(), StoreError> {
+    async fn remove_payload(&self, kept: &PayloadManifest) -> Result<(), StoreError> {
         let keys = kept.part_keys().chain([key(&kept.space, kept.id)]);
         let writes: Vec<_> = keys.map(Write::Delete).collect();
         for writes in writes.chunks(PAGE / 2) {
@@ -137,7 +138,7 @@ impl Executions {
         Ok(())
     }
 
-    async fn list_payloads(&self) -> Result<Vec<Description>, StoreError> {
+    async fn list_payloads(&self) -> Result<Vec<PayloadManifest>, StoreError> {
         let mut all = Vec::new();
         let mut after = None::<String>;
         loop {
@@ -148,7 +149,7 @@ impl Executions {
             all.extend(
                 entries
                     .iter()
-                    .filter_map(|entry| entry.decode::<Description>().ok()),
+                    .filter_map(|entry| entry.decode::<PayloadManifest>().ok()),
             );
             match entries.last() {
                 Some(last) if entries.len() == PAGE => after = Some(last.key.clone()),
@@ -158,7 +159,7 @@ impl Executions {
     }
 }
 
-impl Description {
+impl PayloadManifest {
     fn part_keys(&self) -> impl Iterator<Item = String> + use<> {
         let space = self.space.clone();
         let id = self.id;

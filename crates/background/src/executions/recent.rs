@@ -63,10 +63,10 @@ impl RecentRecords {
     ) -> Record {
         let Record {
             execution,
-            is_untold,
+            has_pending_notifications,
             ..
         } = &current.record;
-        if execution.status.is_end() && !is_untold {
+        if execution.status.is_end() && !has_pending_notifications {
             self.forget(execution.id);
             return current.record;
         }

@@ -26,7 +26,7 @@ const UNSTARTED_MAX: usize = 10_000;
 pub struct Run {
     pub(super) id: ExecutionId,
     pub(super) space: Space,
-    claim: u32,
+    fencing_token: u32,
     /// Once it has started: the number of the attempt, from 1, and the attempts that count towards the limit.
     started: OnceLock<(u32, u32)>,
     /// The version of the function that runs, if the call names one.
@@ -103,13 +103,14 @@ impl Executions {
         &self,
         space: &Space,
         id: ExecutionId,
-        claim: u32,
+        fencing_token: u32,
         attempts_max: u32,
     ) -> Result<BeginOutcome, Error> {
         // Registered before the record is read: a cancellation after that finds the run.
-        let run = self.enter(space, id, claim);
-        let may_start =
-            |record: &Record| record.is_open_for(claim) && record.attempts_used() < attempts_max;
+        let run = self.enter(space, id, fencing_token);
+        let may_start = |record: &Record| {
+            record.is_open_for(fencing_token) && record.attempts_used() < attempts_max
+        };
         let unstarted_since = self.running.lock().unstarted.get(&id).copied();
         if unstarted_since.is_none() && self.recent.inspect(id, may_start).await == Some(true) {
             return Ok(BeginOutcome::Run(run));
@@ -128,7 +129,7 @@ impl Executions {
             return Ok(BeginOutcome::Run(run));
         }
         self.running.lock().unstarted.remove(&id);
-        if record.is_open_for(claim) {
+        if record.is_open_for(fencing_token) {
             return Ok(BeginOutcome::Exhausted(record.attempts_used()));
         }
         if let Some(notification) = record.pending_notification() {
@@ -149,7 +150,8 @@ impl Executions {
         // First, since the write can take effect although it fails, or although this future is dropped.
         self.running.lock().note_unstarted(run.id, now);
         let changed = self.change(&run.space, run.id, Duration::ZERO, |record| {
-            let may_start = record.is_open_for(run.claim) && record.attempts_used() < attempts_max;
+            let may_start =
+                record.is_open_for(run.fencing_token) && record.attempts_used() < attempts_max;
             may_start.then(|| {
                 record.begin(&self.node_name, now);
                 Vec::new()
@@ -172,10 +174,10 @@ impl Executions {
         &self,
         space: &Space,
         id: ExecutionId,
-        claim: u32,
+        fencing_token: u32,
     ) -> Result<BeginOutcome, Error> {
         loop {
-            match self.prepare(space, id, claim, u32::MAX).await? {
+            match self.prepare(space, id, fencing_token, u32::MAX).await? {
                 BeginOutcome::Run(run) if !self.start(&run, u32::MAX).await? => {}
                 outcome => return Ok(outcome),
             }
@@ -201,7 +203,7 @@ impl Executions {
         let ended = self.close(run, retry_for, |record| {
             let execution = &mut record.execution;
             end(execution, Status::Succeeded, now_ms());
-            record.is_untold = has_destination || execution.callback.is_some();
+            record.has_pending_notifications = has_destination || execution.callback.is_some();
             if let Some(attempt) = execution.attempts.last_mut() {
                 node.clone_into(&mut attempt.node);
                 (attempt.start, attempt.phases) = (Some(start), phases);
@@ -253,7 +255,7 @@ impl Executions {
         &self,
         space: &Space,
         id: ExecutionId,
-        claim: u32,
+        fencing_token: u32,
         failure: &Failure,
         has_destination: bool,
     ) -> Result<Option<PendingNotification>, Error> {
@@ -263,12 +265,13 @@ impl Executions {
         };
         let retry_for = self.settings.record_timeout;
         let changed = self.change(space, id, retry_for, |record| {
-            if !record.is_open_for(claim) {
+            if !record.is_open_for(fencing_token) {
                 return None;
             }
             end(&mut record.execution, status, now_ms());
             record.execution.error = Some(Trouble::from(failure));
-            record.is_untold = has_destination || record.execution.callback.is_some();
+            record.has_pending_notifications =
+                has_destination || record.execution.callback.is_some();
             Some(Vec::new())
         });
         let Some((record, is_ended)) = changed.await? else {
@@ -291,7 +294,7 @@ impl Executions {
     ) -> Result<(EndOutcome, Option<PendingNotification>), Error> {
         let changed = self.change(&run.space, run.id, retry_for, |record| {
             let is_own = record.execution.status == Status::Running
-                && record.claim == run.claim
+                && record.fencing_token == run.fencing_token
                 && run
                     .started
                     .get()
@@ -303,7 +306,7 @@ impl Executions {
         };
         let outcome = if is_changed {
             EndOutcome::Recorded
-        } else if record.is_open_for(run.claim) {
+        } else if record.is_open_for(run.fencing_token) {
             EndOutcome::Superseded
         } else {
             EndOutcome::Obsolete
@@ -311,7 +314,7 @@ impl Executions {
         Ok((outcome, record.pending_notification()))
     }
 
-    pub(super) fn enter(&self, space: &Space, id: ExecutionId, claim: u32) -> Run {
+    pub(super) fn enter(&self, space: &Space, id: ExecutionId, fencing_token: u32) -> Run {
         let cancelled = CancellationToken::new();
         let mut running = self.running.lock();
         let place = running.next;
@@ -320,7 +323,7 @@ impl Executions {
         Run {
             id,
             space: space.clone(),
-            claim,
+            fencing_token,
             started: OnceLock::new(),
             version: None,
             cancelled,
@@ -347,8 +350,8 @@ impl Record {
     }
 
     /// Whether it has not ended, and belongs to the delivery with this claim.
-    pub(super) fn is_open_for(&self, claim: u32) -> bool {
-        !self.execution.status.is_end() && self.claim == claim
+    pub(super) fn is_open_for(&self, fencing_token: u32) -> bool {
+        !self.execution.status.is_end() && self.fencing_token == fencing_token
     }
 
     /// Removes an attempt that this node has recorded since this time and did not make; false if there is none.

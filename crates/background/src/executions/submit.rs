@@ -13,7 +13,7 @@ use queue::{Delivery, Origin};
 use serde::{Deserialize, Serialize};
 
 use super::accept::{Parking, Placement};
-use super::atomic_enqueue::Queueing;
+use super::atomic_enqueue::AtomicEnqueue;
 use super::{Accepted, Error, IdempotencyKey, JobContext, NewExecution, delivery_id};
 use crate::node::loaded;
 use crate::{groups, loops};
@@ -47,10 +47,10 @@ pub enum StartTime {
 
 /// An invocation as it is queued.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Submitted {
+pub(crate) struct QueuedInvocation {
     /// The number of the claim on the execution that queued it.
     #[serde(rename = "c")]
-    pub(crate) claim: u32,
+    pub(crate) fencing_token: u32,
     #[serde(rename = "p")]
     pub(crate) payload: Bytes,
     #[serde(rename = "t")]
@@ -62,7 +62,7 @@ pub(crate) struct Submitted {
     pub(crate) qualifier: Option<Qualifier>,
 }
 
-impl Submitted {
+impl QueuedInvocation {
     /// Encodes it without spare capacity, since many may wait.
     pub(crate) fn encode(&self) -> Bytes {
         let event = rmp_serde::to_vec_named(self).expect("an invocation can be serialized");
@@ -173,7 +173,7 @@ pub async fn submit(
             workflow_name,
         }))
     } else {
-        let queueing = Queueing {
+        let queueing = AtomicEnqueue {
             queue: jobs.queue(),
             make_delivery,
         };
@@ -196,7 +196,7 @@ pub async fn submit(
         Accepted::Expired(id) => Ok((id, None)),
         Accepted::New(claim) => {
             let id = claim.id;
-            let deliveries = vec![delivery(&request, &new, id, claim.number)];
+            let deliveries = vec![delivery(&request, &new, id, claim.fencing_token)];
             if let Err(failure) = jobs.queue().enqueue(deliveries).await {
                 executions.withdraw(claim).await;
                 return Err(failure.into());
@@ -263,22 +263,22 @@ fn delivery(
     request: &invoker::Request,
     new: &NewExecution<'_>,
     id: ExecutionId,
-    claim: u32,
+    fencing_token: u32,
 ) -> Delivery {
     let mut trace = request.trace.clone();
     if new.not_before.is_some() {
         // A delay begins a new chain: a function may schedule its own next run for ever.
         trace.chain = None;
     }
-    let submitted = Submitted {
-        claim,
+    let submitted = QueuedInvocation {
+        fencing_token,
         payload: request.payload.clone(),
         content_type: request.content_type.clone(),
         trace,
         qualifier: new.qualifier.cloned(),
     };
     Delivery {
-        id: delivery_id(id, claim),
+        id: delivery_id(id, fencing_token),
         event: submitted.encode(),
         space: request.space.clone(),
         function_id: request.function_id.clone(),

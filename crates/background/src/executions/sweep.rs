@@ -206,7 +206,9 @@ impl Executions {
     }
 
     fn classify(&self, entry: &Entry, now: u64, candidates: &mut SweepCandidates) {
-        let Some(record) = parse(entry).filter(|it| candidates.read.insert(it.execution.id)) else {
+        let Some(record) =
+            parse(entry).filter(|record| candidates.read.insert(record.execution.id))
+        else {
             return;
         };
         let execution = &record.execution;
@@ -214,7 +216,7 @@ impl Executions {
         let age_ms = now.saturating_sub(execution.accepted_at_ms);
         match execution.ended_at_ms {
             // Kept until its notifications are sent.
-            Some(ended_at_ms) if record.is_untold => {
+            Some(ended_at_ms) if record.has_pending_notifications => {
                 let check = IndexEntry::of_notification(&record, ended_at_ms);
                 if check.at_ms < now && candidates.notifications.len() < NOTIFICATIONS_MAX {
                     candidates
@@ -235,7 +237,7 @@ impl Executions {
                 candidates.unheard.push(unheard);
             }
             // A backlog needs no checks: it is read again before it can count as lost.
-            None if !record.is_waited_for && age_ms <= REREAD_AGE_MS => {}
+            None if !record.is_synchronous && age_ms <= REREAD_AGE_MS => {}
             None => {
                 let lost_at_ms = self.lost_at_ms(&record, now);
                 let check = IndexEntry::of(&record, lost_at_ms);
@@ -249,7 +251,7 @@ impl Executions {
 
     /// After this time, an execution that has not ended counts as lost.
     fn lost_at_ms(&self, record: &Record, now: u64) -> u64 {
-        if record.is_waited_for {
+        if record.is_synchronous {
             // Recording its end may take that long.
             let patience_ms = duration_ms(self.settings.record_timeout) + NEW_AGE_MAX_MS;
             return record.expires_at_ms + patience_ms;
@@ -278,7 +280,11 @@ impl Executions {
         let payloads_len = self.store.count(PAYLOADS).await?;
         let len = self.store.count(ENDS).await? + ended.len();
         let first = index::first(self.store(), ENDS).await?;
-        let first_ms = first.iter().chain(ended.first()).map(|it| it.at_ms).min();
+        let first_ms = first
+            .iter()
+            .chain(ended.first())
+            .map(|entry| entry.at_ms)
+            .min();
         // The index is read only when that is worth it: a tenth beyond the number, or a hundredth beyond the age.
         let is_long = len.saturating_sub(payloads_len + len_max / 10) > len_max;
         let overdue_ms = now.saturating_sub(age_max_ms.saturating_add(age_max_ms / 100));
@@ -290,8 +296,8 @@ impl Executions {
         }
         progress.payloads_len = payloads_len;
         // The next sweep reads the new ones again.
-        ended.retain(|it| unix_ms(it.id.created_at()) < progress.new_from_ms);
-        let writes = ended.iter().map(|it| it.put(ENDS)).collect();
+        ended.retain(|entry| unix_ms(entry.id.created_at()) < progress.new_from_ms);
+        let writes = ended.iter().map(|entry| entry.put(ENDS)).collect();
         self.commit_all(writes).await?;
         Ok(removed)
     }
@@ -362,7 +368,7 @@ impl Executions {
         let record = &mut lost.record;
         let space = record.execution.space.clone();
         let id = record.execution.id;
-        let (status, code, component, message) = if record.is_waited_for {
+        let (status, code, component, message) = if record.is_synchronous {
             (
                 Status::Failed,
                 ErrorCode::Interrupted,
@@ -379,7 +385,7 @@ impl Executions {
         };
         end(&mut record.execution, status, now);
         // The next sweep sends its notifications, if any. A synchronous run has none.
-        record.is_untold = !record.is_waited_for;
+        record.has_pending_notifications = !record.is_synchronous;
         record.execution.error = Some(Trouble {
             code: code.to_string(),
             component: component.to_string(),

@@ -63,12 +63,12 @@ impl Executions {
                 retried_as: None,
                 workflow: None,
             },
-            claim: 1,
+            fencing_token: 1,
             attempts_used: 0,
             expires_at_ms: unix_ms(now + limit),
-            is_waited_for: true,
+            is_synchronous: true,
             key: None,
-            is_untold: false,
+            has_pending_notifications: false,
             parked_bytes: None,
             member: None,
             workflow_name: None,
@@ -77,7 +77,7 @@ impl Executions {
         };
         record.begin(&self.node_name, unix_ms(now));
         // Registered before the record is written: a cancellation after that finds the run.
-        let run = self.enter(space, id, record.claim);
+        let run = self.enter(space, id, record.fencing_token);
         run.note_start(&record);
         let absent = Some(Precondition::Absent);
         let key = execution_key(space, id);

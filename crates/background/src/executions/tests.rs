@@ -80,7 +80,7 @@ impl Cluster {
         }
     }
 
-    async fn claim(&self, node: usize, key: Option<(&str, &str)>) -> Box<Claim> {
+    async fn claim(&self, node: usize, key: Option<(&str, &str)>) -> Box<EnqueueClaim> {
         let new = self.new_at(SystemTime::now(), key);
         match self.nodes[node].accept(&new).await.unwrap() {
             Accepted::New(claim) => claim,
@@ -192,13 +192,16 @@ async fn key_of_dead_node_is_claimed_with_new_claim() {
     let key = Some(("k", "payload"));
     let lost = cluster.claim(0, key).await;
     let claim = cluster.claim(1, key).await;
-    assert_eq!((claim.id, claim.number), (lost.id, lost.number + 1));
+    assert_eq!(
+        (claim.id, claim.fencing_token),
+        (lost.id, lost.fencing_token + 1)
+    );
     let id = claim.id;
     // The first node had queued it after all, and continues.
-    assert!(cluster.begin(0, id, lost.number).await.is_none());
+    assert!(cluster.begin(0, id, lost.fencing_token).await.is_none());
     let refused = cluster.nodes[0].mark_queued(lost).await;
     assert!(matches!(refused, Err(Error::GivenUp(_))), "{refused:?}");
-    let number = claim.number;
+    let number = claim.fencing_token;
     cluster.nodes[1].mark_queued(claim).await.unwrap();
     let run = cluster.begin(1, id, number).await.unwrap();
     assert!(cluster.succeed(1, &run).await);

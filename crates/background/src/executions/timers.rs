@@ -19,7 +19,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::delayed::{OVERDUE, TIMERS, Timer, timer_key};
-use super::submit::Submitted;
+use super::submit::QueuedInvocation;
 use super::{Error, Executions, delivery_id, now_ms};
 use crate::node::Node;
 use crate::quota_queue::QuotaQueue;
@@ -41,7 +41,7 @@ const BATCH_LEN: usize = 40;
 const OVERDUE_BATCHES_MAX: usize = 30;
 
 /// What happened to a due execution.
-enum Release {
+enum FireOutcome {
     /// It needs no timer any more.
     Done,
     /// The queue did not take it.
@@ -170,9 +170,9 @@ impl DelayTimers {
     async fn fire(&self, leased: String, timer: Timer) -> Result<bool, Error> {
         let mut transaction = Transaction::default();
         let is_taken = match self.release(&timer).await? {
-            Release::Done => true,
-            Release::Superseded => return Ok(true),
-            Release::Refused => {
+            FireOutcome::Done => true,
+            FireOutcome::Superseded => return Ok(true),
+            FireOutcome::Refused => {
                 let overdue = Write::Put(timer.overdue_key(), timer.encode());
                 transaction.writes.push(overdue);
                 // Otherwise another node has leased it since, and the execution would have two timers.
@@ -187,38 +187,40 @@ impl DelayTimers {
     }
 
     /// Moves a due execution from the store into the queue, or into its group. Every delayed execution passes here, and repeating it is safe.
-    async fn release(&self, timer: &Timer) -> Result<Release, Error> {
+    async fn release(&self, timer: &Timer) -> Result<FireOutcome, Error> {
         let executions = &self.executions;
         let space = &timer.space;
         let id = timer.id;
         if timer.has_group && Box::pin(self.release_to_group(timer)).await? {
-            return Ok(Release::Done);
+            return Ok(FireOutcome::Done);
         }
         let parked = timer.parked();
         let claimed = executions.change(space, id, Duration::ZERO, |record| {
             // If an earlier version has started or ended it, the write only removes the parked delivery.
-            record.claim += u32::from(record.parked_bytes.is_some() && record.is_unstarted());
+            record.fencing_token +=
+                u32::from(record.parked_bytes.is_some() && record.is_unstarted());
             record.parked_bytes.map(|_| Vec::new())
         });
-        let claim = match claimed.await? {
-            Some((record, _)) if record.parked_bytes.is_some() => record.claim,
-            Some(_) => return Ok(Release::Done),
+        let fencing_token = match claimed.await? {
+            Some((record, _)) if record.parked_bytes.is_some() => record.fencing_token,
+            Some(_) => return Ok(FireOutcome::Done),
             None => {
                 let removal = Transaction {
                     preconditions: Vec::new(),
                     writes: parked.deletions(),
                 };
                 executions.commits.commit(removal).await?;
-                return Ok(Release::Done);
+                return Ok(FireOutcome::Done);
             }
         };
         let stored = parked.load(executions.store()).await?;
-        let failure = match stored.and_then(|stored| with_claim(stored, id, claim)) {
+        let failure = match stored.and_then(|stored| with_fencing_token(stored, id, fencing_token))
+        {
             Some(delivery) => match self.queue.enqueue(vec![delivery]).await {
-                Ok(()) => return self.finish_release(timer, claim).await,
+                Ok(()) => return self.finish_release(timer, fencing_token).await,
                 // The cluster has moved to a queue with a lower limit.
                 Err(failure) if failure.code == ErrorCode::PayloadTooLarge => failure,
-                Err(_) => return Ok(Release::Refused),
+                Err(_) => return Ok(FireOutcome::Refused),
             },
             None => {
                 let why = "its payload is missing from the store, or damaged";
@@ -226,8 +228,10 @@ impl DelayTimers {
             }
         };
         // No change if it has ended or was claimed meanwhile. The sweep sends its notifications.
-        executions.give_up(space, id, claim, &failure, true).await?;
-        Ok(Release::Done)
+        executions
+            .give_up(space, id, fencing_token, &failure, true)
+            .await?;
+        Ok(FireOutcome::Done)
     }
 
     /// Adds a due execution to its group; false if its function has no limit for groups, or it is no longer parked.
@@ -242,25 +246,33 @@ impl DelayTimers {
     }
 
     /// Removes the parked delivery, now that the queue has it.
-    async fn finish_release(&self, timer: &Timer, claim: u32) -> Result<Release, Error> {
+    async fn finish_release(
+        &self,
+        timer: &Timer,
+        fencing_token: u32,
+    ) -> Result<FireOutcome, Error> {
         let executions = &self.executions;
         let changed = executions.change(&timer.space, timer.id, Duration::ZERO, |record| {
-            let is_own = record.claim == claim && record.parked_bytes.is_some();
+            let is_own = record.fencing_token == fencing_token && record.parked_bytes.is_some();
             is_own.then(|| record.unpark())
         });
         Ok(match changed.await? {
-            Some((record, _)) if record.parked_bytes.is_some() => Release::Superseded,
-            _ => Release::Done,
+            Some((record, _)) if record.parked_bytes.is_some() => FireOutcome::Superseded,
+            _ => FireOutcome::Done,
         })
     }
 }
 
 /// Prepares a parked delivery for the queue. It keeps `not_before`, from which its age counts.
-pub(super) fn with_claim(parked: Delivery, id: ExecutionId, claim: u32) -> Option<Delivery> {
-    let mut submitted: Submitted = rmp_serde::from_slice(&parked.event).ok()?;
-    submitted.claim = claim;
+pub(super) fn with_fencing_token(
+    parked: Delivery,
+    id: ExecutionId,
+    fencing_token: u32,
+) -> Option<Delivery> {
+    let mut submitted: QueuedInvocation = rmp_serde::from_slice(&parked.event).ok()?;
+    submitted.fencing_token = fencing_token;
     Some(Delivery {
-        id: delivery_id(id, claim),
+        id: delivery_id(id, fencing_token),
         event: submitted.encode(),
         accepted_at: clock::now(),
         ..parked

@@ -12,7 +12,7 @@ use support::clock::{self, now_ms};
 
 use super::check::{CHECK_AFTER_MS, Check};
 use super::timers::{self, LEASE_MS, deletion};
-use super::{Error, GroupDispatcher, GroupId, Groups, MemberRecord, Wakeup, to_json, turn};
+use super::{Error, GroupDispatcher, GroupId, Groups, MemberRecord, Wakeup, admission, to_json};
 
 /// The name of the record that lists the released members. It sorts before their names.
 const HEAD: &str = "!";
@@ -36,7 +36,7 @@ struct Released {
 
 /// What a change of a group's head leaves to be done.
 #[derive(Debug, Default)]
-struct Step {
+struct AdvancePlan {
     /// The members to queue, each with whether another of its group was released before.
     members: Vec<(MemberRecord, Check, bool)>,
     obsolete_timers: Vec<String>,
@@ -77,7 +77,7 @@ impl GroupDispatcher {
         check: Check,
         is_further: bool,
     ) -> Result<(), Error> {
-        if Box::pin(self.queue_member(&record, record.claim, is_further)).await? {
+        if Box::pin(self.queue_member(&record, record.fencing_token, is_further)).await? {
             let at_ms = check.released_at_ms;
             let first = timers::key(at_ms + LEASE_MS, &check.name);
             let queued = Check {
@@ -94,7 +94,7 @@ impl GroupDispatcher {
     pub(super) async fn queue_member(
         &self,
         record: &MemberRecord,
-        claim: u32,
+        fencing_token: u32,
         is_further: bool,
     ) -> Result<bool, Error> {
         let groups = &self.groups;
@@ -103,8 +103,8 @@ impl GroupDispatcher {
         let parked = member.parked();
         let parked = parked.load_shared(&*groups.store, &groups.reads).await?;
         let claimed = parked.and_then(|parked| match parked.origin {
-            Origin::Execution(id) => self.jobs.with_claim(parked, id, claim),
-            _ => Some(turn::with_ticket(parked, &key, claim)),
+            Origin::Execution(id) => self.jobs.with_fencing_token(parked, id, fencing_token),
+            _ => Some(admission::with_ticket(parked, &key, fencing_token)),
         });
         let failure = if let Some(mut delivery) = claimed {
             (delivery.accepted_at, delivery.not_before) = (clock::now(), None);
@@ -124,7 +124,9 @@ impl GroupDispatcher {
         let space = &member.group.space;
         if let Some(id) = record.execution {
             // No change if it has ended meanwhile. The sweep sends its notifications.
-            self.jobs.give_up(space, id, claim, &failure).await?;
+            self.jobs
+                .give_up(space, id, fencing_token, &failure)
+                .await?;
         } else if groups.read(&key).await?.is_some() {
             tracing::error!(%space, function = %member.group.function_id, error = %failure, "event of a group lost");
             groups.leave(&key).await?;
@@ -136,7 +138,7 @@ impl GroupDispatcher {
 impl Groups {
     /// Brings the head of a group up to date, and adds as many members as the limit allows. Each gets a timer, which queues it if this
     /// node does not.
-    async fn release_next(&self, group: &GroupId, limit: usize) -> Result<Step, Error> {
+    async fn release_next(&self, group: &GroupId, limit: usize) -> Result<AdvancePlan, Error> {
         let prefix = group.prefix();
         let head_key = group.key(HEAD);
         retry_on_conflict!("a group", {
@@ -148,9 +150,12 @@ impl Groups {
                 Some(head) => head.decode()?,
                 None => Vec::new(),
             };
-            let mut step = Step::default();
+            let mut step = AdvancePlan::default();
             let mut released = Vec::new();
-            let last_key = page.last().filter(|_| !is_whole).map(|it| it.key.clone());
+            let last_key = page
+                .last()
+                .filter(|_| !is_whole)
+                .map(|entry| entry.key.clone());
             for member in before {
                 let key = group.key(&member.name);
                 let is_present = match page.binary_search_by(|entry| entry.key.cmp(&key)) {
@@ -174,7 +179,8 @@ impl Groups {
                 return Ok(step);
             }
             let mut transaction = step.release(group, page, &mut released)?;
-            let unchanged = head.map_or(Precondition::Absent, |it| Precondition::At(it.revision));
+            let unchanged =
+                head.map_or(Precondition::Absent, |head| Precondition::At(head.revision));
             transaction
                 .preconditions
                 .push((head_key.clone(), unchanged));
@@ -190,7 +196,7 @@ impl Groups {
     }
 }
 
-impl Step {
+impl AdvancePlan {
     /// Adds waiting members to the released ones. Returns the transaction with their timers.
     fn release(
         &mut self,

@@ -36,7 +36,7 @@ pub(super) struct Check {
 }
 
 /// What a check has found.
-pub(crate) enum Finding {
+pub(crate) enum MemberState {
     /// The member has left its group.
     Gone,
     /// It runs, or waits for a known reason.
@@ -75,15 +75,15 @@ impl GroupDispatcher {
         };
         let finding = self.examine(&record, revision, check.is_queued, now_ms);
         check.is_queued = match Box::pin(finding).await? {
-            Finding::Gone => {
+            MemberState::Gone => {
                 groups.leave(&record.member.key()).await?;
                 groups.wakeups.push(check.group, Some(leased));
                 return Ok(());
             }
-            Finding::Active => true,
-            Finding::Lost(claim) => {
+            MemberState::Active => true,
+            MemberState::Lost(fencing_token) => {
                 metrics::counter!("hearth_group_requeues_total").increment(1);
-                Box::pin(self.queue_member(&record, claim, false)).await?
+                Box::pin(self.queue_member(&record, fencing_token, false)).await?
             }
         };
         let age_ms = now_ms.saturating_sub(check.released_at_ms);
@@ -104,35 +104,37 @@ impl GroupDispatcher {
         revision: Revision,
         is_queued: bool,
         now_ms: u64,
-    ) -> Result<Finding, Error> {
+    ) -> Result<MemberState, Error> {
         let space = &record.member.group.space;
         let function_id = &record.member.group.function_id;
         let registry = self.node.registry();
         if is_queued && registry.is_paused(space, function_id) {
-            return Ok(Finding::Active);
+            return Ok(MemberState::Active);
         }
         let registered = registry.function(space, function_id);
-        let gap_ms = registered.map_or(0, |it| duration_ms(attempt_gap_max(&it.function)));
+        let gap_ms = registered.map_or(0, |registered| {
+            duration_ms(attempt_gap_max(&registered.function))
+        });
         let idle_since_ms = now_ms.saturating_sub(gap_ms + IDLE_MAX_MS);
         if let Some(id) = record.execution {
             return self.jobs.examine(space, id, idle_since_ms).await;
         }
         if record.started_at_ms >= Some(idle_since_ms) {
-            return Ok(Finding::Active);
+            return Ok(MemberState::Active);
         }
         let lost_before = record.lost_attempts.unwrap_or_default();
         let lost_now = record.started_at_ms.map(|_| lost_before + 1);
         let claimed = MemberRecord {
-            claim: record.claim + 1,
+            fencing_token: record.fencing_token + 1,
             started_at_ms: None,
             lost_attempts: lost_now.or(record.lost_attempts),
             ..record.clone()
         };
         let is_claimed = unless_conflict(self.groups.replace(&claimed, revision).await)?.is_some();
         Ok(if is_claimed {
-            Finding::Lost(claimed.claim)
+            MemberState::Lost(claimed.fencing_token)
         } else {
-            Finding::Active
+            MemberState::Active
         })
     }
 }

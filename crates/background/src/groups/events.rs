@@ -35,7 +35,8 @@ pub(crate) fn take_grouped(
         let space = &delivery.space;
         let function_id = &delivery.function_id;
         let registered = registry.function(space, function_id);
-        if registered.is_some_and(|it| it.function.concurrent_per_group().is_some()) {
+        if registered.is_some_and(|registered| registered.function.concurrent_per_group().is_some())
+        {
             grouped.push((GroupId::new(space, function_id, name), delivery));
         } else {
             deliveries.push(delivery);

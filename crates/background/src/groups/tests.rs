@@ -221,7 +221,8 @@ async fn another_node_replaces_a_missed_release_and_a_lost_delivery() {
 async fn start_event(node: &Emitter) {
     emit(node, "a", '1').await;
     let leased = release(node).await.remove(0);
-    let Turn::Held(member) = node.jobs().groups().turn(&leased).await.unwrap() else {
+    let GroupAdmission::Admitted(member) = node.jobs().groups().admit(&leased).await.unwrap()
+    else {
         panic!("it is the first of its group");
     };
     member.start().await.unwrap();

@@ -41,7 +41,7 @@ fn deliveries(queues: &Queues, hops: u32) -> Vec<queue::Delivery> {
     event.attributes.chain = Some(chain(hops));
     let emitter = &queues.emitter;
     emitter
-        .own_deliveries(&Space::default_space(), &event, "/")
+        .internal_deliveries(&Space::default_space(), &event, "/")
         .unwrap()
 }
 

@@ -25,7 +25,7 @@ async fn event_of_a_paused_function_waits_until_it_is_resumed() {
     let event = Event::of_json("a", "/", &1, 0);
     let deliveries = || {
         emitter
-            .own_deliveries(&Space::default_space(), &event, "/")
+            .internal_deliveries(&Space::default_space(), &event, "/")
             .unwrap()
     };
     assert!(!deliveries()[0].may_overflow);

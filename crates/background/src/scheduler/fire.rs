@@ -15,7 +15,7 @@ use protocol::{Effect, Generation, NodeId, Record};
 use support::failure_log::{FailureLog, FailureSummary};
 use tokio::time::Instant;
 
-use super::state::{Attempt, AttemptKind, AttemptResult, Known, slots_between};
+use super::state::{Attempt, AttemptKind, AttemptResult, VersionedProgress, slots_between};
 use super::{Fire, Slot, SlotOutcome};
 
 /// A claim that took longer than this is renewed once before the event is queued: meanwhile other nodes may consider this one
@@ -34,12 +34,12 @@ pub(super) struct AttemptRunner {
     pub(super) queue_timeout: Duration,
     pub(super) counted_max: usize,
     pub(super) meters: Meters,
-    pub(super) trouble: parking_lot::Mutex<Trouble>,
+    pub(super) failure_logs: parking_lot::Mutex<FailureLogs>,
 }
 
 /// Throttled logs of repeated failures.
 #[derive(Debug, Default)]
-pub(super) struct Trouble {
+pub(super) struct FailureLogs {
     store: FailureLog,
     queue: FailureLog,
 }
@@ -85,8 +85,11 @@ impl AttemptRunner {
                 None => AttemptResult::Lost,
             },
         };
-        if !matches!(ended, AttemptResult::Away | AttemptResult::Queued { .. }) {
-            self.store_answers();
+        if !matches!(
+            ended,
+            AttemptResult::StoreUnavailable | AttemptResult::Queued { .. }
+        ) {
+            self.log_store_recovery();
         }
         ended
     }
@@ -166,7 +169,7 @@ impl AttemptRunner {
     async fn settle(
         &self,
         attempt: &Attempt,
-        claimed: Known,
+        claimed: VersionedProgress,
         slot_ms: u64,
         took: Duration,
     ) -> AttemptResult {
@@ -188,7 +191,7 @@ impl AttemptRunner {
         }
         match self.end_claim(attempt, &claimed, settled).await {
             Ok(known) => AttemptResult::Stored(known),
-            Err(AttemptResult::Away) => AttemptResult::Queued {
+            Err(AttemptResult::StoreUnavailable) => AttemptResult::Queued {
                 known: claimed,
                 slot_ms,
             },
@@ -197,7 +200,7 @@ impl AttemptRunner {
     }
 
     /// Ends the claim of a slot that was skipped. The slot that fired last stays the same.
-    async fn skip(&self, attempt: &Attempt, claimed: Known) -> AttemptResult {
+    async fn skip(&self, attempt: &Attempt, claimed: VersionedProgress) -> AttemptResult {
         let skipped = Progress {
             claim: None,
             ..claimed.progress.clone()
@@ -209,7 +212,7 @@ impl AttemptRunner {
                 AttemptResult::Stored(known)
             }
             // This node keeps the claim, and decides again.
-            Err(AttemptResult::Away) => AttemptResult::Refused(Some(claimed)),
+            Err(AttemptResult::StoreUnavailable) => AttemptResult::Refused(Some(claimed)),
             Err(ended) => ended,
         }
     }
@@ -218,9 +221,9 @@ impl AttemptRunner {
     async fn commit(
         &self,
         attempt: &Attempt,
-        before: Option<&Known>,
+        before: Option<&VersionedProgress>,
         progress: Progress,
-    ) -> Result<Known, AttemptResult> {
+    ) -> Result<VersionedProgress, AttemptResult> {
         let Attempt {
             key, registered, ..
         } = attempt;
@@ -242,9 +245,9 @@ impl AttemptRunner {
     async fn end_claim(
         &self,
         attempt: &Attempt,
-        claimed: &Known,
+        claimed: &VersionedProgress,
         progress: Progress,
-    ) -> Result<Known, AttemptResult> {
+    ) -> Result<VersionedProgress, AttemptResult> {
         let key = format!("{PROGRESS_PREFIX}{}", attempt.key);
         let preconditions = vec![(key, Precondition::At(claimed.revision))];
         self.write(attempt, preconditions, Some(claimed), progress)
@@ -255,9 +258,9 @@ impl AttemptRunner {
         &self,
         attempt: &Attempt,
         preconditions: Vec<(String, Precondition)>,
-        before: Option<&Known>,
+        before: Option<&VersionedProgress>,
         progress: Progress,
-    ) -> Result<Known, AttemptResult> {
+    ) -> Result<VersionedProgress, AttemptResult> {
         let key = format!("{PROGRESS_PREFIX}{}", attempt.key);
         let stored = progress.write(before.map_or(&[][..], |before| &before.stored));
         let transaction = Transaction {
@@ -265,7 +268,7 @@ impl AttemptRunner {
             writes: vec![Write::Put(key, stored.clone())],
         };
         match self.store.commit(transaction).await {
-            Ok(revision) => Ok(Known {
+            Ok(revision) => Ok(VersionedProgress {
                 progress,
                 stored,
                 revision,
@@ -273,7 +276,7 @@ impl AttemptRunner {
             Err(StoreError::Precondition { .. }) => Err(AttemptResult::Lost),
             Err(error) => {
                 self.warn_store(&error);
-                Err(AttemptResult::Away)
+                Err(AttemptResult::StoreUnavailable)
             }
         }
     }
@@ -298,14 +301,14 @@ impl AttemptRunner {
     /// Counts and logs a failure of the store.
     pub(super) fn warn_store(&self, error: &StoreError) {
         self.meters.store.increment(1);
-        let due = self.trouble.lock().store.record(Instant::now());
+        let due = self.failure_logs.lock().store.record(Instant::now());
         if let Some(FailureSummary { times, seconds }) = due {
             tracing::warn!(%error, times, seconds, "schedules do not fire on this node: the config store cannot be written");
         }
     }
 
-    fn store_answers(&self) {
-        let ended = self.trouble.lock().store.reset(Instant::now());
+    fn log_store_recovery(&self) {
+        let ended = self.failure_logs.lock().store.reset(Instant::now());
         if let Some(seconds) = ended {
             tracing::info!(
                 seconds,
@@ -316,7 +319,7 @@ impl AttemptRunner {
 
     fn warn_queue(&self, attempt: &Attempt, why: &str) {
         self.meters.queue.increment(1);
-        let due = self.trouble.lock().queue.record(Instant::now());
+        let due = self.failure_logs.lock().queue.record(Instant::now());
         if let Some(FailureSummary { times, seconds }) = due {
             tracing::warn!(schedule = %attempt.key, why, times, seconds, "cannot queue the event of a schedule slot; this node and others retry");
         }

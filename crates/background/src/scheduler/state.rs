@@ -56,7 +56,7 @@ pub(super) struct State {
     schedules: Table<ScheduleRecord>,
     /// Those that are enabled.
     entries: BTreeMap<Key, Entry>,
-    progress: HashMap<Key, Known>,
+    progress: HashMap<Key, VersionedProgress>,
     /// When to check which schedule again, in cluster time.
     due: BTreeSet<(u64, Key)>,
     busy: HashSet<Key>,
@@ -64,13 +64,13 @@ pub(super) struct State {
     others: Vec<NodeId>,
     members: Arc<Members>,
     /// No attempt starts before this, as the store did not respond.
-    away_until: Option<Instant>,
-    away_times: u32,
+    store_retry_at: Option<Instant>,
+    store_failures: u32,
 }
 
 /// A progress record and its revision.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Known {
+pub(super) struct VersionedProgress {
     pub(super) progress: Progress,
     /// The record as the store has it.
     pub(super) stored: Bytes,
@@ -100,7 +100,7 @@ pub(super) struct Attempt {
     pub(super) key: Key,
     pub(super) registered: Arc<RegisteredSchedule>,
     /// The progress that the store must still have.
-    pub(super) before: Option<Known>,
+    pub(super) before: Option<VersionedProgress>,
     pub(super) what: AttemptKind,
     /// The cluster time.
     pub(super) now_ms: u64,
@@ -121,15 +121,18 @@ pub(super) enum AttemptKind {
 #[derive(Debug)]
 pub(super) enum AttemptResult {
     /// The store has this progress now.
-    Stored(Known),
+    Stored(VersionedProgress),
     /// The slot is queued, but that could not be recorded; the store has this progress.
-    Queued { known: Known, slot_ms: u64 },
+    Queued {
+        known: VersionedProgress,
+        slot_ms: u64,
+    },
     /// Another node was first, or the schedule has changed.
     Lost,
     /// The store did not respond.
-    Away,
+    StoreUnavailable,
     /// The queue refused the slot; the store has this progress, if known.
-    Refused(Option<Known>),
+    Refused(Option<VersionedProgress>),
 }
 
 impl State {
@@ -145,8 +148,8 @@ impl State {
             busy: HashSet::new(),
             others: Vec::new(),
             members: Arc::default(),
-            away_until: None,
-            away_times: 0,
+            store_retry_at: None,
+            store_failures: 0,
         }
     }
 
@@ -185,7 +188,7 @@ impl State {
     }
 
     /// Updates the stored progress of one schedule; `None` if it has none.
-    pub(super) fn on_progress(&mut self, key: &Key, known: Option<Known>, now_ms: u64) {
+    pub(super) fn on_progress(&mut self, key: &Key, known: Option<VersionedProgress>, now_ms: u64) {
         match known {
             // The watch may report late what an attempt of this node has returned.
             Some(known) if self.revision_of(key) >= Some(known.revision) => return,
@@ -201,7 +204,7 @@ impl State {
     }
 
     /// Replaces all stored progress.
-    pub(super) fn on_all_progress(&mut self, all: HashMap<Key, Known>, now_ms: u64) {
+    pub(super) fn on_all_progress(&mut self, all: HashMap<Key, VersionedProgress>, now_ms: u64) {
         self.progress = all;
         self.reschedule_all(now_ms);
     }
@@ -245,11 +248,11 @@ impl State {
     pub(super) fn on_ended(&mut self, key: &Key, ended: AttemptResult, now: Instant, now_ms: u64) {
         self.busy.remove(key);
         match ended {
-            AttemptResult::Away | AttemptResult::Queued { .. } => {
-                self.away_until = Some(now + STORE_BACKOFF.pause_at(self.away_times));
-                self.away_times += 1;
+            AttemptResult::StoreUnavailable | AttemptResult::Queued { .. } => {
+                self.store_retry_at = Some(now + STORE_BACKOFF.pause_at(self.store_failures));
+                self.store_failures += 1;
             }
-            _ => (self.away_until, self.away_times) = (None, 0),
+            _ => (self.store_retry_at, self.store_failures) = (None, 0),
         }
         let mut pause = None;
         let mut queued = None;
@@ -260,7 +263,7 @@ impl State {
                 (stored, queued) = (Some(known), Some(slot_ms));
             }
             AttemptResult::Lost => pause = Some(LOST_PAUSE),
-            AttemptResult::Away => {}
+            AttemptResult::StoreUnavailable => {}
             AttemptResult::Refused(known) => {
                 stored = known;
                 let times = self.entries.get_mut(key).map_or(0, |entry| {
@@ -288,11 +291,11 @@ impl State {
     /// Takes the attempts that are due, at most `limit` including those that run. They run until [`State::on_ended`].
     pub(super) fn take(&mut self, limit: usize, now: Instant, now_ms: u64) -> Vec<Attempt> {
         let mut attempts = Vec::new();
-        if self.away_until.is_some_and(|until| now < until) {
+        if self.store_retry_at.is_some_and(|until| now < until) {
             return attempts;
         }
         // While the store does not respond, only one attempt at a time probes it.
-        let limit = match (self.away_times, self.busy.len()) {
+        let limit = match (self.store_failures, self.busy.len()) {
             (0, busy) => limit.saturating_sub(busy),
             (_, busy) => 1_usize.saturating_sub(busy),
         };
@@ -319,7 +322,7 @@ impl State {
             }
         }
         for key in later {
-            self.put_off(&key, now, now_ms);
+            self.postpone(&key, now, now_ms);
         }
         attempts
     }
@@ -327,13 +330,13 @@ impl State {
     /// When to call [`State::take`] again; `None` if that depends only on the end of an attempt.
     pub(super) fn wake(&self, now: Instant, now_ms: u64) -> Option<Instant> {
         let (at_ms, _) = self.due.first()?;
-        let away_until = self.away_until.filter(|until| now < *until);
+        let store_retry_at = self.store_retry_at.filter(|until| now < *until);
         match at_ms.checked_sub(now_ms) {
             Some(wait) if wait > 0 => {
                 let at = now + Duration::from_millis(wait);
-                Some(away_until.map_or(at, |until| at.max(until)))
+                Some(store_retry_at.map_or(at, |until| at.max(until)))
             }
-            _ => away_until,
+            _ => store_retry_at,
         }
     }
 
@@ -356,7 +359,7 @@ impl State {
             return None;
         }
         let behind = self.rank_of(entry) * duration_ms(RANK_DELAY);
-        let Some(Known { progress, .. }) = self.progress.get(key) else {
+        let Some(VersionedProgress { progress, .. }) = self.progress.get(key) else {
             let at_ms = entry.begins_at_ms() + behind;
             return Some((at_ms, AttemptKind::Begin(entry.noted_ms)));
         };
@@ -453,7 +456,7 @@ impl State {
         self.set_due_time(key, next);
     }
 
-    fn put_off(&mut self, key: &Key, now: Instant, now_ms: u64) {
+    fn postpone(&mut self, key: &Key, now: Instant, now_ms: u64) {
         let until = self.entries.get(key).and_then(|entry| entry.not_before);
         let pause = until.map_or(Duration::ZERO, |until| until.saturating_duration_since(now));
         // For a time that is due already, `wake` would set no timer.

@@ -252,7 +252,7 @@ async fn queued_slot_is_recorded_although_schedule_changed() {
         queue_timeout: Duration::from_secs(10),
         counted_max: 10,
         meters: Meters::new(),
-        trouble: Mutex::default(),
+        failure_logs: Mutex::default(),
     };
     let registry = cluster.registry.reader().get();
     let mut attempt = state::Attempt {

@@ -233,7 +233,7 @@ async fn job_becomes_one_workflow_that_notifies_like_one_started_directly() {
         }
         assert_eq!(shop.submit().await, id);
         let heads = shop.heads().await;
-        let heads: Vec<_> = heads.iter().map(|it| (it.id, it.status)).collect();
+        let heads: Vec<_> = heads.iter().map(|head| (head.id, head.status)).collect();
         assert_eq!(heads, [(id, Status::Failed)]);
         let job = shop
             .emitter
@@ -271,7 +271,7 @@ async fn slots_are_skipped_and_nobody_is_notified_until_the_workflow_has_ended()
     let heads = shop.heads().await;
     let head = heads
         .iter()
-        .find(|it| it.status == Status::Running)
+        .find(|head| head.status == Status::Running)
         .unwrap();
     let workflows = shop.emitter.workflows().unwrap();
     let error = ErrorObject::default();

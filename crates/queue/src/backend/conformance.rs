@@ -119,7 +119,7 @@ pub fn limits() -> Limits {
 /// The counts of a queue match what it contains.
 async fn books_balance(queue: &dyn Queue) {
     let audit = queue.audit().await.unwrap();
-    assert_eq!(audit.drift(), 0, "{} and {} held", audit.books, audit.held);
+    assert_eq!(audit.drift(), 0, "{} and {} held", audit.counts, audit.held);
     let stats = queue.stats();
     assert_eq!(audit.held, (stats.waiting + stats.leased) as u64);
     assert_eq!(queue.waiting_of(&Space::default_space()), stats.waiting);

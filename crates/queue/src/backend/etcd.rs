@@ -172,7 +172,7 @@ async fn run(shared: &Shared, failure_detector: &dyn FailureDetector) {
             why = shared.write(&mut session) => why,
             why = shared.renew_session(lease, ttl) => why,
             why = shared.watch_cluster(id, lease, failure_detector) => why,
-            never = shared.watch_for_standstill() => match never {},
+            never = shared.watch_for_suspension() => match never {},
         };
         shared.forget();
         if shared.state.lock().is_closing {

@@ -52,7 +52,7 @@ mod streams;
 mod sweep;
 mod trim;
 
-use api::{Api, Failed};
+use api::{Api, RequestError};
 use held::HeldDeliveries;
 pub use import::import;
 use persist::Lost;
@@ -150,7 +150,7 @@ pub enum OpenError {
     },
     /// JetStream does not answer.
     #[error("{0}")]
-    Away(String),
+    Unavailable(String),
 }
 
 /// A queue in streams of NATS, shared by the nodes of a cluster.
@@ -482,9 +482,9 @@ fn unavailable(why: impl fmt::Display) -> Error {
     Error::Unavailable(why.to_string())
 }
 
-impl From<Failed> for OpenError {
-    fn from(failed: Failed) -> Self {
-        Self::Away(failed.to_string())
+impl From<RequestError> for OpenError {
+    fn from(failed: RequestError) -> Self {
+        Self::Unavailable(failed.to_string())
     }
 }
 

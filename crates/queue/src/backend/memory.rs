@@ -10,8 +10,8 @@ use parking_lot::Mutex;
 use protocol::Space;
 use tokio::sync::Notify;
 
-use super::books::Ledger;
 use super::clock::Clock;
+use super::counters::Ledger;
 use super::lease_table::{Entry, LeaseTable, Status, micros};
 pub use super::limits::Limits;
 use super::limits::{count, room_of};
@@ -203,7 +203,7 @@ impl Queue for MemoryQueue {
     async fn audit(&self) -> Result<Audit, Error> {
         let state = self.state.lock();
         Ok(Audit {
-            books: state.ledger.books(),
+            counts: state.ledger.counts(),
             held: state.table.count() as u64,
         })
     }

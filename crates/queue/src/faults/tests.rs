@@ -10,7 +10,7 @@ use tempfile::TempDir;
 use test_servers::{Etcd, Nats};
 
 use super::process::{ORDER, Order, Place, VICTIM};
-use super::verdict::broken_promises;
+use super::verdict::violated_guarantees;
 
 /// The visits of a point on which a process is killed. Each point is reached at least once.
 const TIMES: [i64; 3] = [1, 4, 11];
@@ -101,7 +101,7 @@ fn check(point: &str, nth: i64, place: &(dyn Fn(&str, &Path) -> Place + Sync)) -
     }
     let is_killed = trial.run(Some((point, nth)), true);
     let is_killed_again = trial.run(None, false);
-    let mut broken = broken_promises(&trial.history(), trial.kills);
+    let mut broken = violated_guarantees(&trial.history(), trial.kills);
     if nth == 1 && !is_killed {
         broken.push("no process reached this point".to_owned());
     }

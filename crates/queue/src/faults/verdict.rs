@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 /// What the history says of one delivery.
 #[derive(Debug, Default)]
-struct Fate {
+struct DeliveryHistory {
     is_offered: bool,
     is_taken: bool,
     is_late: bool,
@@ -19,8 +19,8 @@ struct Fate {
 }
 
 /// The guarantees that were violated. `kills` is the number of killed processes.
-pub(super) fn broken_promises(history: &str, kills: usize) -> Vec<String> {
-    let mut fates = BTreeMap::<&str, Fate>::new();
+pub(super) fn violated_guarantees(history: &str, kills: usize) -> Vec<String> {
+    let mut fates = BTreeMap::<&str, DeliveryHistory>::new();
     let mut broken = Vec::new();
     let mut is_listed = false;
     for (event, subject) in history.lines().filter_map(|line| line.split_once(' ')) {
@@ -44,7 +44,7 @@ pub(super) fn broken_promises(history: &str, kills: usize) -> Vec<String> {
     broken
 }
 
-impl Fate {
+impl DeliveryHistory {
     fn add(&mut self, event: &str) {
         match event {
             "offer" => self.is_offered = true,
@@ -89,7 +89,7 @@ impl Fate {
 #[test]
 fn each_rule_is_checked() {
     let check = |history: &str, kills, expected: &[&str]| {
-        let broken = broken_promises(&format!("{history}\nlists x"), kills);
+        let broken = violated_guarantees(&format!("{history}\nlists x"), kills);
         let broken = broken.iter().map(|line| line.split(": ").next().unwrap());
         assert_eq!(broken.collect::<Vec<_>>(), expected, "{history}");
     };
@@ -109,11 +109,12 @@ fn each_rule_is_checked() {
     check("offer 1\ntook 1\ncancels 1\nnone 1", 1, &missed);
     check("offer 1\ntook 1\ncancels 1\ncancels 1\nnone 1", 1, &[]);
     check("drift 1", 0, &["the books are wrong by 1"]);
-    let dead = |more: &str| broken_promises(&format!("offer 1\n{more}lists x\ndead 1"), 0).len();
+    let dead =
+        |more: &str| violated_guarantees(&format!("offer 1\n{more}lists x\ndead 1"), 0).len();
     assert_eq!((dead(""), dead("done 1\n"), dead("purged 1\n")), (0, 1, 1));
     assert_eq!(
-        broken_promises("offer 1\nlists x\ndead 1\ndead 1", 0).len(),
+        violated_guarantees("offer 1\nlists x\ndead 1\ndead 1", 0).len(),
         1
     );
-    assert_eq!(broken_promises("offer 1", 0), ["no process finished"]);
+    assert_eq!(violated_guarantees("offer 1", 0), ["no process finished"]);
 }

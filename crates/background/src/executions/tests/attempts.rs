@@ -2,7 +2,7 @@
 
 use config::store::FaultyStore;
 
-use super::super::submit::Submitted;
+use super::super::submit::QueuedInvocation;
 use super::*;
 
 async fn prepare(cluster: &Cluster, node: usize, id: ExecutionId) -> BeginOutcome {
@@ -23,8 +23,8 @@ async fn waiting(cluster: &Cluster, node: usize, id: ExecutionId) -> Run {
 async fn fail_with_payload(cluster: &Cluster, bytes: usize) -> Execution {
     let node = &cluster.nodes[0];
     let id = cluster.queued(0).await;
-    let submitted = Submitted {
-        claim: 1,
+    let submitted = QueuedInvocation {
+        fencing_token: 1,
         payload: vec![b'x'; bytes].into(),
         content_type: "text/plain".into(),
         trace: protocol::invocation::TraceContext::default(),

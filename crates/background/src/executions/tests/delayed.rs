@@ -9,7 +9,7 @@ use protocol::{Feature, Function, InvocationId};
 use queue::backend::{conformance, memory};
 use queue::{LeasedDelivery, Permits};
 
-use super::super::submit::Submitted;
+use super::super::submit::QueuedInvocation;
 use super::super::timers::LEASE_MS;
 use super::*;
 use crate::emit::Emitter;
@@ -124,7 +124,7 @@ async fn stored(store: &dyn Store) -> [usize; 4] {
 }
 
 /// Leases a delivery after its delay.
-async fn lease(node: &Emitter) -> (LeasedDelivery, Submitted) {
+async fn lease(node: &Emitter) -> (LeasedDelivery, QueuedInvocation) {
     tokio::time::advance(WEEK).await;
     let mut leased = node.queue().lease(PERMITS).await.unwrap();
     let leased = leased.pop().unwrap();
@@ -152,7 +152,10 @@ async fn delayed_execution_takes_no_room_in_a_queue_until_it_is_due() {
         assert_eq!(first.queue().stats().waiting, 0);
         let (_, submitted) = lease(&second).await;
         assert_eq!(submitted.payload.len(), bytes);
-        let begun = first.executions().begin(&space, id, submitted.claim).await;
+        let begun = first
+            .executions()
+            .begin(&space, id, submitted.fencing_token)
+            .await;
         assert!(matches!(begun, Ok(BeginOutcome::Run(_))), "{begun:?}");
     }
 }
@@ -190,8 +193,11 @@ async fn interrupted_release_is_repeated_and_leaves_one_valid_delivery() {
         for node in [&dying, &other] {
             if node.queue().stats().waiting > 0 {
                 let space = Space::default_space();
-                let claim = lease(node).await.1.claim;
-                let outcome = other.executions().prepare(&space, id, claim, 9).await;
+                let fencing_token = lease(node).await.1.fencing_token;
+                let outcome = other
+                    .executions()
+                    .prepare(&space, id, fencing_token, 9)
+                    .await;
                 valid += usize::from(matches!(outcome, Ok(BeginOutcome::Run(_))));
             }
         }

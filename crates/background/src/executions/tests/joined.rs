@@ -6,7 +6,7 @@ use config::store::FaultyStore;
 use queue::{Delivery, Origin, Permits};
 
 use super::super::accept::Placement;
-use super::super::atomic_enqueue::Queueing;
+use super::super::atomic_enqueue::AtomicEnqueue;
 use super::*;
 use crate::Emitter;
 use crate::fixtures::{TestNode, emitter};
@@ -28,7 +28,7 @@ async fn accept(node: &Emitter, key: Option<(&str, &str)>) -> Result<ExecutionId
         origin: Origin::Execution(id),
         ..queue::backend::conformance::deliveries("f", 1).remove(0)
     };
-    let placement = Placement::Queued(Queueing {
+    let placement = Placement::Queued(AtomicEnqueue {
         queue: node.jobs().queue(),
         make_delivery,
     });
@@ -80,7 +80,7 @@ async fn delivery_is_not_given_up_before_its_record_arrives() {
     accepting.await.unwrap_err();
     let space = Space::default_space();
     let id = lease(&node).await;
-    let failure = changed_meanwhile();
+    let failure = concurrent_change();
     let give_up = || Box::pin(node.executions().give_up(&space, id, 1, &failure, false));
     give_up().await.unwrap_err();
     give_up().await.unwrap();

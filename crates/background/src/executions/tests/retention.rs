@@ -87,7 +87,10 @@ async fn keys_are_evicted_a_tenth_beyond_their_limit_and_reported() {
         cluster.claim(0, Some((&number.to_string(), ""))).await;
         node.sweep(now_ms(), &NullNotifier).await.unwrap();
         let evictions = node.capacity().await.unwrap().evictions;
-        let spaces: Vec<_> = evictions.iter().map(|it| it.spaces.join(",")).collect();
+        let spaces: Vec<_> = evictions
+            .iter()
+            .map(|eviction| eviction.spaces.join(","))
+            .collect();
         let expected = if number < 12 {
             (number, "")
         } else {

@@ -36,8 +36,8 @@ fn registry(schedules: &[&Arc<RegisteredSchedule>]) -> Registry {
     registry
 }
 
-fn known(until_ms: u64, revision: u64) -> Known {
-    Known {
+fn known(until_ms: u64, revision: u64) -> VersionedProgress {
+    VersionedProgress {
         progress: Progress {
             until_ms,
             claim: None,
@@ -48,7 +48,7 @@ fn known(until_ms: u64, revision: u64) -> Known {
     }
 }
 
-fn claimed(slot_ms: u64, node: &str, generation: u64, revision: u64) -> Known {
+fn claimed(slot_ms: u64, node: &str, generation: u64, revision: u64) -> VersionedProgress {
     let mut known = known(slot_ms, revision);
     known.progress.claim = Some(SlotClaim {
         node: node_id(node),
@@ -329,7 +329,7 @@ fn store_outage_is_probed_by_one_schedule_with_backoff() {
     for attempt in first {
         alone.state.on_ended(
             &attempt.key,
-            AttemptResult::Away,
+            AttemptResult::StoreUnavailable,
             alone.instant(now_ms),
             now_ms,
         );
@@ -344,7 +344,7 @@ fn store_outage_is_probed_by_one_schedule_with_backoff() {
         assert_eq!(alone.takes(now_ms), [], "its attempt has not ended");
         alone.state.on_ended(
             &one[0].key,
-            AttemptResult::Away,
+            AttemptResult::StoreUnavailable,
             alone.instant(now_ms),
             now_ms,
         );
@@ -372,7 +372,7 @@ fn queued_slot_is_only_recorded_after_store_outage() {
         alone.takes(T + SECOND + 375),
         [AttemptKind::Settle { slot_ms }]
     );
-    alone.ends(AttemptResult::Away, T + SECOND + 375);
+    alone.ends(AttemptResult::StoreUnavailable, T + SECOND + 375);
     assert_eq!(alone.takes(T + SECOND + 874), []);
     assert_eq!(
         alone.takes(T + SECOND + 1125),

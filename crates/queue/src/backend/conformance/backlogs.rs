@@ -85,7 +85,7 @@ pub(super) async fn workflows_pass_the_events_that_fill_the_queue(queue: &dyn Qu
     let refused = queue.enqueue(work(1)).await;
     assert_eq!(refused, Err(Error::Full(Bound::Len(1_000))));
     let leased = next(queue).await;
-    assert!(leased.iter().any(|it| it.delivery.origin == origin));
+    assert!(leased.iter().any(|leased| leased.delivery.origin == origin));
 }
 
 /// An event for a full function is accepted only if that is failing, may overflow, and is not its only subscriber.

@@ -10,7 +10,7 @@ use super::{Audit, EmbeddedQueue, Error, segment};
 
 /// What open deliveries need of one file.
 #[derive(Debug, Default)]
-struct Needed {
+struct SegmentUsage {
     deliveries: u64,
     /// The least length of the file.
     bytes: u64,
@@ -18,10 +18,10 @@ struct Needed {
 
 impl EmbeddedQueue {
     pub(super) async fn run_audit(&self) -> Result<Audit, Error> {
-        let (books, known, files) = {
+        let (counts, known, files) = {
             let index = self.shared.index.lock();
             (
-                index.ledger.books(),
+                index.ledger.counts(),
                 index.lease_table.count(),
                 needed(&index),
             )
@@ -41,15 +41,15 @@ impl EmbeddedQueue {
             lost.map(|needed| needed.deliveries).sum()
         };
         Ok(Audit {
-            books,
+            counts,
             held: (known as u64).saturating_sub(lost),
         })
     }
 }
 
 /// What open deliveries need of each file.
-fn needed(index: &Index) -> BTreeMap<u32, Needed> {
-    let mut files = BTreeMap::<u32, Needed>::new();
+fn needed(index: &Index) -> BTreeMap<u32, SegmentUsage> {
+    let mut files = BTreeMap::<u32, SegmentUsage>::new();
     for entry in index.lease_table.entries.values() {
         if matches!(entry.status, Status::Dead(_)) {
             continue;
@@ -65,7 +65,7 @@ fn needed(index: &Index) -> BTreeMap<u32, Needed> {
 }
 
 /// The files that are missing or too short.
-fn missing(disk: &dyn Disk, needed: &BTreeMap<u32, Needed>) -> io::Result<Vec<u32>> {
+fn missing(disk: &dyn Disk, needed: &BTreeMap<u32, SegmentUsage>) -> io::Result<Vec<u32>> {
     let mut missing = Vec::new();
     for (number, needed) in needed {
         let bytes = disk

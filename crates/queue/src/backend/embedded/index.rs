@@ -9,7 +9,7 @@ use protocol::Space;
 
 use super::clock::{due_of, retention_lag};
 use super::segment::Place;
-use crate::backend::books::{Change, Ledger};
+use crate::backend::counters::{Change, Ledger};
 use crate::backend::lane::LaneKey;
 use crate::backend::lease_table::{self, LeaseTable};
 use crate::backend::limits::room_of;
@@ -19,7 +19,7 @@ use crate::backend::{Counters, Delivery, DeliveryId, Lease, Limits, Stats};
 mod dead;
 
 pub(super) use crate::backend::lease_table::{Status, micros};
-pub(super) use dead::{Dead, Retention, Text};
+pub(super) use dead::{Dead, ReasonLocation, Retention};
 
 /// Where a delivery is in the journal.
 #[derive(Debug, Clone, Copy, Default)]

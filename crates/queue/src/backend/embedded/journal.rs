@@ -94,7 +94,7 @@ impl Journal {
         segment_bytes: u32,
         replay: impl FnMut(Place, Record<'_>) -> Result<(), &'static str>,
     ) -> Result<(Self, u64), OpenError> {
-        let mut read = Reading::new(disk.as_ref()).read(replay)?;
+        let mut read = JournalReader::new(disk.as_ref()).read(replay)?;
         let failed = |source| OpenError::Io {
             path: disk.path().to_owned(),
             source,
@@ -194,7 +194,7 @@ impl Journal {
         Ok(places)
     }
 
-    /// Makes all records durable. After an error it is unknown which ones are: see [`Journal::cut_back`].
+    /// Makes all records durable. After an error it is unknown which ones are: see [`Journal::truncate_unsynced`].
     pub(super) fn sync(&mut self) -> io::Result<()> {
         if self.written() > self.synced {
             // After a failed sync, another one may succeed without writing the data that was lost.
@@ -210,7 +210,7 @@ impl Journal {
     ///
     /// # Errors
     /// They may reappear, unless the journal continues in a new segment before the restart.
-    pub(super) fn cut_back(&mut self) -> io::Result<()> {
+    pub(super) fn truncate_unsynced(&mut self) -> io::Result<()> {
         self.bytes.insert(self.last, self.synced);
         let cut = self
             .file
@@ -240,7 +240,7 @@ impl Journal {
 }
 
 /// Reads all segments when the journal is opened.
-struct Reading<'a> {
+struct JournalReader<'a> {
     disk: &'a dyn Disk,
     /// Number, file and end of each segment.
     files: Vec<(u32, Arc<dyn DiskFile>, u32)>,
@@ -248,7 +248,7 @@ struct Reading<'a> {
     dropped: u64,
 }
 
-impl<'a> Reading<'a> {
+impl<'a> JournalReader<'a> {
     fn new(disk: &'a dyn Disk) -> Self {
         Self {
             disk,

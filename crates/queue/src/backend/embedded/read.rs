@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::EmbeddedQueue;
-use super::index::{Dead, Index, LeasedEntry, Text, micros};
+use super::index::{Dead, Index, LeasedEntry, ReasonLocation, micros};
 use super::journal::{Segments, Unreadable};
 use super::record::{self, Death, Record, Row, system_time};
 use super::segment::Place;
@@ -90,7 +90,7 @@ pub(super) struct IndexedDlqEntry {
     id: DeliveryId,
     place: Place,
     attempts: u32,
-    text: Text,
+    text: ReasonLocation,
 }
 
 impl IndexedDlqEntry {
@@ -215,10 +215,14 @@ fn delivery(shared: &Shared, id: DeliveryId, place: Place) -> Result<Delivery, U
 }
 
 /// Why a delivery became a dead letter.
-pub(super) fn death(segments: &Segments, id: DeliveryId, text: Text) -> Result<Death, Unreadable> {
+pub(super) fn death(
+    segments: &Segments,
+    id: DeliveryId,
+    text: ReasonLocation,
+) -> Result<Death, Unreadable> {
     match text {
-        Text::Memory(death) => Ok(Death::clone(&death)),
-        Text::Disk(place) => {
+        ReasonLocation::Memory(death) => Ok(Death::clone(&death)),
+        ReasonLocation::Disk(place) => {
             let body = segments.read(place)?;
             record::death(&body, id).ok_or(Unreadable::Damaged(place))
         }

@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use super::index::{Entry, Index, JournalLocation, Status, Text};
+use super::index::{Entry, Index, JournalLocation, ReasonLocation, Status};
 use super::record::{Death, Put, Record, Row};
 use super::segment::{Place, RECORD_HEAD_BYTES};
 use crate::backend::DeliveryId;
@@ -78,7 +78,7 @@ impl Replay {
 
     fn add_dlq_entry(&mut self, id: DeliveryId, place: Place, death: &Death) {
         self.index.unmark_dead(id);
-        self.index.add_dead(id, death, Text::Disk(place));
+        self.index.add_dead(id, death, ReasonLocation::Disk(place));
     }
 
     fn change(&mut self, id: DeliveryId, change: impl FnOnce(&mut Entry)) {

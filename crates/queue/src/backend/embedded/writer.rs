@@ -452,7 +452,7 @@ impl Writer {
 
     /// Truncates the journal to what is synced, and refuses new deliveries. Changes of existing ones are kept, to be written later.
     fn refuse(&mut self, error: &io::Error) {
-        if let Err(error) = self.journal.cut_back() {
+        if let Err(error) = self.journal.truncate_unsynced() {
             tracing::error!(%error, "truncating the queue's journal failed: refused events may be delivered after a restart");
         }
         self.reserve.release_if_full(error);

@@ -9,13 +9,13 @@ use crate::backend::{Audit, Error};
 
 impl Shared {
     pub(super) async fn run_audit(&self) -> Result<Audit, Error> {
-        let (session, books, known, batches) = {
+        let (session, counts, known, batches) = {
             let state = self.state.lock();
             let session = state
                 .current()
                 .ok_or_else(|| unavailable("this node has no session with etcd"))?;
             let held = &state.held;
-            (session, state.ledger.books(), held.len(), held.by_batch())
+            (session, state.ledger.counts(), held.len(), held.by_batch())
         };
         let saved = self.batches_of(session).await?;
         let state = self.state.lock();
@@ -27,7 +27,7 @@ impl Shared {
         let missing = batches.iter().filter(|(number, _)| !saved.contains(number));
         let missing = missing.filter_map(|(number, then)| Some((*then).min(*now.get(number)?)));
         Ok(Audit {
-            books,
+            counts,
             held: known.saturating_sub(missing.sum()) as u64,
         })
     }

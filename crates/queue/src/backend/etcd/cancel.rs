@@ -49,7 +49,7 @@ impl Shared {
             return no_orphans(&view).map(|()| false);
         }
         let number = rand::random();
-        let request = Op::PutForNow(
+        let request = Op::PutLeased(
             self.keys.cancel_request(number),
             CancelRequest::write(id, session),
         );
@@ -107,7 +107,7 @@ impl Shared {
                         key: self.keys.cancel_request(*number),
                         revision: request.revision,
                     };
-                    self.write_now(Some(guard), Op::PutForNow(key, answer.to_vec()))
+                    self.write_now(Some(guard), Op::PutLeased(key, answer.to_vec()))
                         .await
                 }
                 Err(error) => Err(error),

@@ -20,8 +20,8 @@ mod change;
 #[cfg(test)]
 mod tests;
 
-use change::{Change, DlqRecord, Place};
-pub(super) use change::{Progress, TransactionRoom, UnwrittenChanges, left_of};
+use change::{BatchKeys, Change, DlqRecord};
+pub(super) use change::{Progress, TransactionRoom, UnwrittenChanges, remaining_rows};
 
 /// A delivery and its place in a batch. Its event stays in memory, which the limit on waiting bytes bounds.
 #[derive(Debug, Clone)]
@@ -376,7 +376,7 @@ impl HeldDeliveries {
                 self.unwritten.pop_front();
                 continue;
             };
-            let place = |is_over| Place {
+            let place = |is_over| BatchKeys {
                 keys,
                 session,
                 number,
@@ -472,7 +472,7 @@ impl HeldDeliveries {
 }
 
 impl OpenBatch {
-    fn ops(&self, place: &Place<'_>) -> Vec<Op> {
+    fn ops(&self, place: &BatchKeys<'_>) -> Vec<Op> {
         let changes = self.unwritten.iter();
         changes
             .flat_map(|(at, change)| change.ops(place, *at))

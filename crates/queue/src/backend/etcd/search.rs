@@ -59,9 +59,15 @@ impl Shared {
     /// The keys of the letters that are not known to be of another space.
     fn candidates(&self, space: &Space, records: &[KeyValue]) -> Vec<DeadKey> {
         let known = self.known_spaces.lock();
-        let keys = records.iter().filter_map(|it| self.keys.dead_of(it.key()));
-        keys.filter(|key| known.get(key).is_none_or(|it| it.as_ref() == Some(space)))
-            .collect()
+        let keys = records
+            .iter()
+            .filter_map(|record| self.keys.dead_of(record.key()));
+        keys.filter(|key| {
+            known
+                .get(key)
+                .is_none_or(|owner| owner.as_ref() == Some(space))
+        })
+        .collect()
     }
 
     /// Reads letters, and notes their spaces.
@@ -93,7 +99,10 @@ impl Shared {
             if known.len() > self.options.dead_len_max.saturating_mul(2) {
                 known.clear();
             }
-            known.insert(*key, letter.as_ref().map(|it| it.delivery.space.clone()));
+            known.insert(
+                *key,
+                letter.as_ref().map(|letter| letter.delivery.space.clone()),
+            );
             letters.extend(letter);
         }
         letters

@@ -10,7 +10,7 @@ use support::failure_log::{FailureLog, FailureSummary};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 
 use super::cluster_view::Owner;
-use super::shared::{Current, Shared, why};
+use super::shared::{CurrentSession, Shared, why};
 use super::transaction::{Changes, CommitError, CommitOutcome, Op, Session, SessionStatus};
 use crate::backend::Stats;
 
@@ -86,7 +86,7 @@ impl Shared {
             }
         }
         let id = session.id;
-        self.begin(Current::new(id, ttl, until));
+        self.begin(CurrentSession::new(id, ttl, until));
         Ok(session)
     }
 

@@ -14,8 +14,8 @@ use super::keys::{Keys, SessionId};
 use super::search::KnownSpaces;
 use super::transaction::{Changes, CommitError};
 use super::{Meters, Options};
-use crate::backend::books::{Change, Ledger};
 use crate::backend::clock::Clock;
+use crate::backend::counters::{Change, Ledger};
 use crate::backend::{Bound, Delivery, DeliveryId, Error, Origin, Stats};
 
 /// How often the process records that it runs.
@@ -50,7 +50,7 @@ pub(super) struct State {
     pub(super) held: HeldDeliveries,
     pub(super) ledger: Ledger,
     /// The session under which all deliveries are held.
-    pub(super) session: Option<Current>,
+    pub(super) session: Option<CurrentSession>,
     /// The error of the last transaction, if it failed.
     pub(super) commit_error: Option<CommitError>,
     pub(super) is_closing: bool,
@@ -70,12 +70,12 @@ pub(super) struct State {
 
 /// The session of this node.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Current {
+pub(super) struct CurrentSession {
     pub(super) id: SessionId,
     /// Etcd keeps it at least until then, unless others end it.
     pub(super) until: Instant,
     /// If this process is suspended for longer, others may have ended the session.
-    pub(super) standstill_max: Duration,
+    pub(super) suspension_max: Duration,
     /// When this process was last known to run.
     pub(super) awake_at: Instant,
     /// The process was suspended for longer, and has not confirmed yet that the session exists.
@@ -166,7 +166,7 @@ impl Shared {
     }
 
     /// Starts to hold deliveries under a session.
-    pub(super) fn begin(&self, current: Current) {
+    pub(super) fn begin(&self, current: CurrentSession) {
         let mut state = self.state.lock();
         state.session = Some(current);
         state.commit_error = None;
@@ -182,7 +182,7 @@ impl Shared {
     }
 
     /// Records regularly that this process runs. While it was suspended, others may have ended its session although the lease goes on.
-    pub(super) async fn watch_for_standstill(&self) -> std::convert::Infallible {
+    pub(super) async fn watch_for_suspension(&self) -> std::convert::Infallible {
         loop {
             tokio::time::sleep(AWAKE_EVERY).await;
             let now = Instant::now();
@@ -440,13 +440,13 @@ impl State {
     }
 }
 
-impl Current {
+impl CurrentSession {
     pub(super) fn new(id: SessionId, ttl: Duration, until: Instant) -> Self {
         Self {
             id,
             until,
             // The silence after which peers take over, less the time between two renewals.
-            standstill_max: ttl / 2,
+            suspension_max: ttl / 2,
             awake_at: Instant::now(),
             is_doubtful: false,
         }
@@ -456,13 +456,13 @@ impl Current {
     pub(super) fn confirm_session(&mut self, at: Instant) {
         let now = Instant::now();
         // A request from before a suspension says nothing about the time since.
-        if now.saturating_duration_since(at) < self.standstill_max {
+        if now.saturating_duration_since(at) < self.suspension_max {
             (self.is_doubtful, self.awake_at) = (false, now);
         }
     }
 
     fn was_suspended(&self, now: Instant) -> bool {
-        now.saturating_duration_since(self.awake_at) >= self.standstill_max
+        now.saturating_duration_since(self.awake_at) >= self.suspension_max
     }
 }
 

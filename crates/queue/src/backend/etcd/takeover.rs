@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::answered;
 use super::cluster_view::{Owner, Since, View};
-use super::held::{Batch, Progress, left_of};
+use super::held::{Batch, Progress, remaining_rows};
 use super::keys::{Range, SessionId};
 use super::shared::{Job, Shared, of_etcd};
 use super::transaction::{BYTES_MAX, Changes, Guard, OPS_MAX, Op};
@@ -187,7 +187,7 @@ impl Takeover {
             drop(state);
             let mut ops = vec![Op::DeleteAll(shared.keys.batch_range(owner, batch.number))];
             let mut batches = Vec::new();
-            if let Some(left) = left_of(&put, &batch.progress, unstored_until) {
+            if let Some(left) = remaining_rows(&put, &batch.progress, unstored_until) {
                 batches.push(Batch::read(number, &left, has_died));
                 let key = shared.keys.batch(self.session, number);
                 ops.push(Op::Put(key, Record::Put(left).write()));

@@ -61,7 +61,7 @@ pub(super) struct SessionStatus {
 pub(super) enum Op {
     Put(String, Vec<u8>),
     /// The key is removed with the session.
-    PutForNow(String, Vec<u8>),
+    PutLeased(String, Vec<u8>),
     Delete(String),
     DeleteAll(Range),
 }
@@ -103,7 +103,7 @@ pub(super) struct CommitError {
 impl Op {
     pub(super) fn bytes(&self) -> usize {
         match self {
-            Self::Put(key, value) | Self::PutForNow(key, value) => key.len() + value.len(),
+            Self::Put(key, value) | Self::PutLeased(key, value) => key.len() + value.len(),
             Self::Delete(key) => key.len(),
             Self::DeleteAll(range) => range.from.len() + range.end.len(),
         }
@@ -112,7 +112,7 @@ impl Op {
     pub(super) fn request(&self, lease: i64) -> TxnOp {
         match self {
             Self::Put(key, value) => TxnOp::put(key.as_str(), value.as_slice(), None),
-            Self::PutForNow(key, value) => {
+            Self::PutLeased(key, value) => {
                 let options = PutOptions::new().with_lease(lease);
                 TxnOp::put(key.as_str(), value.as_slice(), Some(options))
             }

@@ -29,12 +29,12 @@ struct Transaction {
 }
 
 /// The number of callers that shared the last transaction, and its duration.
-type Last = (usize, Duration);
+type LastCommit = (usize, Duration);
 
 impl Shared {
     /// Writes changes until the session is lost, and returns the reason.
     pub(super) async fn write(&self, session: &mut Session) -> String {
-        let mut last: Last = (0, Duration::ZERO);
+        let mut last: LastCommit = (0, Duration::ZERO);
         let mut outage = FailureLog::default();
         loop {
             self.gather(last).await;
@@ -99,7 +99,7 @@ impl Shared {
 
     /// Waits until there is something to write. The callers of the last transaction return one after the other: waiting for them costs
     /// less than another transaction.
-    async fn gather(&self, (callers, took): Last) {
+    async fn gather(&self, (callers, took): LastCommit) {
         let mut patience = None;
         loop {
             let waiting = {

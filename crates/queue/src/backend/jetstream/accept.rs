@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::time::{Instant, timeout_at};
 
-use super::api::{Failed, Fenced};
+use super::api::{Fenced, RequestError};
 use super::held::{Batch, Place};
 use super::streams::BatchKey;
 use super::{Shared, unavailable};
@@ -122,7 +122,7 @@ impl Shared {
                 self.held.lock().forget(&batch);
                 // The record may have been written all the same. Then a sweep finds it, and it is delivered.
                 self.sweep.notify_one();
-                return Err(self.not_put(failed));
+                return Err(self.put_error(failed));
             }
         }
         fault_point!("jetstream.accept.put");
@@ -150,10 +150,16 @@ impl Shared {
 
     /// Writes a new record. If its answer is lost, it is written again only when NATS says that it is missing. A write without that
     /// answer could wait in the client until the end of an outage, and bring back a record that a peer has delivered meanwhile.
-    async fn put_new(&self, batch: &Batch, body: Bytes, deadline: Instant) -> Result<u64, Failed> {
+    async fn put_new(
+        &self,
+        batch: &Batch,
+        body: Bytes,
+        deadline: Instant,
+    ) -> Result<u64, RequestError> {
         let subject = self.names.batch(batch.key);
         let half = Instant::now() + deadline.saturating_duration_since(Instant::now()) / 2;
-        let mut failed = Failed::Away(format!("{} refused a record twice", self.api.servers()));
+        let mut failed =
+            RequestError::Unavailable(format!("{} refused a record twice", self.api.servers()));
         for until in [half, deadline] {
             let headers = self.headers(batch);
             let put = self
@@ -162,9 +168,9 @@ impl Shared {
             match put.await {
                 Ok(Fenced::Done(sequence)) => return Ok(sequence),
                 Ok(Fenced::Moved) => {}
-                Err(unknown @ Failed::Unknown(_)) => failed = unknown,
+                Err(unknown @ RequestError::Unknown(_)) => failed = unknown,
                 // The result of the first attempt is still unknown.
-                Err(_) if matches!(failed, Failed::Unknown(_)) => return Err(failed),
+                Err(_) if matches!(failed, RequestError::Unknown(_)) => return Err(failed),
                 Err(failed) => return Err(failed),
             }
             match timeout_at(deadline, self.api.last(&self.names.held, &subject)).await {
@@ -211,13 +217,13 @@ impl Shared {
     }
 
     /// The error for a record that could not be written.
-    pub(super) fn not_put(&self, failed: Failed) -> Error {
+    pub(super) fn put_error(&self, failed: RequestError) -> Error {
         match failed {
             failed if failed.is_full() => {
                 self.reserve.note_full();
                 self.full(&failed)
             }
-            Failed::Unknown(why) => Error::MayBeAccepted(why),
+            RequestError::Unknown(why) => Error::MayBeAccepted(why),
             failed => unavailable(failed),
         }
     }

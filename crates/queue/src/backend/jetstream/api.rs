@@ -40,9 +40,9 @@ const HEADS: usize = 500;
 
 /// Why a request failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Failed {
+pub(super) enum RequestError {
     /// Nothing was done: no server got the request.
-    Away(String),
+    Unavailable(String),
     /// The result is unknown: no answer came in time.
     Unknown(String),
     /// JetStream refused it; nothing was done.
@@ -60,7 +60,7 @@ pub(super) enum Fenced<T> {
 
 /// A record of a stream.
 #[derive(Debug, Clone)]
-pub(super) struct Stored {
+pub(super) struct StreamMessage {
     pub(super) sequence: u64,
     pub(super) subject: String,
     pub(super) owner: String,
@@ -161,7 +161,7 @@ impl Api {
     }
 
     /// Waits until there is a connection, and the server has sent its version and limits.
-    pub(super) async fn connected(&self, deadline: Instant) -> Result<(), Failed> {
+    pub(super) async fn connected(&self, deadline: Instant) -> Result<(), RequestError> {
         const PAUSE: Duration = Duration::from_millis(10);
         let is_ready = || {
             let has_info = self.client.try_server_info().is_some();
@@ -169,7 +169,7 @@ impl Api {
         };
         while !is_ready() {
             if Instant::now() + PAUSE > deadline {
-                return Err(Failed::Away(format!(
+                return Err(RequestError::Unavailable(format!(
                     "{} cannot be reached within {:?} (queue.jetstream.servers)",
                     self.servers, self.timeout
                 )));
@@ -187,14 +187,14 @@ impl Api {
         mut headers: HeaderMap,
         body: Bytes,
         deadline: Instant,
-    ) -> Result<Fenced<u64>, Failed> {
+    ) -> Result<Fenced<u64>, RequestError> {
         if let Some(expected) = expected {
             headers.insert(EXPECTED, expected.to_string());
         }
         let request = Request::new().headers(headers).payload(body);
         match self.request::<Ack>(subject, request, deadline).await {
             Ok(ack) => Ok(Fenced::Done(ack.seq)),
-            Err(Failed::Refused { code, .. }) if WRONG_SEQUENCE.contains(&code) => {
+            Err(RequestError::Refused { code, .. }) if WRONG_SEQUENCE.contains(&code) => {
                 Ok(Fenced::Moved)
             }
             Err(failed) => Err(failed),
@@ -202,24 +202,38 @@ impl Api {
     }
 
     /// Deletes a record, unless it is gone or was replaced.
-    pub(super) async fn delete(&self, stream: &str, sequence: u64) -> Result<Fenced<()>, Failed> {
+    pub(super) async fn delete(
+        &self,
+        stream: &str,
+        sequence: u64,
+    ) -> Result<Fenced<()>, RequestError> {
         let subject = format!("STREAM.MSG.DELETE.{stream}");
         let query = json!({ "seq": sequence, "no_erase": true });
         match self.api::<Deleted>(&subject, &query).await {
             Ok(Deleted { success: true }) => Ok(Fenced::Done(())),
             Ok(_) => Ok(Fenced::Moved),
-            Err(Failed::Refused { code, .. }) if DELETE_FAILED.contains(&code) => Ok(Fenced::Moved),
+            Err(RequestError::Refused { code, .. }) if DELETE_FAILED.contains(&code) => {
+                Ok(Fenced::Moved)
+            }
             Err(failed) => Err(failed),
         }
     }
 
     /// The record with this sequence.
-    pub(super) async fn get(&self, stream: &str, sequence: u64) -> Result<Option<Stored>, Failed> {
+    pub(super) async fn get(
+        &self,
+        stream: &str,
+        sequence: u64,
+    ) -> Result<Option<StreamMessage>, RequestError> {
         self.read(stream, &json!({ "seq": sequence })).await
     }
 
     /// The record of this subject.
-    pub(super) async fn last(&self, stream: &str, subject: &str) -> Result<Option<Stored>, Failed> {
+    pub(super) async fn last(
+        &self,
+        stream: &str,
+        subject: &str,
+    ) -> Result<Option<StreamMessage>, RequestError> {
         self.read(stream, &json!({ "last_by_subj": subject })).await
     }
 
@@ -230,7 +244,7 @@ impl Api {
         stream: &str,
         subject: &str,
         known: u64,
-    ) -> Result<Option<Stored>, Failed> {
+    ) -> Result<Option<StreamMessage>, RequestError> {
         let last = self.last(stream, subject).await?;
         if last.as_ref().is_some_and(|last| last.sequence >= known) {
             return Ok(last);
@@ -242,7 +256,7 @@ impl Api {
         if is_alone || info["state"]["last_seq"].as_u64() >= Some(known) {
             return self.last(stream, subject).await;
         }
-        Err(Failed::Away(format!(
+        Err(RequestError::Unavailable(format!(
             "{}: the server that answers for {stream} has not caught up",
             self.servers
         )))
@@ -254,20 +268,20 @@ impl Api {
         stream: &str,
         subject: &str,
         from: u64,
-    ) -> Result<Option<Stored>, Failed> {
+    ) -> Result<Option<StreamMessage>, RequestError> {
         let query = json!({ "next_by_subj": subject, "seq": from });
         self.read(stream, &query).await
     }
 
     /// The settings and the state of a stream; `None` when there is none.
-    pub(super) async fn stream(&self, stream: &str) -> Result<Option<Value>, Failed> {
+    pub(super) async fn stream(&self, stream: &str) -> Result<Option<Value>, RequestError> {
         const NO_STREAM: u64 = 10_059;
         match self
             .api(&format!("STREAM.INFO.{stream}"), &Value::Null)
             .await
         {
             Ok(info) => Ok(Some(info)),
-            Err(Failed::Refused {
+            Err(RequestError::Refused {
                 code: NO_STREAM, ..
             }) => Ok(None),
             Err(failed) => Err(failed),
@@ -280,7 +294,7 @@ impl Api {
         stream: &str,
         exists: bool,
         config: &Value,
-    ) -> Result<(), Failed> {
+    ) -> Result<(), RequestError> {
         let action = if exists { "UPDATE" } else { "CREATE" };
         let subject = format!("STREAM.{action}.{stream}");
         self.api::<Value>(&subject, config).await.map(|_| ())
@@ -292,7 +306,7 @@ impl Api {
         stream: &str,
         subject: &str,
         each: impl FnMut(Head) + Send,
-    ) -> Result<(), Failed> {
+    ) -> Result<(), RequestError> {
         // The server removes the consumer after this time, in case it is not deleted below.
         const IDLE_NANOS: u64 = 30_000_000_000;
         let config = json!({
@@ -317,10 +331,11 @@ impl Api {
         stream: &str,
         consumer: &str,
         mut each: impl FnMut(Head) + Send,
-    ) -> Result<(), Failed> {
+    ) -> Result<(), RequestError> {
         let inbox = self.client.new_inbox();
         let subscribed = self.client.subscribe(inbox.clone()).await;
-        let mut messages = subscribed.map_err(|error| Failed::Away(error.to_string()))?;
+        let mut messages =
+            subscribed.map_err(|error| RequestError::Unavailable(error.to_string()))?;
         let next = format!("$JS.API.CONSUMER.MSG.NEXT.{stream}.{consumer}");
         let more = json!({ "batch": HEADS, "no_wait": true }).to_string();
         let mut pending = 0;
@@ -332,7 +347,7 @@ impl Api {
                 let published = self.client.publish_with_reply(next, inbox, more.into());
                 published
                     .await
-                    .map_err(|error| Failed::Away(error.to_string()))?;
+                    .map_err(|error| RequestError::Unavailable(error.to_string()))?;
                 pending = HEADS;
             }
             let message = timeout_at(self.deadline(), messages.next()).await;
@@ -345,7 +360,7 @@ impl Api {
                 Some(404 | 408) => return Ok(()),
                 Some(status) => {
                     let why = message.description.unwrap_or_default();
-                    return Err(Failed::Unknown(format!(
+                    return Err(RequestError::Unknown(format!(
                         "{stream} ended early: {status} {why}"
                     )));
                 }
@@ -368,18 +383,26 @@ impl Api {
         }
     }
 
-    async fn read(&self, stream: &str, query: &Value) -> Result<Option<Stored>, Failed> {
+    async fn read(
+        &self,
+        stream: &str,
+        query: &Value,
+    ) -> Result<Option<StreamMessage>, RequestError> {
         let subject = format!("STREAM.MSG.GET.{stream}");
         match self.api::<GetResponse>(&subject, query).await {
             Ok(GetResponse { message }) => message.stored().map(Some),
-            Err(Failed::Refused {
+            Err(RequestError::Refused {
                 code: NOT_FOUND, ..
             }) => Ok(None),
             Err(failed) => Err(failed),
         }
     }
 
-    async fn api<T: DeserializeOwned>(&self, subject: &str, query: &Value) -> Result<T, Failed> {
+    async fn api<T: DeserializeOwned>(
+        &self,
+        subject: &str,
+        query: &Value,
+    ) -> Result<T, RequestError> {
         let body = match query {
             Value::Null => Bytes::new(),
             query => Bytes::from(query.to_string()),
@@ -394,7 +417,7 @@ impl Api {
         subject: &str,
         request: Request,
         deadline: Instant,
-    ) -> Result<T, Failed> {
+    ) -> Result<T, RequestError> {
         // This function applies the deadline, so that it also holds while the client cannot accept a request.
         let request = request.timeout(None);
         let response = self.client.send_request(subject.to_owned(), request);
@@ -402,23 +425,23 @@ impl Api {
             Ok(Ok(message)) => message,
             Ok(Err(error)) => {
                 return Err(match error.kind() {
-                    RequestErrorKind::NoResponders => Failed::Away(format!(
+                    RequestErrorKind::NoResponders => RequestError::Unavailable(format!(
                         "nothing answers for {subject} at {}: is JetStream on, and may this user use it?",
                         self.servers
                     )),
                     RequestErrorKind::InvalidSubject | RequestErrorKind::MaxPayloadExceeded => {
-                        Failed::Refused {
+                        RequestError::Refused {
                             code: 0,
                             why: error.to_string(),
                         }
                     }
-                    _ => Failed::Unknown(format!("{}: {error}", self.servers)),
+                    _ => RequestError::Unknown(format!("{}: {error}", self.servers)),
                 });
             }
             Err(_) => return Err(self.silent()),
         };
         let answer: Answer<T> = serde_json::from_slice(&message.payload).map_err(|error| {
-            Failed::Unknown(format!(
+            RequestError::Unknown(format!(
                 "{} sent an answer that cannot be decoded: {error}",
                 self.servers
             ))
@@ -426,15 +449,15 @@ impl Api {
         match (answer.error, answer.answer) {
             (Some(refusal), _) => Err(refusal.failed(&self.servers)),
             (None, Some(answer)) => Ok(answer),
-            (None, None) => Err(Failed::Unknown(format!(
+            (None, None) => Err(RequestError::Unknown(format!(
                 "{} answered {subject} without a result",
                 self.servers
             ))),
         }
     }
 
-    fn silent(&self) -> Failed {
-        Failed::Unknown(format!(
+    fn silent(&self) -> RequestError {
+        RequestError::Unknown(format!(
             "{} did not answer within {:?} (queue.jetstream.operation_timeout)",
             self.servers, self.timeout
         ))
@@ -442,11 +465,11 @@ impl Api {
 }
 
 impl Refusal {
-    fn failed(self, servers: &str) -> Failed {
+    fn failed(self, servers: &str) -> RequestError {
         if NO_LEADER.contains(&self.err_code) {
-            Failed::Unknown(format!("{servers}: {}", self.description))
+            RequestError::Unknown(format!("{servers}: {}", self.description))
         } else {
-            Failed::Refused {
+            RequestError::Refused {
                 code: self.err_code,
                 why: self.description,
             }
@@ -455,10 +478,10 @@ impl Refusal {
 }
 
 impl Message {
-    fn stored(self) -> Result<Stored, Failed> {
+    fn stored(self) -> Result<StreamMessage, RequestError> {
         let decode = |text: &str| {
             BASE64_STANDARD.decode(text).map_err(|error| {
-                Failed::Unknown(format!("record {} is damaged: {error}", self.seq))
+                RequestError::Unknown(format!("record {} is damaged: {error}", self.seq))
             })
         };
         let headers = decode(&self.hdrs)?;
@@ -466,7 +489,7 @@ impl Message {
         let owner = headers
             .lines()
             .find_map(|line| line.strip_prefix(OWNER)?.strip_prefix(':'));
-        Ok(Stored {
+        Ok(StreamMessage {
             sequence: self.seq,
             owner: owner.unwrap_or_default().trim().to_owned(),
             body: Bytes::from(decode(&self.data)?),
@@ -475,7 +498,7 @@ impl Message {
     }
 }
 
-impl Failed {
+impl RequestError {
     /// Whether the stream has no room for a record.
     pub(super) fn is_full(&self) -> bool {
         let words = ["exceeded", "insufficient"];
@@ -483,10 +506,10 @@ impl Failed {
     }
 }
 
-impl fmt::Display for Failed {
+impl fmt::Display for RequestError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Away(why) | Self::Unknown(why) => f.write_str(why),
+            Self::Unavailable(why) | Self::Unknown(why) => f.write_str(why),
             Self::Refused { code, why } => write!(f, "JetStream refused it: {why} ({code})"),
         }
     }
@@ -517,7 +540,11 @@ mod tests {
                 description,
             };
             let failed = failed.failed("NATS");
-            assert_eq!(matches!(failed, Failed::Unknown(_)), is_open, "{failed:?}");
+            assert_eq!(
+                matches!(failed, RequestError::Unknown(_)),
+                is_open,
+                "{failed:?}"
+            );
         };
         check(10_008, true);
         check(10_009, true);

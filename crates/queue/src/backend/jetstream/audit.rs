@@ -9,9 +9,9 @@ use crate::backend::{Audit, Error};
 
 impl Shared {
     pub(super) async fn run_audit(&self) -> Result<Audit, Error> {
-        let (books, known, batches) = {
+        let (counts, known, batches) = {
             let held = self.held.lock();
-            (held.ledger.books(), held.len(), held.by_batch())
+            (held.ledger.counts(), held.len(), held.by_batch())
         };
         let mut stored = HashSet::with_capacity(batches.len());
         let visit = |head: Head| stored.extend(self.names.batch_key(&head.subject));
@@ -35,7 +35,7 @@ impl Shared {
             }
         }
         Ok(Audit {
-            books,
+            counts,
             held: known.saturating_sub(missing) as u64,
         })
     }

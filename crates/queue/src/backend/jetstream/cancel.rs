@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::api::{Failed, Head};
+use super::api::{Head, RequestError};
 use super::persist::Lost;
 use super::session::SessionState;
 use super::streams::BatchKey;
@@ -64,7 +64,7 @@ impl Shared {
     }
 
     /// The session that holds a delivery.
-    async fn owner(&self, id: DeliveryId) -> Result<Option<String>, Failed> {
+    async fn owner(&self, id: DeliveryId) -> Result<Option<String>, RequestError> {
         let subject = self.names.batch(BatchKey { id, is_one: true });
         if let Some(stored) = self.api.last(&self.names.held, &subject).await? {
             return Ok(Some(stored.owner));

@@ -7,7 +7,7 @@ use protocol::Failure;
 use protocol::text::truncate_middle;
 use tokio::time::timeout_at;
 
-use super::api::{Failed, Fenced, Stored};
+use super::api::{Fenced, RequestError, StreamMessage};
 use super::held::{Batch, Place};
 use super::persist::{Lost, WRITE_BACKOFF};
 use super::streams::BatchKey;
@@ -109,7 +109,7 @@ impl Shared {
         &self,
         subject: &str,
         body: Bytes,
-    ) -> Result<Option<WrittenDlqEntry>, Failed> {
+    ) -> Result<Option<WrittenDlqEntry>, RequestError> {
         let headers = self.owner_headers();
         let deadline = self.api.deadline();
         let put = self.api.put(subject, Some(0), headers, body, deadline);
@@ -184,7 +184,7 @@ impl Shared {
     }
 
     /// The dead letter with this id, as it is stored.
-    pub(super) async fn find_in_dlq(&self, id: DeliveryId) -> Result<Option<Stored>, Error> {
+    pub(super) async fn find_in_dlq(&self, id: DeliveryId) -> Result<Option<StreamMessage>, Error> {
         let subject = self.names.dlq_subject(id);
         let stored = self.api.last(&self.names.dead, &subject).await;
         stored.map_err(unavailable)
@@ -261,7 +261,7 @@ impl Shared {
         let sequence = match put {
             Ok(Fenced::Done(sequence)) => sequence,
             Ok(Fenced::Moved) => return Ok(None),
-            Err(failed) => return Err(self.not_put(failed)),
+            Err(failed) => return Err(self.put_error(failed)),
         };
         fault_point!("jetstream.redrive.put");
         match self.api.delete(&self.names.dead, letter).await {
@@ -300,7 +300,7 @@ impl Shared {
 }
 
 /// Reads a letter. One that cannot be read is logged and kept.
-pub(super) fn read(stored: &Stored) -> Option<DlqEntry> {
+pub(super) fn read(stored: &StreamMessage) -> Option<DlqEntry> {
     let letter = || {
         let Ok(Record::Put(put)) = Record::read(&stored.body) else {
             return None;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use futures_util::{StreamExt, stream};
 
 use super::Shared;
-use super::api::{Failed, Fenced};
+use super::api::{Fenced, RequestError};
 use super::held::{Batch, Place, record};
 use super::persist::NewOwner;
 use super::run::{STATE_LEFT, publish_state};
@@ -69,7 +69,7 @@ impl Shared {
     }
 
     /// Writes a record under `owner`, and returns its sequence; `None` if it is in use, or is not this node's any more.
-    async fn release(&self, batch: &Arc<Batch>, owner: &str) -> Result<Option<u64>, Failed> {
+    async fn release(&self, batch: &Arc<Batch>, owner: &str) -> Result<Option<u64>, RequestError> {
         let Ok(mut kept) = batch.kept.try_lock() else {
             return Ok(None);
         };

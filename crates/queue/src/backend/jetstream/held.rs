@@ -10,8 +10,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use tokio::sync::Mutex;
 
 use super::streams::BatchKey;
-use crate::backend::books::{Change, Ledger};
 use crate::backend::clock::due_of;
+use crate::backend::counters::{Change, Ledger};
 use crate::backend::lane::LaneKey;
 use crate::backend::lease_table::{Entry, LeaseTable, Status};
 use crate::backend::limits::room_of;

@@ -5,7 +5,7 @@ use async_nats::HeaderMap;
 use bytes::Bytes;
 use protocol::Generation;
 
-use super::api::{Api, Failed, OWNER, STARTS};
+use super::api::{Api, OWNER, RequestError, STARTS};
 use super::streams::{self, BatchKey, Names};
 use super::{HEAD_BYTES, OpenError, Options, connect, session};
 use crate::backend::transfer::{Error, Export};
@@ -17,7 +17,7 @@ use crate::backend::transfer::{Error, Export};
 pub async fn import(options: &Options, export: &Export) -> Result<(), Error> {
     let names = Names::new(&options.settings.stream, &options.cluster);
     let api = set_up(options, &names).await.map_err(|error| match error {
-        OpenError::Away(why) => Error::Unavailable(why),
+        OpenError::Unavailable(why) => Error::Unavailable(why),
         error => Error::Failed(error.to_string()),
     })?;
     export.check_sizes(api.client().max_payload().saturating_sub(HEAD_BYTES))?;
@@ -59,7 +59,7 @@ async fn put_new(api: &Api, subject: &str, owner: &str, record: Bytes) -> Result
     let put = api.put(subject, Some(0), headers, record, api.deadline());
     match put.await {
         Ok(_) => Ok(()),
-        Err(failed @ Failed::Refused { .. }) => Err(Error::Failed(failed.to_string())),
+        Err(failed @ RequestError::Refused { .. }) => Err(Error::Failed(failed.to_string())),
         Err(failed) => Err(Error::Unavailable(failed.to_string())),
     }
 }

@@ -14,7 +14,7 @@ use support::Backoff;
 use tokio::time::timeout_at;
 
 use super::Shared;
-use super::api::{DELIVERIES, Failed, Fenced, OWNER, STARTS};
+use super::api::{DELIVERIES, Fenced, OWNER, RequestError, STARTS};
 use super::held::{Batch, Place, StoredRecord, record};
 use crate::backend::Change;
 
@@ -40,7 +40,7 @@ enum Step {
     Persisted,
     Lost(NewOwner),
     /// Nothing was changed, or that is unknown.
-    Later(Failed),
+    Later(RequestError),
 }
 
 impl Shared {
@@ -87,7 +87,7 @@ impl Shared {
                             return Err(Lost);
                         }
                         Step::Later(failed) => {
-                            is_in_doubt |= matches!(failed, Failed::Unknown(_));
+                            is_in_doubt |= matches!(failed, RequestError::Unknown(_));
                             self.warnings.ends.warn(|more| {
                                 tracing::warn!(error = %failed, more, "cannot record the end of a delivery in NATS, retrying");
                             });
@@ -159,7 +159,7 @@ impl Shared {
                 // An unanswered attempt of this node has written it.
                 kept.place = Place::At(stored.sequence);
                 let reason = "the record was written by an attempt that was not answered";
-                Step::Later(Failed::Away(reason.to_owned()))
+                Step::Later(RequestError::Unavailable(reason.to_owned()))
             }
             Ok(None) if may_be_ended => {
                 kept.place = Place::Ended;
@@ -185,7 +185,7 @@ impl Shared {
         owner: &str,
         expected: u64,
         body: Bytes,
-    ) -> Result<Fenced<u64>, Failed> {
+    ) -> Result<Fenced<u64>, RequestError> {
         let subject = self.names.batch(batch.key);
         let deadline = self.api.deadline();
         let mut headers = self.headers(batch);

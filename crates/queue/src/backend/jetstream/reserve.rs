@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout_at};
 
-use super::api::{Failed, Fenced};
+use super::api::{Fenced, RequestError};
 use super::held::Batch;
 use super::{HEAD_BYTES, Shared, streams, unavailable};
 use crate::backend::Error;
@@ -130,9 +130,9 @@ impl Shared {
         owner: &str,
         expected: u64,
         body: Bytes,
-    ) -> Result<Fenced<u64>, Failed> {
+    ) -> Result<Fenced<u64>, RequestError> {
         let mut result = self.put(batch, owner, expected, body.clone()).await;
-        if result.as_ref().is_err_and(Failed::is_full) {
+        if result.as_ref().is_err_and(RequestError::is_full) {
             result = match self.open_reserve(body.len()).await {
                 Ok(()) => self.put(batch, owner, expected, body).await,
                 Err(failed) => Err(failed),
@@ -193,7 +193,7 @@ impl Shared {
     }
 
     /// Closes the reserve if the stream has room again, and returns whether it is open. Concurrent callers share one request.
-    pub(super) async fn check_reserve(&self) -> Result<bool, Failed> {
+    pub(super) async fn check_reserve(&self) -> Result<bool, RequestError> {
         let asked_at = Instant::now();
         let mut checked = self.reserve.checked.lock().await;
         if let Some((_, is_open)) = checked.filter(|(at, _)| *at > asked_at) {
@@ -224,7 +224,7 @@ impl Shared {
     }
 
     /// Raises the limits so that a record of this size can be replaced.
-    async fn open_reserve(&self, record_bytes: usize) -> Result<(), Failed> {
+    async fn open_reserve(&self, record_bytes: usize) -> Result<(), RequestError> {
         self.reserve.note_full();
         let _checked = self.reserve.checked.lock().await;
         let stream = self.api.stream(&self.names.held).await?.unwrap_or_default();
@@ -240,7 +240,7 @@ impl Shared {
     }
 
     /// Raises the limits to a reserve above what is used. They stay within twice the settings, plus the reserve.
-    async fn raise_limits(&self, stream: &Value, record_bytes: u64) -> Result<(), Failed> {
+    async fn raise_limits(&self, stream: &Value, record_bytes: u64) -> Result<(), RequestError> {
         let used = Size::used(stream);
         let allowed = Size::allowed(stream);
         let limits = self.stream_limits();
@@ -290,7 +290,7 @@ impl Shared {
         stream: &Value,
         limits: Size,
         description: &str,
-    ) -> Result<(), Failed> {
+    ) -> Result<(), RequestError> {
         let mut config = stream["config"].clone();
         config["max_msgs"] = json!(limits.len);
         config["max_bytes"] = json!(limits.bytes);

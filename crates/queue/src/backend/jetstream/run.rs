@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout_at};
 
-use super::api::Failed;
+use super::api::RequestError;
 use super::trim::DlqUsage;
 use super::{OpenError, Shared, streams};
 
@@ -27,7 +27,7 @@ pub(super) async fn begin(shared: &Arc<Shared>) -> Result<(), OpenError> {
     let requests = subscribe(shared.names.cancel(&shared.session)).await?;
     let is_set_up = match set_up(shared).await {
         Ok(()) => true,
-        Err(OpenError::Away(error)) => {
+        Err(OpenError::Unavailable(error)) => {
             tracing::warn!(%error, "the queue in NATS is not available yet, retrying: events are answered with 503");
             false
         }
@@ -145,7 +145,7 @@ async fn send_heartbeats(shared: Arc<Shared>) {
 }
 
 /// Sends one heartbeat.
-async fn send_heartbeat(shared: &Shared) -> Result<(), Failed> {
+async fn send_heartbeat(shared: &Shared) -> Result<(), RequestError> {
     let sent_at = publish_state(shared, &shared.session, STATE_ALIVE).await?;
     if shared.sessions.is_ended() {
         // The last message must be that the session ended.
@@ -164,7 +164,7 @@ pub(super) async fn publish_state(
     shared: &Shared,
     session: &str,
     state: &'static str,
-) -> Result<Instant, Failed> {
+) -> Result<Instant, RequestError> {
     let started = Instant::now();
     // A heartbeat that waited longer for a connection would claim that this node is alive when it is read.
     let deadline = shared
@@ -248,7 +248,7 @@ async fn run_sweeps(shared: Arc<Shared>, mut is_set_up: bool) {
         if !is_set_up {
             match set_up(&shared).await {
                 Ok(()) => is_set_up = true,
-                Err(OpenError::Away(error)) => {
+                Err(OpenError::Unavailable(error)) => {
                     tracing::debug!(%error, "the queue in NATS is not available yet");
                 }
                 Err(error) => {
@@ -292,7 +292,7 @@ async fn run_sweep(shared: &Shared) -> bool {
 }
 
 /// Counts the dead letters, and drops those beyond the limits. If this node changes their number meanwhile, the next call counts them.
-async fn check_dlq(shared: &Shared, by_age: bool) -> Result<(), Failed> {
+async fn check_dlq(shared: &Shared, by_age: bool) -> Result<(), RequestError> {
     let version = shared.held.lock().dead_version();
     let info = shared.api.stream(&shared.names.dead).await?;
     let stream = info.unwrap_or_default();
@@ -312,12 +312,12 @@ pub(super) async fn request(
     shared: &Shared,
     subject: String,
     payload: String,
-) -> Result<Bytes, Failed> {
+) -> Result<Bytes, RequestError> {
     let response = shared.api.client().request(subject, payload.into());
     match timeout_at(shared.api.deadline(), response).await {
         Ok(Ok(answer)) => Ok(answer.payload),
-        Ok(Err(error)) => Err(Failed::Away(error.to_string())),
-        Err(_) => Err(Failed::Unknown(
+        Ok(Err(error)) => Err(RequestError::Unavailable(error.to_string())),
+        Err(_) => Err(RequestError::Unknown(
             "the node that holds it does not answer".to_owned(),
         )),
     }

@@ -4,7 +4,7 @@ use config::settings::JetStreamSettings;
 use protocol::NodeId;
 use serde_json::{Map, Value, json};
 
-use super::api::{Api, Failed};
+use super::api::{Api, RequestError};
 use super::{OpenError, Options, reserve};
 use crate::backend::DeliveryId;
 
@@ -115,7 +115,7 @@ impl Names {
 /// Creates missing streams, changes the settings that may be changed, and refuses a stream with other settings.
 ///
 /// # Errors
-/// [`OpenError::Stream`] names the stream and the field; [`OpenError::Away`] and [`OpenError::Refused`] are answers of JetStream.
+/// [`OpenError::Stream`] names the stream and the field; [`OpenError::Unavailable`] and [`OpenError::Refused`] are answers of JetStream.
 pub(super) async fn ensure(api: &Api, names: &Names, options: &Options) -> Result<(), OpenError> {
     for (stream, mut wanted) in configs(names, options) {
         let existing = api.stream(&stream).await?;
@@ -171,27 +171,29 @@ pub(super) fn keeps_replicas(version: &str) -> bool {
 }
 
 /// Whether the account has less room than the stream needs.
-fn is_too_much(configured: &Result<(), Failed>) -> bool {
+fn is_too_much(configured: &Result<(), RequestError>) -> bool {
     /// "resource limits exceeded for account", "insufficient storage resources available" and "stream max bytes exceeds account
     /// limit max stream bytes": the account's `max_file` or `disk_max_stream_bytes` is less than the stream is to have.
     const TOO_MUCH: [u64; 3] = [10_002, 10_047, 10_122];
-    matches!(configured, Err(Failed::Refused { code, .. }) if TOO_MUCH.contains(code))
+    matches!(configured, Err(RequestError::Refused { code, .. }) if TOO_MUCH.contains(code))
 }
 
 fn check_configured(
     names: &Names,
     stream: &str,
     wanted: &Map<String, Value>,
-    configured: Result<(), Failed>,
+    configured: Result<(), RequestError>,
 ) -> Result<(), OpenError> {
     /// "no suitable peers for placement" and "insufficient resources": too few servers are up.
     const TOO_FEW: [u64; 2] = [10_005, 10_023];
     let is_too_much = is_too_much(&configured);
     match configured {
-        Err(Failed::Refused { code, why }) if TOO_FEW.contains(&code) => Err(OpenError::Away(
-            format!("NATS cannot keep stream {stream} yet: {why} ({code})"),
-        )),
-        Err(Failed::Refused { code, why }) if is_too_much => {
+        Err(RequestError::Refused { code, why }) if TOO_FEW.contains(&code) => {
+            Err(OpenError::Unavailable(format!(
+                "NATS cannot keep stream {stream} yet: {why} ({code})"
+            )))
+        }
+        Err(RequestError::Refused { code, why }) if is_too_much => {
             let advice = if stream == names.nodes {
                 ": raise the limits of the account"
             } else {
@@ -203,7 +205,7 @@ fn check_configured(
                 why: format!("{why} ({code}); the stream reserves {bytes} bytes{advice}"),
             })
         }
-        Err(Failed::Refused { code, why }) => Err(OpenError::Refused {
+        Err(RequestError::Refused { code, why }) => Err(OpenError::Refused {
             stream: stream.to_owned(),
             why: format!("{why} ({code})"),
         }),

@@ -10,7 +10,7 @@ use rand::seq::SliceRandom;
 use tokio::time::timeout_at;
 
 use super::Shared;
-use super::api::{Failed, Fenced, Head};
+use super::api::{Fenced, Head, RequestError};
 use super::held::{Batch, Place};
 use super::persist::NewOwner;
 use super::session::SessionState;
@@ -29,15 +29,15 @@ const SHARE_MIN: usize = 1_000;
 
 /// A record that is to be taken over.
 #[derive(Debug)]
-struct Claim {
+struct TakeoverCandidate {
     key: BatchKey,
     head: Head,
     /// What to do with it.
-    action: ClaimAction,
+    action: TakeoverAction,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum ClaimAction {
+enum TakeoverAction {
     /// It ended here, and a server that was killed restored it: delete it.
     Ended,
     /// Queue its deliveries here. `has_died`: they may have run.
@@ -46,7 +46,7 @@ enum ClaimAction {
 
 impl Shared {
     /// Runs a sweep. False when there is more to take over than there is room for.
-    pub(super) async fn sweep(&self) -> Result<bool, Failed> {
+    pub(super) async fn sweep(&self) -> Result<bool, RequestError> {
         let _guard = self.sweeping.lock().await;
         let batches = self.held.lock().batches.clone();
         let mut claims = Vec::new();
@@ -70,15 +70,17 @@ impl Shared {
                     sequences.insert(key, head.sequence);
                     return;
                 }
-                _ if has_ended => ClaimAction::Ended,
+                _ if has_ended => TakeoverAction::Ended,
                 SessionState::Alive => return,
                 SessionState::Ended | SessionState::Dead if self.paused.is_cancelled() => return,
                 // The answer to its write was lost, or this node no longer remembers that it ended.
-                SessionState::Own | SessionState::Ended => ClaimAction::Waits { has_died: false },
-                SessionState::Dead => ClaimAction::Waits { has_died: true },
+                SessionState::Own | SessionState::Ended => {
+                    TakeoverAction::Waits { has_died: false }
+                }
+                SessionState::Dead => TakeoverAction::Waits { has_died: true },
             };
             if claims.len() < CLAIMS_MAX {
-                claims.push(Claim { key, head, action });
+                claims.push(TakeoverCandidate { key, head, action });
             } else {
                 is_all = false;
             }
@@ -91,7 +93,7 @@ impl Shared {
         }
         if is_behind {
             let why = "the server that was read has not caught up".to_owned();
-            return Err(Failed::Away(why));
+            return Err(RequestError::Unavailable(why));
         }
         self.check(batches, &sequences).await;
         Ok(self.take_over(claims).await? && is_all)
@@ -99,7 +101,7 @@ impl Shared {
 
     /// Writes a mark, and returns its sequence. Any of several servers may answer the sweep, and one that has the mark has caught up.
     /// There is no mark with a single server, or when the stream is full.
-    async fn mark(&self) -> Result<Option<u64>, Failed> {
+    async fn mark(&self) -> Result<Option<u64>, RequestError> {
         if self.options.settings.replicas == 1 {
             return Ok(None);
         }
@@ -159,7 +161,7 @@ impl Shared {
 
     /// Takes these over, as far as there is room. False when some are left, or when a record was not where it was found: another node
     /// was faster, or the server that answered is behind.
-    async fn take_over(&self, mut claims: Vec<Claim>) -> Result<bool, Failed> {
+    async fn take_over(&self, mut claims: Vec<TakeoverCandidate>) -> Result<bool, RequestError> {
         if claims.is_empty() {
             return Ok(true);
         }
@@ -201,9 +203,9 @@ impl Shared {
 
     /// Makes nodes that sweep at the same time start with different records. Of many, each node takes its share first, oldest first;
     /// then this returns true. What the others leave is for its next sweep.
-    fn keep_own_share(&self, claims: &mut Vec<Claim>) -> bool {
+    fn keep_own_share(&self, claims: &mut Vec<TakeoverCandidate>) -> bool {
         let (place, nodes) = self.sessions.rank();
-        let is_own = |claim: &Claim| claim.head.sequence % nodes == place;
+        let is_own = |claim: &TakeoverCandidate| claim.head.sequence % nodes == place;
         let own = claims.iter().filter(|claim| is_own(claim)).count();
         if own < SHARE_MIN {
             claims.shuffle(&mut rand::rng());
@@ -215,7 +217,7 @@ impl Shared {
 
     /// The subjects of all dead letters, if so many records are taken over that this pays off. The writer of a later letter finds that it
     /// has lost the record, and deletes the letter.
-    async fn dead_subjects(&self, claims: usize) -> Result<Option<HashSet<String>>, Failed> {
+    async fn dead_subjects(&self, claims: usize) -> Result<Option<HashSet<String>>, RequestError> {
         if claims < LIST_DEAD_FROM {
             return Ok(None);
         }
@@ -233,12 +235,12 @@ impl Shared {
     /// not there.
     async fn claim(
         &self,
-        claim: &Claim,
+        claim: &TakeoverCandidate,
         dead: Option<&HashSet<String>>,
-    ) -> Result<Option<usize>, Failed> {
-        let Claim { key, head, action } = claim;
+    ) -> Result<Option<usize>, RequestError> {
+        let TakeoverCandidate { key, head, action } = claim;
         let held = &self.names.held;
-        let ClaimAction::Waits { has_died } = *action else {
+        let TakeoverAction::Waits { has_died } = *action else {
             self.api.delete(held, head.sequence).await?;
             return Ok(Some(0));
         };
@@ -308,7 +310,7 @@ impl Shared {
         put: &Put<'_>,
         is_unstored: bool,
         dead: Option<&HashSet<String>>,
-    ) -> Result<Vec<Row>, Failed> {
+    ) -> Result<Vec<Row>, RequestError> {
         let now = self.clock.now();
         let mut rows = Vec::with_capacity(put.deliveries.len());
         for row in &put.deliveries {
@@ -329,7 +331,7 @@ impl Shared {
 
     /// Whether a delivery has a dead letter. If so the letter is written again: its writer may be alive, learn that it lost the delivery,
     /// and delete the letter that it wrote.
-    async fn reclaim_dlq_entry(&self, id: DeliveryId) -> Result<bool, Failed> {
+    async fn reclaim_dlq_entry(&self, id: DeliveryId) -> Result<bool, RequestError> {
         let subject = self.names.dlq_subject(id);
         while let Some(letter) = self.api.last(&self.names.dead, &subject).await? {
             let expected = Some(letter.sequence);

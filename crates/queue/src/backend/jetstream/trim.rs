@@ -8,7 +8,7 @@ use futures_util::StreamExt;
 use protocol::Space;
 use serde_json::Value;
 
-use super::api::{Failed, Fenced, Head, Stored};
+use super::api::{Fenced, Head, RequestError, StreamMessage};
 use super::{Shared, dead};
 use crate::backend::retention::{self, Class};
 
@@ -49,7 +49,7 @@ impl DlqIndex {
     }
 
     /// Adds the letter that follows `read_until`.
-    fn push(&mut self, letter: &Stored) {
+    fn push(&mut self, letter: &StreamMessage) {
         let class =
             dead::read(letter).map(|read| Class::new(Some(read.delivery.space), &read.reason));
         self.letters
@@ -82,7 +82,7 @@ impl Shared {
         stream: &Value,
         usage: DlqUsage,
         by_age: bool,
-    ) -> Result<(), Failed> {
+    ) -> Result<(), RequestError> {
         if !self.sessions.is_lowest_alive() {
             return Ok(());
         }
@@ -107,7 +107,11 @@ impl Shared {
     }
 
     /// Reads the new letters, and forgets those that are gone.
-    async fn update_index(&self, index: &mut DlqIndex, usage: DlqUsage) -> Result<(), Failed> {
+    async fn update_index(
+        &self,
+        index: &mut DlqIndex,
+        usage: DlqUsage,
+    ) -> Result<(), RequestError> {
         let stream = &self.names.dead;
         let subjects = self.names.dlq_subjects();
         if usage.last_sequence.saturating_sub(index.read_until) > AT_ONCE as u64 {
@@ -137,7 +141,11 @@ impl Shared {
     }
 
     /// Reads many new letters, without a round trip for each. Stops at one that is gone, since the server may only be behind.
-    async fn read_concurrently(&self, index: &mut DlqIndex, usage: DlqUsage) -> Result<(), Failed> {
+    async fn read_concurrently(
+        &self,
+        index: &mut DlqIndex,
+        usage: DlqUsage,
+    ) -> Result<(), RequestError> {
         let stream = &self.names.dead;
         let subjects = self.names.dlq_subjects();
         let new = index.read_until + 1..=usage.last_sequence;
@@ -154,7 +162,11 @@ impl Shared {
         Ok(())
     }
 
-    async fn drop_excess(&self, index: &mut DlqIndex, dropped: &mut u32) -> Result<(), Failed> {
+    async fn drop_excess(
+        &self,
+        index: &mut DlqIndex,
+        dropped: &mut u32,
+    ) -> Result<(), RequestError> {
         let letters = index.letters.iter();
         let letters = letters.map(|(sequence, (space, bytes))| (space, *sequence, *bytes));
         let len_max = self.options.dead_len_max;
@@ -167,7 +179,7 @@ impl Shared {
         Ok(())
     }
 
-    async fn drop_old(&self, dropped: &mut u32) -> Result<(), Failed> {
+    async fn drop_old(&self, dropped: &mut u32) -> Result<(), RequestError> {
         let stream = &self.names.dead;
         let subjects = self.names.dlq_subjects();
         let mut from = 1;
@@ -181,7 +193,7 @@ impl Shared {
     }
 
     /// Returns 1, or 0 if the letter was redriven or purged meanwhile.
-    async fn drop_letter(&self, sequence: u64) -> Result<u32, Failed> {
+    async fn drop_letter(&self, sequence: u64) -> Result<u32, RequestError> {
         let deleted = self.api.delete(&self.names.dead, sequence).await?;
         Ok(u32::from(deleted == Fenced::Done(())))
     }
@@ -190,7 +202,7 @@ impl Shared {
         usage.count() > self.options.dead_len_max || usage.bytes > self.options.dead_bytes_max
     }
 
-    fn is_too_old(&self, letter: &Stored) -> bool {
+    fn is_too_old(&self, letter: &StreamMessage) -> bool {
         let died = dead::read(letter).map(|letter| letter.died_at);
         let now = UNIX_EPOCH + Duration::from_millis(support::clock::retention_ms());
         let age = died.and_then(|at| now.duration_since(at).ok());
@@ -207,7 +219,7 @@ impl Shared {
 }
 
 /// The size of a letter in its stream.
-fn bytes(letter: &Stored) -> u64 {
+fn bytes(letter: &StreamMessage) -> u64 {
     let bytes = letter.body.len() + letter.subject.len() + letter.owner.len();
     u64::try_from(bytes).unwrap_or(u64::MAX) + HEAD_BYTES
 }

@@ -43,14 +43,14 @@ async fn a_key_that_was_deleted_by_hand_is_missed() {
     // The last batch has three deliveries.
     delete_held(&etcd, 4).await;
     let result = audit(&node).await;
-    assert_eq!((result.held, result.drift()), (4, 4), "{}", result.books);
+    assert_eq!((result.held, result.drift()), (4, 4), "{}", result.counts);
     // The missing deliveries are still in memory, and are delivered as long as the node lives.
     for leased in node.lease(MANY).await.unwrap() {
         let settled = node.settle(&leased.lease, Outcome::Delivered).await;
         settled.unwrap();
     }
     let result = audit(&node).await;
-    assert_eq!((result.held, result.drift()), (0, 0), "{}", result.books);
+    assert_eq!((result.held, result.drift()), (0, 0), "{}", result.counts);
 }
 
 #[tokio::test]
@@ -94,11 +94,11 @@ async fn moved_delivery_is_counted_on_both_nodes() {
         (one.drift(), other.drift()),
         (0, 0),
         "{} | {}",
-        one.books,
-        other.books
+        one.counts,
+        other.counts
     );
-    assert_eq!(one.books.count(Change::Accepted), 4);
-    assert_eq!(one.books.count(Change::GivenUp), 4);
-    let taken = |audit: &Audit| audit.books.count(Change::TakenOver);
+    assert_eq!(one.counts.count(Change::Accepted), 4);
+    assert_eq!(one.counts.count(Change::GivenUp), 4);
+    let taken = |audit: &Audit| audit.counts.count(Change::TakenOver);
     assert_eq!(taken(&one) + taken(&other), 4);
 }

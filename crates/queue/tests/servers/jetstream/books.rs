@@ -35,15 +35,15 @@ async fn a_record_that_was_deleted_by_hand_is_missed_for_good() {
     let settled = queue.settle(&leased[0].lease, Outcome::Delivered).await;
     settled.unwrap();
     let audit = queue.audit().await.unwrap();
-    assert_eq!((audit.held, audit.drift()), (3, 0), "{}", audit.books);
+    assert_eq!((audit.held, audit.drift()), (3, 0), "{}", audit.counts);
     purge_held(&nats, "c").await;
     let audit = queue.audit().await.unwrap();
-    assert_eq!(audit.drift(), 3, "{} and {} held", audit.books, audit.held);
+    assert_eq!(audit.drift(), 3, "{} and {} held", audit.counts, audit.held);
     // The next sweep drops the deliveries, and does not count them as taken over by another node.
     until("it is forgotten", async || queue.stats().leased == 0).await;
     let audit = queue.audit().await.unwrap();
-    assert_eq!((audit.held, audit.drift()), (0, 3), "{}", audit.books);
-    assert_eq!(audit.books.count(Change::GivenUp), 0);
+    assert_eq!((audit.held, audit.drift()), (0, 3), "{}", audit.counts);
+    assert_eq!(audit.counts.count(Change::GivenUp), 0);
 }
 
 /// The node learns of the takeover from a write that times out after its session is held again.
@@ -69,6 +69,6 @@ async fn record_that_a_peer_has_ended_during_a_slow_write_is_not_missed() {
     let _ = tokio::join!(cut.settle(&first.lease, Outcome::Delivered), take_over);
     until("it is forgotten", async || cut.stats() == Stats::default()).await;
     let audit = cut.audit().await.unwrap();
-    assert_eq!(audit.drift(), 0, "{}", audit.books);
-    assert_eq!(audit.books.count(Change::GivenUp), 1);
+    assert_eq!(audit.drift(), 0, "{}", audit.counts);
+    assert_eq!(audit.counts.count(Change::GivenUp), 1);
 }

@@ -18,12 +18,12 @@ pub(in super::super) struct Dead {
     pub(in super::super) id: DeliveryId,
     pub(in super::super) at: u64,
     class: Class<Space>,
-    pub(in super::super) text: Text,
+    pub(in super::super) text: ReasonLocation,
 }
 
 /// Where the reason of a dead letter is.
 #[derive(Debug, Clone)]
-pub(in super::super) enum Text {
+pub(in super::super) enum ReasonLocation {
     /// On its way to the disk.
     Memory(Arc<Death>),
     Disk(Place),
@@ -65,13 +65,18 @@ impl Index {
             reason,
             answer,
         });
-        let text = Text::Memory(Arc::clone(&death));
+        let text = ReasonLocation::Memory(Arc::clone(&death));
         self.add_dead(lease.id, &death, text);
         Some(death)
     }
 
     /// Adds a dead letter.
-    pub(in super::super) fn add_dead(&mut self, id: DeliveryId, death: &Death, text: Text) {
+    pub(in super::super) fn add_dead(
+        &mut self,
+        id: DeliveryId,
+        death: &Death,
+        text: ReasonLocation,
+    ) {
         let Some(entry) = self.lease_table.entries.get_mut(&id) else {
             return;
         };
@@ -97,8 +102,8 @@ impl Index {
     /// Sets the place of a dead letter's reason, when that is on disk.
     pub(in super::super) fn place_text(&mut self, position: u64, place: Place) {
         if let Some(dead) = self.dead.get_mut(&position) {
-            let old = std::mem::replace(&mut dead.text, Text::Disk(place));
-            self.need_text(&Text::Disk(place));
+            let old = std::mem::replace(&mut dead.text, ReasonLocation::Disk(place));
+            self.need_text(&ReasonLocation::Disk(place));
             self.release_text(&old);
         }
     }
@@ -178,14 +183,14 @@ impl Index {
         }
     }
 
-    fn need_text(&mut self, text: &Text) {
-        if let Text::Disk(place) = text {
+    fn need_text(&mut self, text: &ReasonLocation) {
+        if let ReasonLocation::Disk(place) = text {
             self.need(text_of(*place));
         }
     }
 
-    fn release_text(&mut self, text: &Text) {
-        if let Text::Disk(place) = text {
+    fn release_text(&mut self, text: &ReasonLocation) {
+        if let ReasonLocation::Disk(place) = text {
             release(&mut self.needed, text_of(*place));
         }
     }

@@ -9,7 +9,7 @@ async fn drift(queue: &EmbeddedQueue) -> i64 {
 }
 
 async fn count(queue: &EmbeddedQueue, change: Change) -> u64 {
-    queue.audit().await.unwrap().books.count(change)
+    queue.audit().await.unwrap().counts.count(change)
 }
 
 #[tokio::test]
@@ -42,11 +42,11 @@ async fn each_outcome_is_counted_by_kind() {
     assert!(queue.cancel(leased[5].lease.id).await.unwrap());
     let audit = queue.audit().await.unwrap();
     let expected = "accepted 7, redriven 1, retried 1, delivered 1, dead_lettered 1, failed 1, void 1, cancelled 1";
-    assert_eq!(audit.books.to_string(), expected);
+    assert_eq!(audit.counts.to_string(), expected);
     assert_eq!((audit.held, audit.drift()), (3, 0));
     drop(queue);
     let audit = open(&disk).audit().await.unwrap();
-    assert_eq!(audit.books.to_string(), "found 3");
+    assert_eq!(audit.counts.to_string(), "found 3");
     assert_eq!((audit.held, audit.drift()), (3, 0));
 }
 

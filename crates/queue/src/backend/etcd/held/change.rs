@@ -65,7 +65,7 @@ pub(in super::super) struct TransactionRoom {
 
 /// The keys of a batch, and whether it is removed.
 #[derive(Debug)]
-pub(super) struct Place<'a> {
+pub(super) struct BatchKeys<'a> {
     pub(super) keys: &'a Keys,
     pub(super) session: SessionId,
     pub(super) number: u64,
@@ -137,7 +137,7 @@ impl UnwrittenChanges {
 }
 
 impl Change {
-    pub(super) fn ops(&self, place: &Place<'_>, at: u32) -> Vec<Op> {
+    pub(super) fn ops(&self, place: &BatchKeys<'_>, at: u32) -> Vec<Op> {
         let put = |progress: Progress| {
             let key = || place.keys.progress(place.session, place.number, at);
             // The removal of the batch removes all of its keys.
@@ -185,7 +185,7 @@ impl Progress {
 
 /// What is left of a batch of another node, for the one that takes it over; `None` when all of it ended. Deliveries that were
 /// due by `unstored_until` are charged an attempt: their node may have started them without storing that.
-pub(in super::super) fn left_of<'a>(
+pub(in super::super) fn remaining_rows<'a>(
     put: &Put<'a>,
     progress: &HashMap<u32, Progress>,
     unstored_until: Option<u64>,

@@ -176,7 +176,7 @@ impl Run {
             let Ok(Record::Put(put)) = Record::read(value) else {
                 panic!("that is a batch");
             };
-            let put = left_of(&put, progress, None).unwrap();
+            let put = remaining_rows(&put, progress, None).unwrap();
             left.extend(put.deliveries.iter().map(|row| (row.id.0, row.attempts)));
         }
         left
@@ -259,6 +259,6 @@ impl Run {
             let (_, place) = self.keys.held_by(key.as_bytes())?;
             Some((place?, Progress::read(value)?))
         });
-        left_of(&put, &progress.collect(), None).map_or(0, |put| put.deliveries.len())
+        remaining_rows(&put, &progress.collect(), None).map_or(0, |put| put.deliveries.len())
     }
 }

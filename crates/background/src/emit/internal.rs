@@ -16,7 +16,7 @@ impl Emitter {
     ///
     /// # Errors
     /// When this node has not loaded its subscriptions yet.
-    pub(crate) fn own_deliveries(
+    pub(crate) fn internal_deliveries(
         &self,
         space: &Space,
         event: &Event,
@@ -30,7 +30,7 @@ impl Emitter {
             is_unreadable: false,
         };
         let mut deliveries = Vec::new();
-        Self::address(&registry, &emission, Some(space), path, &mut deliveries);
+        Self::add_deliveries(&registry, &emission, Some(space), path, &mut deliveries);
         Ok(deliveries)
     }
 
@@ -38,7 +38,7 @@ impl Emitter {
     ///
     /// # Errors
     /// The queue's.
-    pub(crate) async fn accept_own(&self, deliveries: Vec<Delivery>) -> Result<(), Failure> {
+    pub(crate) async fn accept_internal(&self, deliveries: Vec<Delivery>) -> Result<(), Failure> {
         let meters = &self.meters;
         if deliveries.is_empty() {
             meters.received.increment(1);

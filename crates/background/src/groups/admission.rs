@@ -32,13 +32,13 @@ const TOMBSTONE_AGE_MAX_MS: u64 = 30 * 86_400_000;
 
 /// What the group of an event allows its delivery.
 #[derive(Debug)]
-pub(crate) enum Turn<'a> {
+pub(crate) enum GroupAdmission<'a> {
     /// It has no group, or is a redriven dead letter, which has left its group.
     Ungrouped,
     /// It may run.
-    Held(Box<EventMember<'a>>),
+    Admitted(Box<EventMember<'a>>),
     /// The event has succeeded, or belongs to another delivery.
-    Over,
+    Stale,
     /// The event was given up for this reason, but its node died before it became a dead letter.
     Failed(Box<Failure>),
 }
@@ -58,7 +58,8 @@ pub(crate) struct EventMember<'a> {
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Tombstone {
-    claim: u32,
+    #[serde(rename = "claim")]
+    fencing_token: u32,
     at_ms: u64,
     reason: Failure,
 }
@@ -68,14 +69,17 @@ impl Groups {
     ///
     /// # Errors
     /// A refusal that returns it to its queue.
-    pub(crate) async fn turn(&self, leased: &LeasedDelivery) -> Result<Turn<'_>, Failure> {
+    pub(crate) async fn admit(
+        &self,
+        leased: &LeasedDelivery,
+    ) -> Result<GroupAdmission<'_>, Failure> {
         match &leased.delivery.group_ticket {
             Some(ticket) => {
-                Box::pin(self.read_turn(leased, &ticket.member_key, ticket.fencing_token))
+                Box::pin(self.read_admission(leased, &ticket.member_key, ticket.fencing_token))
                     .await
                     .map_err(|error| refusal(&error))
             }
-            None => Ok(Turn::Ungrouped),
+            None => Ok(GroupAdmission::Ungrouped),
         }
     }
 
@@ -86,7 +90,8 @@ impl Groups {
         };
         let key = &ticket.member_key;
         let tombstone = self.read_tombstone(key).await?;
-        let Some(Tombstone { at_ms, .. }) = tombstone.filter(|it| it.claim == ticket.fencing_token)
+        let Some(Tombstone { at_ms, .. }) =
+            tombstone.filter(|tombstone| tombstone.fencing_token == ticket.fencing_token)
         else {
             return Ok(());
         };
@@ -106,17 +111,17 @@ impl Groups {
         Ok(entry.and_then(|entry| entry.decode().ok()))
     }
 
-    async fn read_turn(
+    async fn read_admission(
         &self,
         leased: &LeasedDelivery,
         key: &str,
-        claim: u32,
-    ) -> Result<Turn<'_>, StoreError> {
+        fencing_token: u32,
+    ) -> Result<GroupAdmission<'_>, StoreError> {
         if let Some((record, revision)) = self.read(key).await? {
-            if record.claim != claim {
-                return Ok(Turn::Over);
+            if record.fencing_token != fencing_token {
+                return Ok(GroupAdmission::Stale);
             }
-            return Ok(Turn::Held(Box::new(EventMember {
+            return Ok(GroupAdmission::Admitted(Box::new(EventMember {
                 groups: self,
                 record,
                 revision: Mutex::new(revision),
@@ -125,14 +130,14 @@ impl Groups {
         }
         let tombstone = self.read_tombstone(key).await?;
         Ok(match tombstone {
-            Some(tombstone) if tombstone.claim != claim => Turn::Over,
-            _ if leased.delivery.is_redriven => Turn::Ungrouped,
-            Some(tombstone) => Turn::Failed(Box::new(Failure {
+            Some(tombstone) if tombstone.fencing_token != fencing_token => GroupAdmission::Stale,
+            _ if leased.delivery.is_redriven => GroupAdmission::Ungrouped,
+            Some(tombstone) => GroupAdmission::Failed(Box::new(Failure {
                 is_last: true,
                 ..tombstone.reason
             })),
-            None if is_unmarked_redrive(leased) => Turn::Ungrouped,
-            None => Turn::Over,
+            None if is_unmarked_redrive(leased) => GroupAdmission::Ungrouped,
+            None => GroupAdmission::Stale,
         })
     }
 }
@@ -219,7 +224,7 @@ impl EventMember<'_> {
         let key = self.key();
         let at_ms = now_ms();
         let tombstone = Tombstone {
-            claim: self.record.claim,
+            fencing_token: self.record.fencing_token,
             at_ms,
             reason: reason.clone(),
         };
@@ -247,12 +252,13 @@ impl EventMember<'_> {
 }
 
 /// Prepares the parked delivery of an event for the queue. Each claim has its own id.
-pub(super) fn with_ticket(parked: Delivery, key: &str, claim: u32) -> Delivery {
+pub(super) fn with_ticket(parked: Delivery, key: &str, fencing_token: u32) -> Delivery {
     let ticket = GroupTicket {
         member_key: key.to_owned(),
-        fencing_token: claim,
+        fencing_token,
     };
-    let id = u128::from_be_bytes(parked.id.into_bytes()) ^ u128::from(claim.saturating_sub(1));
+    let id =
+        u128::from_be_bytes(parked.id.into_bytes()) ^ u128::from(fencing_token.saturating_sub(1));
     Delivery {
         id: DeliveryId::from_bytes(id.to_be_bytes()),
         group_ticket: Some(Box::new(ticket)),

@@ -35,12 +35,12 @@ pub enum Change {
 
 /// How often each change happened since the queue was opened.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Books([u64; Change::ALL.len()]);
+pub struct DeliveryCounters([u64; Change::ALL.len()]);
 
 /// The counts of a queue, and the metrics that export them.
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
-    books: Books,
+    counts: DeliveryCounters,
     counters: Counters,
 }
 
@@ -52,7 +52,7 @@ pub struct Counters([Counter; Change::ALL.len()]);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Audit {
     /// The counts.
-    pub books: Books,
+    pub counts: DeliveryCounters,
     /// Deliveries that wait or are leased, and are in the storage.
     pub held: u64,
 }
@@ -102,7 +102,7 @@ impl Change {
     }
 }
 
-impl Books {
+impl DeliveryCounters {
     /// How often it happened.
     pub fn count(&self, change: Change) -> u64 {
         self.0[change as usize]
@@ -132,14 +132,14 @@ impl Books {
 impl Audit {
     /// The number of deliveries that are missing in the queue; below 0, of those that ended and are still there.
     pub fn drift(&self) -> i64 {
-        self.books.pending() - signed(self.held)
+        self.counts.pending() - signed(self.held)
     }
 }
 
 impl Ledger {
     pub(super) fn new(counters: Counters) -> Self {
         Self {
-            books: Books::default(),
+            counts: DeliveryCounters::default(),
             counters,
         }
     }
@@ -147,12 +147,12 @@ impl Ledger {
     /// Counts a change of this many deliveries.
     pub(super) fn note(&mut self, change: Change, deliveries: usize) {
         let deliveries = deliveries as u64;
-        self.books.0[change as usize] += deliveries;
+        self.counts.0[change as usize] += deliveries;
         self.counters.0[change as usize].increment(deliveries);
     }
 
-    pub(super) fn books(&self) -> Books {
-        self.books
+    pub(super) fn counts(&self) -> DeliveryCounters {
+        self.counts
     }
 }
 
@@ -176,7 +176,7 @@ impl Default for Counters {
     }
 }
 
-impl fmt::Display for Books {
+impl fmt::Display for DeliveryCounters {
     /// Writes all counts above 0, as `accepted 3, delivered 2`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let happened = Change::ALL.iter().filter(|change| self.count(**change) > 0);
@@ -206,19 +206,19 @@ mod tests {
         let mut ledger = Ledger::default();
         for (place, change) in Change::ALL.into_iter().enumerate() {
             assert_eq!(change as usize, place, "{change:?}");
-            let before = ledger.books().pending();
+            let before = ledger.counts().pending();
             ledger.note(change, 3);
-            assert_eq!(ledger.books().pending(), before + 3 * change.adds());
+            assert_eq!(ledger.counts().pending(), before + 3 * change.adds());
         }
-        let books = ledger.books();
-        assert_eq!((books.added(), books.removed()), (12, 21));
+        let counts = ledger.counts();
+        assert_eq!((counts.added(), counts.removed()), (12, 21));
         for (held, drift) in [(0, -9), (1, -10)] {
-            assert_eq!(Audit { books, held }.drift(), drift);
+            assert_eq!(Audit { counts, held }.drift(), drift);
         }
-        assert_eq!(Books::default().to_string(), "nothing");
+        assert_eq!(DeliveryCounters::default().to_string(), "nothing");
         let mut few = Ledger::default();
         few.note(Change::Accepted, 2);
         few.note(Change::Void, 1);
-        assert_eq!(few.books().to_string(), "accepted 2, void 1");
+        assert_eq!(few.counts().to_string(), "accepted 2, void 1");
     }
 }

@@ -1,4 +1,4 @@
-//! The version of a function that a queued delivery calls, and the delivery settings that apply to it.
+//! Resolves the function version that a queued delivery calls, and its delivery settings.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use protocol::{
 };
 use queue::{Delivery, DeliveryId};
 
-/// What a delivery calls, as of one registry.
+/// The target of a delivery, resolved against one registry snapshot.
 pub(crate) struct Callee {
     /// The function's current record, whose limits of rate and concurrency apply to all versions.
     pub(crate) current: Arc<Function>,
@@ -22,18 +22,17 @@ pub(crate) struct Callee {
 }
 
 impl Callee {
-    /// # Errors
-    /// When this node does not know the delivery's function or alias.
+    /// Resolves the target of a delivery. Fails if this node does not know the function or alias.
     pub(crate) fn of(registry: &Registry, delivery: &Delivery) -> Result<Self, Failure> {
         let target = (&delivery.function_id, delivery.alias.as_ref());
         Self::resolve(registry, &delivery.space, target, delivery.id)
     }
 
-    /// The weights of an alias are applied to the delivery's id, so that its retry settings, its call and its notifications agree on
-    /// the version.
+    /// Resolves a function or alias. A weighted alias picks its version from the delivery ID, so that the retry
+    /// settings, the call and the notifications all use the same version.
     ///
     /// # Errors
-    /// When this node does not know the function or the alias.
+    /// Fails if this node does not know the function or alias.
     pub(crate) fn resolve(
         registry: &Registry,
         space: &Space,
@@ -69,7 +68,8 @@ pub(crate) fn alias_of(delivery: &Delivery) -> Option<Qualifier> {
     delivery.alias.clone().map(Qualifier::Alias)
 }
 
-/// The settings that AWS Lambda's API has attached to the qualifier, else those of the version, else those of the current record.
+/// Returns the first delivery settings that apply: the qualifier's (set through the Lambda API), the version's, or the
+/// current record's.
 pub(crate) fn delivery_settings<'a>(
     registry: &'a Registry,
     current: &'a Function,
@@ -85,7 +85,7 @@ pub(crate) fn delivery_settings<'a>(
     }
 }
 
-/// A number from 0 to below 1. The last bytes of an id are random, or part of a hash.
+/// Maps a delivery ID to a uniform number in `0.0..1.0`. The last bytes of an ID are random or part of a hash.
 fn draw(delivery: DeliveryId) -> f64 {
     let [.., high, middle, low] = delivery.into_bytes();
     f64::from(u32::from_be_bytes([0, high, middle, low])) / f64::from(1_u32 << 24)

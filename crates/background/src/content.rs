@@ -1,5 +1,5 @@
-//! Payloads and results in readable form: JSON as JSON, other text as a string, other bytes as base64, each truncated if too
-//! long.
+//! Decodes queued content, and renders payloads and results for display. JSON stays JSON, other text becomes a string,
+//! and binary data becomes base64. Long values are truncated.
 
 use base64::Engine;
 use protocol::api::ExecutionResult;
@@ -10,21 +10,19 @@ use queue::Delivery;
 use serde::de::DeserializeOwned;
 use serde_json::value::{RawValue, to_raw_value};
 
-/// Bytes in readable form.
+/// A payload or result, rendered as JSON.
 #[derive(Debug)]
 pub struct ReadableContent {
-    /// The JSON that represents them.
     pub value: Box<RawValue>,
-    /// `base64` if they are encoded so.
+    /// `base64` for binary data.
     pub encoding: Option<String>,
-    /// Whether it was truncated.
     pub truncated: bool,
 }
 
-/// Converts bytes to readable form.
+/// Renders up to `bytes_max` bytes as JSON.
 ///
 /// # Errors
-/// When the content type is JSON, and the bytes are not.
+/// Fails if the content type is JSON but the bytes are not valid JSON.
 pub fn shown(
     bytes: &[u8],
     content_type: Option<&str>,
@@ -74,7 +72,7 @@ pub fn payload(bytes: &[u8], content_type: &str, bytes_max: usize) -> Content {
     }
 }
 
-/// Decodes the content of a delivery, which the error calls `kind`.
+/// Decodes the content of a delivery. `kind` describes it in the error message.
 pub(crate) fn decode<T: DeserializeOwned>(delivery: &Delivery, kind: &str) -> Result<T, Failure> {
     rmp_serde::from_slice(&delivery.event).map_err(|error| {
         let message = format!("the queued {kind} cannot be decoded: {error}");
@@ -108,7 +106,7 @@ pub(crate) fn bounded(result: ExecutionResult, bytes_max: u64) -> ExecutionResul
     }
 }
 
-/// The first `bytes_max` bytes of a text, or fewer, to end at a character.
+/// Truncates to at most `bytes_max` bytes, at a character boundary.
 fn truncate(text: &str, bytes_max: usize) -> &str {
     &text[..text.floor_char_boundary(bytes_max)]
 }

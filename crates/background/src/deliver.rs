@@ -1,4 +1,4 @@
-//! Delivers queued events to their functions.
+//! Runs leased deliveries: events, jobs, workflow steps and notifications.
 
 use std::fmt;
 use std::sync::Arc;
@@ -32,13 +32,13 @@ use crate::{content, loops, node, pause, workflows};
 mod execution;
 mod notify;
 
-/// The pause before a retry of a delivery that failed for good, but whose `onFailure` could not be notified.
+/// The retry delay if a delivery failed permanently, but its `onFailure` notification could not be queued.
 const NOTIFY_RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 /// How long a delivery waits for a node that has just started to load its functions.
 const LOAD_WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// The most characters of a function's answer that an error quotes.
+/// The maximum length of a response excerpt in an error message.
 const ANSWER_CHARS_MAX: usize = 512;
 
 /// Runs a function for each delivery, here or on a peer, like a client's call. Emits system events about these calls, except for
@@ -58,7 +58,8 @@ impl DeliveryInvoker {
         Callee::of(&self.emitter.node().registry(), delivery)
     }
 
-    /// The chain of an event's delivery. Notifications may exceed the limit, so that `onFailure` learns of a stopped loop.
+    /// Extends an event's chain by this delivery. Notifications may exceed the hop limit, so that `onFailure` can
+    /// report a stopped loop.
     fn next_hop(
         &self,
         leased: &LeasedDelivery,
@@ -161,7 +162,8 @@ impl DeliveryInvoker {
         // Repeats the request at a redirect: a GET without the event would deliver nothing.
         encoded.call.redirects = Some(RedirectRule::Repeat);
         if self.guarantee == DeliveryGuarantee::AtLeastOnce {
-            // A failed status leads to a retry. Event Gateway had none, and took any status but 500 for a success.
+            // Retry on any unsuccessful status. Event Gateway had no retries, and treated every status except 500 as
+            // success.
             encoded.call.answer = AnswerRule::Success;
         }
         Ok(Request {
@@ -199,7 +201,8 @@ impl DeliveryInvoker {
         Ok(Settled::Delivered)
     }
 
-    /// Does what precedes a dead letter; false if the event has succeeded, or belongs to another delivery.
+    /// Prepares to dead-letter an event: finishes its scheduled run, notifies `onFailure`, and leaves its group.
+    /// Returns `false` if the delivery is stale.
     async fn give_up(
         &self,
         leased: &LeasedDelivery,
@@ -256,7 +259,7 @@ impl DeliveryInvoker {
 
 #[boxed_async]
 impl Deliver for DeliveryInvoker {
-    /// A durable queue has deliveries before the node has its functions.
+    /// Waits for the registry, because a durable queue can hold deliveries before the node has loaded its functions.
     async fn ready(&self) -> Result<(), Failure> {
         let deadline = Instant::now() + LOAD_WAIT_MAX;
         let mut backoff = Backoff::capped(Duration::from_millis(5), Duration::from_millis(200));
@@ -273,7 +276,7 @@ impl Deliver for DeliveryInvoker {
         if matches!(delivery.origin, Origin::Workflow(_)) {
             return RetryOverride::default();
         }
-        // A function that allows no retries must not lose its messages to one fault of AWS.
+        // A transient AWS error must not lose the message, even if the function itself allows no retries.
         if matches!(delivery.origin, Origin::End(_)) && CompletionNotice::is_for_arn(delivery) {
             return RetryOverride::default();
         }
@@ -325,7 +328,7 @@ impl Deliver for DeliveryInvoker {
             return execution::failed(&self.emitter, delivery, id, failure, outcome).await;
         }
         if let Origin::Workflow(_) = delivery.origin {
-            // Its timer queues it again.
+            // The workflow's timer queues it again.
             let is_given_up = matches!(outcome, Outcome::DeadLetter { .. });
             return if is_given_up {
                 Outcome::Failed
@@ -341,7 +344,7 @@ impl Deliver for DeliveryInvoker {
             let step = StepKind::of_failure(failure, &outcome);
             self.emitter.event_log().record(&event, delivery, step);
         }
-        // A notification for each delivery that overflows would fill the queue in its place.
+        // Overflowed deliveries send no notifications, which would fill the queue in their place.
         let given_up = match &outcome {
             Outcome::DeadLetter { reason, .. } if !leased.handling.is_overflow => {
                 self.give_up(leased, failure, reason).await
@@ -372,7 +375,7 @@ impl Deliver for DeliveryInvoker {
             .expire_tombstone(delivery)
             .await
         {
-            tracing::debug!(delivery = %delivery.id, %error, "the tombstone of a dead letter stays for its longest time");
+            tracing::debug!(delivery = %delivery.id, %error, "cannot shorten the retention of a dead letter's group tombstone");
         }
     }
 
@@ -405,7 +408,7 @@ struct EventGate<'a> {
 #[boxed_async]
 impl StartGate for EventGate<'_> {
     async fn start(&self) -> Result<(), Failure> {
-        // First, so that the group records no attempt that a pause or a drain refuses.
+        // Start in the queue first, so that the group records no attempt that a pause or drain rejects.
         self.attempt.start().await?;
         if let Some(member) = self.member {
             member.start().await?;
@@ -429,7 +432,7 @@ fn read(delivery: &Delivery) -> Result<Event, Failure> {
     content::decode(delivery, "event")
 }
 
-/// A function whose answers have a status code has accepted an event only if that is 2xx, whatever its provider.
+/// Treats a non-2xx `statusCode` in a Lambda proxy response as a failure, regardless of the provider.
 fn check_answer(
     function: &Function,
     completed: CompletedInvocation,

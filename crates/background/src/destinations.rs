@@ -1,7 +1,7 @@
-//! Notifies destinations of the end of executions, workflows and queued deliveries: see docs/adr/0025.
+//! Notifies destinations when executions, workflows and queued deliveries finish. See ADR 0025.
 //!
-//! A notification is an event in the queue like others. Its id is derived from the id of what ended, so that a repeated
-//! notification has the same id. It is queued before the ended delivery is removed.
+//! A notification is queued like any other event, before the finished delivery is settled. Its ID is derived from the
+//! ID of the finished work, so duplicates can be recognized.
 
 use std::time::Duration;
 
@@ -38,17 +38,17 @@ pub(crate) use aws::{InvocationDetails, takes_record};
 pub use deliver::CompletionNotice;
 pub(crate) use deliver::{emit, post};
 
-/// The pauses between attempts to queue a notification.
+/// The backoff for queueing a notification.
 const BACKOFF: Backoff = Backoff::capped(Duration::from_millis(50), Duration::from_secs(2));
 
-/// The end of an execution or delivery, for which destinations may have to be notified.
+/// A finished execution or delivery, whose destinations may need to be notified.
 pub(crate) struct CompletionEvent<'a> {
     /// The id of the execution or delivery.
     pub(crate) id: DeliveryId,
     pub(crate) data: InvocationEnded,
     pub(crate) invoked: InvocationDetails,
     pub(crate) ended_at_ms: u64,
-    /// How many notifications in a row led to it.
+    /// The length of the chain of notifications that triggered this work.
     pub(crate) depth: u32,
     /// The callback URL that the caller named.
     pub(crate) callback: Option<&'a str>,
@@ -67,11 +67,11 @@ impl CompletionNotifier for Emitter {
     }
 }
 
-/// Queues the notifications of an ended execution, and records that. `payloads` and `result` are given if the caller has them.
-/// Retries failures for `retry_for`.
+/// Queues the notifications of a finished execution, and marks them as sent. Pass `payloads` and `result` if they are
+/// at hand. Failures are retried for `retry_for`.
 ///
 /// # Errors
-/// When the notifications are still pending, which the record says, so that they are sent later.
+/// Fails if the notifications cannot be queued. They remain pending in the record, and are sent later.
 pub async fn notify_execution_end(
     emitter: &Emitter,
     PendingNotification(execution): PendingNotification,
@@ -127,17 +127,17 @@ pub async fn notify_execution_end(
     let marked = executions
         .mark_notified(&space, id, notifications.clone())
         .await;
-    // The notifications are queued: a repeated one has the same id.
+    // The notifications are queued. At worst, they are sent again with the same IDs.
     if let Err(error) = marked {
         tracing::info!(execution = %id, %error, "notifications of an execution are queued, but its record could not be updated");
     }
     Ok(notifications)
 }
 
-/// Queues the notifications of an end for its destinations. Retries failures for `retry_for`.
+/// Queues a notification for each destination.
 ///
 /// # Errors
-/// When they are not queued.
+/// Fails if they cannot be queued within `retry_for`.
 pub(crate) async fn notify(
     emitter: &Emitter,
     completion: CompletionEvent<'_>,
@@ -148,13 +148,13 @@ pub(crate) async fn notify(
         space, function_id, ..
     } = &completion.data;
     let function = registry.function(space, function_id);
-    // An end beyond the limit of notifications in a row notifies only its callback: its own notification became a dead letter.
+    // Beyond the depth limit, notify only the callback. The triggering notification has already become a dead letter.
     let is_too_deep = completion.depth > emitter.destinations().settings.depth_max;
     let status = completion.data.status;
     let invoked = &completion.invoked;
     let mut targets = destinations(status, completion.callback, None);
     if let Some(registered) = function.filter(|_| !is_too_deep) {
-        // An execution has the settings of the current record, whichever version it ran.
+        // An execution uses the current record's settings, regardless of the version that ran.
         let version = invoked
             .version
             .filter(|_| completion.data.execution.is_none());
@@ -213,7 +213,7 @@ async fn enqueue(
         let pause = backoff.next_pause();
         if error.code() == ErrorCode::PayloadTooLarge || Instant::now() + pause > until {
             let failure = Failure::from(&error);
-            // Whatever the queue did: a repeated notification has the same id.
+            // A retry is safe even if the queue accepted the notification, because the ID is the same.
             return Err(Failure {
                 effect: Effect::Refused,
                 ..failure
@@ -229,7 +229,7 @@ pub(crate) fn depth_of(event: &Event) -> u32 {
     depth.and_then(|depth| depth.parse().ok()).unwrap_or(0)
 }
 
-/// Whether the function of a delivery has a destination for an end with this status.
+/// Whether a delivery's function has a destination for this final status.
 pub(crate) fn has_destination(
     emitter: &Emitter,
     delivery: &Delivery,
@@ -250,14 +250,14 @@ fn function_has_destination(
 ) -> bool {
     let registry = emitter.node().registry();
     let function = registry.function(space, function_id);
-    // While the functions are not loaded, assumes so: `notify` looks again.
+    // Assume that there is one until the registry is loaded. `notify` checks again.
     !registry.is_loaded
         || function.is_some_and(|registered| {
             !destinations_of(&registry, &registered.function, qualifier, version, status).is_empty()
         })
 }
 
-/// The destinations that a function, or a version of it, has for an end with this status.
+/// The destinations of a function or version for this final status.
 fn destinations_of(
     registry: &Registry,
     function: &Function,
@@ -378,7 +378,6 @@ impl CompletionEvent<'_> {
 }
 
 impl CompletionNotice {
-    /// Encodes it for a queue.
     fn write(&self) -> Bytes {
         let bytes = rmp_serde::to_vec_named(self).expect("an event can be serialized");
         bytes.into()
@@ -387,7 +386,7 @@ impl CompletionNotice {
     /// Decodes a queued notice.
     ///
     /// # Errors
-    /// When this version cannot decode it.
+    /// Fails if the notice is damaged or in an unknown format.
     pub fn read(delivery: &Delivery) -> Result<Self, Failure> {
         content::decode(delivery, "notification")
     }

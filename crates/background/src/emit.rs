@@ -32,14 +32,12 @@ use crate::node::{Node, loaded};
 use crate::plugins::{EventSubject, Plugins};
 use crate::senders::Destinations;
 
-/// Queues events for their subscribers: those of clients, and system events of the node.
+/// Queues client events and the node's system events for their subscribers.
 pub struct Emitter {
     jobs: JobContext,
     /// System events have their own queue, so that they cannot displace others.
     system: Arc<MemoryQueue>,
-    /// Plugins that hook into events.
     plugins: Plugins,
-    /// How destinations are notified.
     destinations: Destinations,
     event_log: EventLog,
     aws_account: AwsAccount,
@@ -54,24 +52,23 @@ struct Meters {
     system_dropped: Counter,
 }
 
-/// An event that is to be queued.
+/// An event to be queued.
 #[derive(Debug)]
 pub struct Emission<'a> {
-    /// The event.
     pub event: &'a Event,
     /// The typed subscriptions that match, each with the event as its subscriber may see it. Their filters are not applied yet.
     pub typed: Vec<(Arc<Subscription>, Cow<'a, Event>)>,
-    /// Whether it is a custom event, which also goes to subscriptions of its name.
+    /// Whether this is a custom event, which is also delivered to subscriptions to its name.
     pub is_custom: bool,
-    /// Whether its data cannot be decompressed to JSON or text.
+    /// Whether the data cannot be decompressed to JSON or text.
     pub is_unreadable: bool,
 }
 
 /// Why events were not accepted.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// A subscriber needs the data of an event decompressed, and that is not possible.
-    #[error("a subscriber needs the data decompressed, and that is not possible")]
+    /// A subscriber needs uncompressed data, but the event cannot be decompressed.
+    #[error("a subscriber needs uncompressed data, but the event cannot be decompressed")]
     Unreadable,
     /// The node has not loaded the subscribers yet, or the queue is full.
     #[error(transparent)]
@@ -86,7 +83,7 @@ fn aws_account(settings: &LambdaSettings) -> AwsAccount {
 }
 
 impl Emitter {
-    /// Builds an emitter. The metrics recorder must be installed before, as handles are looked up once.
+    /// Creates an emitter. Install the metrics recorder first, because metric handles are looked up only once.
     pub fn new(
         node: Arc<dyn Node>,
         executions: Executions,
@@ -112,12 +109,11 @@ impl Emitter {
         }
     }
 
-    /// The emitter's node.
     pub(crate) fn node(&self) -> &dyn Node {
         self.jobs.node()
     }
 
-    /// Asynchronous invocations.
+    /// The records of asynchronous invocations.
     pub fn executions(&self) -> &Executions {
         self.jobs.executions()
     }
@@ -138,22 +134,21 @@ impl Emitter {
         tokio::join!(timers.run(&paused), groups.run(&paused));
     }
 
-    /// Adds the workflows.
+    /// Enables durable functions.
     #[must_use]
     pub fn with_workflows(mut self, workflows: Arc<Workflows>) -> Self {
         self.jobs.set_workflows(workflows);
         self
     }
 
-    /// The executions of durable functions.
+    /// Returns the service that runs durable functions.
     ///
     /// # Errors
-    /// When the emitter was built without them.
+    /// Fails unless the emitter was built with [`Emitter::with_workflows`].
     pub fn workflows(&self) -> Result<&Workflows, Failure> {
         self.jobs.workflows()
     }
 
-    /// How destinations are notified.
     pub(crate) fn destinations(&self) -> &Destinations {
         &self.destinations
     }
@@ -168,7 +163,7 @@ impl Emitter {
         self.jobs.queue().inner()
     }
 
-    /// The last steps of events.
+    /// The log of what recently happened to events on this node.
     pub fn event_log(&self) -> &EventLog {
         &self.event_log
     }
@@ -196,10 +191,10 @@ impl Emitter {
         }
     }
 
-    /// Runs the plugins before a function is called for an event; they may change its data.
+    /// Runs the plugins that precede a function call. They may modify the event's data.
     ///
     /// # Errors
-    /// When one refuses the event.
+    /// Fails if a plugin rejects the event.
     pub async fn run_invoking_plugins(
         &self,
         space: &Space,
@@ -215,11 +210,11 @@ impl Emitter {
         self.plugins.run_sync(Stage::Invoking, &mut subject).await
     }
 
-    /// Accepts the events of one request: all of them for all their subscribers, or none. With a space, custom events go to its
-    /// subscriptions only, otherwise to those of all spaces. `path` is the decoded path they were emitted to.
+    /// Queues the events of one request for all their subscribers, or for none. Custom events match subscriptions in
+    /// `space`, or in all spaces if it is `None`. `path` is the decoded request path.
     ///
     /// # Errors
-    /// When a subscriber needs the data decompressed and that is not possible, or the queue is full.
+    /// Fails if the queue is full, or if a subscriber needs uncompressed data and the event cannot be decompressed.
     pub async fn emit(
         &self,
         emissions: &[Emission<'_>],
@@ -281,8 +276,8 @@ impl Emitter {
         Ok(unsubscribed < count)
     }
 
-    /// Adds a delivery for each subscriber of an event. The event is encoded once for all that get the same form, and not at all
-    /// without subscribers.
+    /// Adds a delivery for each subscriber. The event is encoded lazily, and once for all subscribers that receive the
+    /// same form.
     fn add_deliveries(
         registry: &Registry,
         emission: &Emission<'_>,
@@ -382,7 +377,7 @@ fn delivery(
     }
 }
 
-/// Encodes an event for a queue, without spare capacity: it may be one of 100,000 that wait.
+/// Encodes an event without spare capacity, since 100,000 of them may be waiting in memory.
 fn write(event: &Event) -> Bytes {
     let bytes = rmp_serde::to_vec_named(event).expect("an event can be serialized");
     bytes.into_boxed_slice().into()

@@ -1,8 +1,8 @@
-//! The idempotency keys of queued events, in the config store: `eventkeys/<space>/<hash>`.
+//! Deduplicates events by idempotency key. Keys are stored at `eventkeys/<space>/<hash>`.
 //!
-//! A request claims its key, queues its events, and marks the key as queued. Only a key with that mark suppresses a request; one
-//! that finds a claim waits for it. So no event is lost, and one is queued twice only if its node did not store the mark in time,
-//! or did not learn whether the queue has it.
+//! A request claims its key, queues its events, and then marks the key as queued. Only a marked key suppresses a later
+//! request, and a request that finds a claim waits for it. No event is therefore lost. An event is queued twice only if
+//! its node failed to store the mark in time, or never learned whether the queue accepted it.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -30,27 +30,27 @@ mod tests;
 
 const PREFIX: &str = key_retention::OF_EVENTS.prefix;
 
-/// The space in the store key of an event that is for all spaces. No space has this name.
+/// Replaces the space in the key of an event sent to all spaces. This is not a valid space name.
 const ALL_SPACES: &str = "*";
 
 /// After this time, a claim counts as abandoned by its node, and another request takes it over.
 const CLAIM_AGE_MAX: Duration = Duration::from_secs(10);
 
-/// The pauses between looks at the claim of another request.
+/// The backoff for polling another request's claim.
 const CLAIM_BACKOFF: Backoff =
     Backoff::capped(Duration::from_millis(2), Duration::from_millis(250));
 
-/// How often the mark is written while the store fails.
+/// The number of attempts to mark a key as queued.
 const MARK_ATTEMPTS: u32 = 3;
 
-/// A request with an `Idempotency-Key`. The key counts for its space, path and type.
+/// A request with an `Idempotency-Key`. The key is scoped to the space, path and event type.
 #[derive(Debug, Clone, Copy)]
 pub struct EventKey<'a> {
     /// The `Idempotency-Key`.
     pub text: &'a str,
     /// The space of the events; `None` for all spaces.
     pub space: Option<&'a Space>,
-    /// The decoded path that they were emitted to.
+    /// The decoded request path.
     pub path: &'a str,
     /// The type of the event; empty for a batch.
     pub event_type: &'a str,
@@ -63,7 +63,7 @@ pub struct EventKey<'a> {
 pub enum Error {
     /// The key was used with another body.
     #[error(
-        "Idempotency-Key: it was sent with another body before; another body needs another key"
+        "Idempotency-Key: this key was already used with a different body; use a new key for a new event"
     )]
     Reused,
     /// The store or the queue failed.
@@ -114,13 +114,14 @@ impl Emitter {
         })
     }
 
-    /// Like [`Emitter::emit`], but does nothing if a request with the same key has queued its events.
+    /// Like [`Emitter::emit`], but does nothing if a request with the same key has already queued its events.
     ///
     /// # Errors
-    /// When that request had another body, the store fails, or as [`Emitter::emit`].
+    /// Also fails if that request had a different body, or the store is unavailable.
     ///
     /// # Cancel safety
-    /// Once the key is claimed, a task of `tasks` does the rest: a client that gave up is the one that sends its key again.
+    /// Once the key is claimed, a task on `tasks` finishes the work, because a client that disconnects is likely to
+    /// retry with the same key.
     pub async fn emit_once(
         self: &Arc<Self>,
         key: EventKey<'_>,
@@ -205,7 +206,8 @@ impl Emitter {
         )))
     }
 
-    /// The events are queued whatever the store answers. The mark has no precondition: it is true even if the claim was taken over.
+    /// Marks a key as queued. Errors are only logged, since the events are already queued. The write is unconditional,
+    /// because it is correct even if the claim was taken over.
     async fn mark_key_queued(&self, claim: KeyClaim) {
         let store = self.executions().store();
         let value = KeyRecord::encode(&claim.digest, true);
@@ -231,7 +233,7 @@ impl Emitter {
 }
 
 impl EventKey<'_> {
-    /// The parts are hashed, as clients can choose any.
+    /// Hashes the parts of the key, which are arbitrary client input.
     fn store_key(&self) -> String {
         let mut hasher = Sha256::new();
         for part in [self.path, self.event_type, self.text] {
@@ -302,7 +304,7 @@ fn failed(failure: Failure) -> Error {
     Error::NotEmitted(failure.into())
 }
 
-/// Whatever the store did: nothing is queued yet.
+/// Converts a store error. Nothing has been queued yet, so a retry is always safe.
 fn store_failed(error: &StoreError) -> Error {
     failed(Failure {
         effect: Effect::Refused,

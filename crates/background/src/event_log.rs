@@ -1,5 +1,5 @@
-//! The last steps of events on this node, from their arrival to the end of their deliveries. Their number is fixed: the space that has
-//! most loses its oldest.
+//! A bounded log of what recently happened to events on this node. When it is full, the space with the most steps loses
+//! its oldest.
 
 use parking_lot::Mutex;
 use protocol::retention::RetentionIndex;
@@ -7,12 +7,12 @@ use protocol::{Event, Failure, FunctionId, InvocationId, Space};
 use queue::{Delivery, DeliveryId};
 use support::clock::now_ms;
 
-/// The most steps that are kept. A delivery that succeeds at once has three.
+/// The capacity of the log. A delivery that succeeds on its first attempt adds three steps.
 const STEPS_MAX: usize = 8_192;
-/// The most bytes that are kept of each text of a step.
+/// The maximum length of each string in a step.
 const TEXT_BYTES_MAX: usize = 256;
 
-/// The last steps of events.
+/// The recent steps of events on this node.
 #[derive(Debug, Default)]
 pub struct EventLog(Mutex<Steps>);
 
@@ -26,39 +26,36 @@ struct Steps {
 /// Something that happened to an event.
 #[derive(Debug, Clone)]
 pub struct Step {
-    /// When, in milliseconds since 1970.
+    /// Milliseconds since the Unix epoch.
     pub at_ms: u64,
-    /// The space of the subscriber, or that which the event was sent to.
+    /// The subscriber's space or, without a subscriber, the space that the event was sent to.
     pub space: Space,
-    /// The event's id.
     pub event_id: Box<str>,
-    /// The event's type.
     pub event_type: Box<str>,
     /// The delivery and its function; `None` for an event without subscribers.
     pub delivery: Option<(DeliveryId, FunctionId)>,
-    /// What happened.
     pub kind: StepKind,
 }
 
 /// What happened to an event.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StepKind {
-    /// It was accepted, and no delivery was queued.
+    /// The event was accepted, but matched no subscription.
     Unmatched,
     /// A delivery was queued.
     Queued,
     /// An attempt began.
     Started(InvocationId),
-    /// The function accepted it.
+    /// The function accepted the event.
     Delivered,
     /// An attempt failed for this reason, and another one follows.
     Retrying(Box<str>),
-    /// The delivery was given up for this reason.
+    /// The delivery failed permanently for this reason.
     Failed(Box<str>),
 }
 
 impl EventLog {
-    /// The last steps in a space, newest first: those of one event, or of all.
+    /// Returns the recent steps in a space, newest first, optionally for a single event.
     pub fn read(&self, space: &Space, event_id: Option<&str>, len_max: usize) -> Vec<Step> {
         let event_id = event_id.map(truncate);
         let is_wanted = |step: &&Step| event_id.as_ref().is_none_or(|id| *id == step.event_id);

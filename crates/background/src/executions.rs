@@ -1,10 +1,13 @@
-//! Asynchronous invocations: their records in the config store, which every node can read and change.
+//! Asynchronous invocations (jobs), and their records in the config store. See ADRs 0023 and 0079.
 //!
-//! Conflicts between nodes are resolved by the store: a record is changed only at the revision that was read, so an execution
-//! ends once, and an idempotency key names one execution. These records are not part of the registry. Their keys:
-//! `executions/<space>/<name>`, where a later execution has a smaller name, so that the newest are read first;
-//! `results/<space>/<id>`, the function's result; `idempotency/<space>/<function>/<hash>`, the execution of an idempotency key;
-//! and those of `cancel.rs`, `delayed.rs`, `index.rs` and `payloads.rs`. See docs/adr/0023 and 0079.
+//! Any node can read and update a record. Updates use compare-and-swap on the revision, so an execution finishes only
+//! once, and an idempotency key maps to one execution. The records are not part of the registry. Their keys are:
+//!
+//! - `executions/<space>/<name>`: the record. Names sort newest first.
+//! - `results/<space>/<id>`: the function's result.
+//! - `idempotency/<space>/<function>/<hash>`: the execution for an idempotency key.
+//!
+//! `cancel.rs`, `delayed.rs`, `index.rs` and `payloads.rs` describe further keys.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -73,23 +76,23 @@ const CANCELLED: &str = "cancelled/";
 /// Records per page read from the store.
 const PAGE: usize = 200;
 
-/// Asynchronous invocations; cheap to clone.
+/// A node's handle to the execution records. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Executions {
     store: Arc<dyn Store>,
-    /// All changes of single executions share commits.
+    /// Batches concurrent updates into shared commits.
     commits: GroupCommit,
     recent: Arc<recent::RecentRecords>,
     settings: ExecutionsSettings,
     node_name: Arc<str>,
     running: Arc<Mutex<LocalRuns>>,
-    /// The bytes of payloads that this node has stored since it last removed those beyond the limits.
+    /// The payload bytes that this node has stored since it last enforced the limits.
     untrimmed_bytes: Arc<AtomicU64>,
     delayed_usage: Arc<ParkedUsage>,
     groups: Arc<Groups>,
     /// Notified when this node has stored a timer that is due soon.
     timer_stored: Arc<Notify>,
-    /// The node and its queue, once they belong to an emitter.
+    /// Set by [`JobContext`], together with `queue`.
     node: Option<Arc<dyn Node>>,
     queue: Option<Arc<dyn Queue>>,
 }
@@ -99,7 +102,7 @@ pub struct Executions {
 struct LocalRuns {
     next: u64,
     runs: HashMap<u64, (ExecutionId, CancellationToken)>,
-    /// Executions that did not start, although the store may have recorded that they did, and since when.
+    /// Executions whose start may be recorded although they never ran, with the time of that write.
     unstarted: HashMap<ExecutionId, u64>,
 }
 
@@ -108,15 +111,15 @@ struct LocalRuns {
 struct Record {
     #[serde(flatten)]
     execution: Execution,
-    /// Grows each time the execution is queued; queued deliveries with an earlier claim are void.
+    /// Incremented each time the execution is queued. Deliveries with an older token are skipped.
     #[serde(rename = "claim")]
     fencing_token: u32,
     /// The attempts that count towards its limit. Earlier versions count them only in the queue.
     #[serde(default)]
     attempts_used: u32,
-    /// It must have begun by then, or, if its caller waits, have ended; in milliseconds since 1970.
+    /// The deadline to start or, for a synchronous run, to finish. In milliseconds since the Unix epoch.
     expires_at_ms: u64,
-    /// Whether it is a synchronous run, which is in no queue.
+    /// A synchronous run is never queued.
     #[serde(
         rename = "is_waited_for",
         default,
@@ -126,23 +129,23 @@ struct Record {
     /// The store key of its idempotency key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     key: Option<String>,
-    /// Whether it has ended, and its notifications are pending.
+    /// Whether the execution has finished, but its notifications are not queued yet.
     #[serde(
         rename = "is_untold",
         default,
         skip_serializing_if = "std::ops::Not::not"
     )]
     has_pending_notifications: bool,
-    /// The size of its delivery, while that is parked in the store.
+    /// The size of the delivery while it is parked in the store.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     parked_bytes: Option<usize>,
-    /// Its place in its group, until it ends.
+    /// The execution's group membership, until it finishes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     member: Option<Box<Member>>,
-    /// The name of the workflow that it becomes when its group lets it start.
+    /// The name of the workflow that this job becomes once its group admits it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     workflow_name: Option<String>,
-    /// Whether it was read from the delayed executions. Its first change moves it to the others.
+    /// Whether the record was read from `delayed/`. The first update moves it to `executions/`.
     #[serde(skip)]
     is_delayed: bool,
     /// The record as it was read; empty for a new one.
@@ -162,49 +165,33 @@ struct VersionedRecord {
 pub enum Error {
     /// The space has no such execution, or its record has expired.
     #[error("execution {id} is not known in space {space}")]
-    NotFound {
-        /// The space.
-        space: Space,
-        /// The execution.
-        id: ExecutionId,
-    },
-    /// It has already ended otherwise.
+    NotFound { space: Space, id: ExecutionId },
+    /// The execution has already finished with a different status.
     #[error("execution {id} is {status} already")]
-    Ended {
-        /// The execution.
-        id: ExecutionId,
-        /// Its final status.
-        status: Status,
-    },
-    /// It cannot be run again.
+    Ended { id: ExecutionId, status: Status },
+    /// The execution cannot be retried.
     #[error("execution {id} cannot be retried: {why}")]
-    NotRetryable {
-        /// The execution.
-        id: ExecutionId,
-        /// The reason.
-        why: String,
-    },
+    NotRetryable { id: ExecutionId, why: String },
     /// The key was used with another payload.
     #[error(
-        "Idempotency-Key: it was sent with another payload before, for execution {0}; another payload needs another key"
+        "Idempotency-Key: this key was already used with a different payload, for execution {0}; use a new key for a new payload"
     )]
     KeyReused(ExecutionId),
     /// Concurrent changes of the same record exhausted the retries.
     #[error(transparent)]
     Contended(#[from] ContentionError),
-    /// It was queued, but meanwhile another node considered it lost.
+    /// The execution was queued, but another node had already considered it abandoned.
     #[error("queueing execution {0} timed out")]
     GivenUp(ExecutionId),
-    /// It cannot run, or the queue does not accept it.
+    /// The execution cannot run, or the queue rejected it.
     #[error(transparent)]
     Failed(#[from] Failure),
-    /// The store did not respond, or refused.
+    /// The store was unavailable, or rejected the request.
     #[error(transparent)]
     Store(#[from] StoreError),
 }
 
 impl Error {
-    /// The error's code.
     pub fn code(&self) -> ErrorCode {
         match self {
             Self::NotFound { .. } => ErrorCode::NotFound,
@@ -216,7 +203,7 @@ impl Error {
         }
     }
 
-    /// Whether something may have been changed.
+    /// Whether the failed operation may have taken effect.
     pub fn effect(&self) -> Effect {
         match self {
             Self::Failed(failure) => failure.effect,
@@ -253,7 +240,7 @@ impl From<&Error> for Failure {
 }
 
 impl Executions {
-    /// Gives a node access to the executions. The metrics recorder must be installed before.
+    /// Creates a node's handle. Install the metrics recorder first.
     pub fn new(store: Arc<dyn Store>, settings: ExecutionsSettings, node_name: Arc<str>) -> Self {
         let commits = GroupCommit::new(Arc::clone(&store));
         let grouped_bytes_max = settings.grouped_bytes_max.as_u64();
@@ -283,20 +270,18 @@ impl Executions {
         }
     }
 
-    /// The store of the executions.
     pub(crate) fn store(&self) -> &dyn Store {
         self.store.as_ref()
     }
 
-    /// The settings for executions.
     pub fn settings(&self) -> &ExecutionsSettings {
         &self.settings
     }
 
-    /// Reads an execution and its function's result.
+    /// Reads an execution and its result.
     ///
     /// # Errors
-    /// [`Error::NotFound`], or the store's.
+    /// Returns [`Error::NotFound`] or [`Error::Store`].
     pub async fn get(
         &self,
         space: &Space,
@@ -334,9 +319,11 @@ impl Executions {
         Ok(stored)
     }
 
-    /// Changes a record by `decide`, which returns further writes, or `None` to leave the record as it is; repeats this after
-    /// concurrent changes. Returns the current record and whether it was changed, or `None` if there is no record. Retries for
-    /// `retry_for` while the store is unreachable; a write that took effect although its answer was lost counts as the change.
+    /// Updates a record with `decide`, retrying on conflicts. `decide` returns additional writes, or `None` to leave
+    /// the record unchanged.
+    ///
+    /// Returns the current record and whether it was changed, or `None` if it does not exist. While the store is
+    /// unavailable, retries for `retry_for`. A write that took effect despite a lost response counts as the change.
     async fn change(
         &self,
         space: &Space,
@@ -366,8 +353,8 @@ impl Executions {
         })
     }
 
-    /// Changes the record as this node last saw it, which saves a read. Reads it if it has changed since, or if `decide` leaves it as
-    /// it is: that may be for an outdated reason.
+    /// Tries the update on the cached record first, to save a read. Falls back to the store after a conflict, or if
+    /// `decide` declines, since it may have seen stale data.
     async fn change_once(
         &self,
         space: &Space,
@@ -401,8 +388,8 @@ impl Executions {
         Ok(Some((self.recent.keep(&mut recent, current), is_changed)))
     }
 
-    /// Writes a changed record if the store still has it at its revision, with what follows for its index, its parked delivery and its group.
-    /// Adds it to `unconfirmed` if the store gives no answer.
+    /// Writes a record if its revision is unchanged, and updates its index, parked delivery and group in the same
+    /// transaction. Adds the record to `unconfirmed` if the store does not respond.
     async fn write(
         &self,
         changed: VersionedRecord,
@@ -493,8 +480,8 @@ fn end(execution: &mut Execution, status: Status, now: u64) {
     }
 }
 
-/// Returns a delivery to its queue, whose next lease finds out what is left to do. As a refusal it never gives up the execution,
-/// which another node may be running.
+/// The failure that requeues a delivery after a conflict, so that its next lease rereads the record. It never fails the
+/// execution, which another node may be running.
 pub(crate) fn concurrent_change() -> Failure {
     Failure::new(
         ErrorCode::Overloaded,
@@ -518,7 +505,7 @@ fn execution_key(space: &Space, id: ExecutionId) -> String {
     key_under(EXECUTIONS, space, id)
 }
 
-/// The smaller the key, the later the execution was accepted.
+/// Builds a key that sorts newer executions first.
 fn key_under(prefix: &str, space: &Space, id: ExecutionId) -> String {
     format!("{prefix}{space}/{:032x}", !id.as_u128())
 }
@@ -534,7 +521,7 @@ fn result_key(space: &Space, id: ExecutionId) -> String {
     format!("{RESULTS}{space}/{id}")
 }
 
-/// The id of the delivery that a claim on an execution queues. Any node can find it without a read.
+/// Derives a delivery ID from the execution and fencing token, so that any node can compute it without a read.
 fn delivery_id(id: ExecutionId, fencing_token: u32) -> DeliveryId {
     DeliveryId::from_bytes((id.as_u128() ^ u128::from(fencing_token)).to_be_bytes())
 }

@@ -1,8 +1,9 @@
-//! Groups: the jobs, events and workflows of one function that run in order, or a few at a time. See docs/adr/0080.
+//! Runs a function's jobs, events and workflows in order per group, or with limited concurrency. See ADR 0080.
 //!
-//! A member waits in the store with its parked delivery until it ends. The keys of a group are under
-//! `groups/<space>/<function>/<hash>/`: first `!`, which lists the members that were released to a queue, then all members in order.
-//! Joining and leaving write only keys of their own, so they never conflict. Both store a timer, which makes some node advance the group.
+//! A member stays in the store with its parked delivery until it finishes. A group's keys are under
+//! `groups/<space>/<function>/<hash>/`. The first key, `!`, lists the members that were released to a queue, and all
+//! members follow in order. Joining and leaving write only the member's own keys, so they never conflict. Both also
+//! store a timer, which ensures that some node advances the group.
 
 use std::fmt;
 use std::sync::Arc;
@@ -55,7 +56,7 @@ const AREA: &str = "grouped";
 /// How long storing the parts of a large delivery may take. After that, they are removed as abandoned.
 const UPLOAD_TIMEOUT_MS: u64 = 60_000;
 
-/// A node's access to the groups.
+/// Stores the members of groups, and tracks which groups the [`GroupDispatcher`] must advance.
 #[derive(Debug)]
 pub(crate) struct Groups {
     store: Arc<dyn Store>,
@@ -124,11 +125,11 @@ pub(crate) enum Error {
 pub(crate) struct GroupId {
     space: Space,
     function_id: FunctionId,
-    /// Of its name, as senders can choose any.
+    /// Hash of the group name, which is arbitrary client input.
     hash: String,
 }
 
-/// The place of a job or an event in its group.
+/// A job's or event's membership in a group.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Member {
     pub(crate) group: GroupId,
@@ -146,7 +147,7 @@ pub(crate) struct Member {
 #[serde(rename_all = "camelCase")]
 struct MemberRecord {
     member: Member,
-    /// The claim of a job's first delivery, or of an event's current one. Deliveries with an earlier claim are void.
+    /// The token of a job's first delivery, or of an event's current one. Deliveries with an older token are skipped.
     #[serde(rename = "claim")]
     fencing_token: u32,
     /// The job, or the workflow that an event has started.
@@ -179,7 +180,8 @@ impl Groups {
         self.sequence.next(&*self.store).await
     }
 
-    /// The same for work that another node may have accepted. Only the store can say that there is no limit, as this node may lag.
+    /// Like [`limit`], for work that another node may have accepted. The local registry may lag, so the absence of a
+    /// limit is confirmed in the store.
     pub(crate) async fn confirmed_limit(
         &self,
         node: &dyn Node,
@@ -197,7 +199,8 @@ impl Groups {
         Ok(function.map_or(Some(1), |function| function.concurrent_per_group()))
     }
 
-    /// Reserves room for the encoded delivery of a new member. Returns the transaction that parks it; further parts are stored before.
+    /// Reserves storage for a new member's delivery, and returns the transaction that parks it. All but the last part
+    /// of a large delivery are written immediately.
     pub(crate) async fn park(
         &self,
         member: &Member,
@@ -236,7 +239,7 @@ impl Groups {
         Ok(transaction)
     }
 
-    /// The part of `executions.grouped_bytes_max` that is used.
+    /// Usage of `executions.grouped_bytes_max`.
     pub(crate) async fn used_percent(&self) -> Result<u64, StoreError> {
         Ok(self.usage.total().await? * 100 / self.bytes_max)
     }
@@ -315,12 +318,12 @@ impl GroupId {
 }
 
 impl Member {
-    /// The key of its record.
+    /// The store key of the member's record.
     pub(crate) fn key(&self) -> String {
         self.group.key(&self.name)
     }
 
-    /// Adds the writes that add it to its group. `job` is its execution, unless it is an event.
+    /// Appends the writes that add this member to its group. `job` is `None` for an event.
     pub(crate) fn join(
         &self,
         job: Option<ExecutionId>,
@@ -338,7 +341,7 @@ impl Member {
         Wakeup::store(&self.group, writes)
     }
 
-    /// Adds the writes that remove it and its parked delivery. Repeating them is harmless.
+    /// Appends the idempotent writes that remove this member and its parked delivery.
     pub(crate) fn leave(&self, writes: &mut Vec<Write>) -> Wakeup {
         writes.push(Write::Delete(self.key()));
         writes.extend(self.parked().deletions());
@@ -360,7 +363,7 @@ impl MemberRecord {
     }
 }
 
-/// The `delivery.concurrentPerGroup` of a function. That of the current record applies to all versions.
+/// Returns a function's `delivery.concurrentPerGroup`. The current record's value applies to all versions.
 pub(crate) fn limit(node: &dyn Node, space: &Space, function_id: &FunctionId) -> Option<u32> {
     let registry = node.registry();
     let registered = registry.function(space, function_id)?;

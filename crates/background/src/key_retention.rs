@@ -1,7 +1,7 @@
-//! Removes the idempotency keys of executions and of events, by age and number.
+//! Enforces the age and count limits on idempotency keys of executions and events.
 //!
-//! Keys have no index, which would cost each request a write. They are read only when a tenth of them can be removed, so each is
-//! read about ten times in its life. An expired key that is still stored has no effect.
+//! Keys are not indexed, because that would add a write to every request. They are scanned only once 10% can be
+//! removed, so each is read about ten times. An expired key has no effect while it waits to be removed.
 
 use std::collections::BTreeSet;
 
@@ -31,24 +31,24 @@ const PAGE: usize = 500;
 /// Keys removed per transaction. etcd accepts 128 operations by default.
 const DELETIONS_PER_TRANSACTION: usize = 40;
 
-/// The most spaces that an eviction names.
+/// The maximum number of spaces that an eviction lists.
 const NAMED_SPACES_MAX: usize = 20;
 
-/// The keys under one prefix, each of which continues with its space.
+/// A family of idempotency keys, stored under `<prefix><space>/`.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct KeyKind {
     name: &'static str,
     pub(crate) prefix: &'static str,
 }
 
-/// The last removal of keys before the end of their window.
+/// The most recent eviction of idempotency keys that had not expired.
 #[derive(Debug, PartialEq, Eq)]
 pub struct KeyEviction {
     /// What the keys belong to: `executions` or `events`.
     pub kind: &'static str,
-    /// When they were removed, in milliseconds since 1970.
+    /// The time of the eviction, in milliseconds since the Unix epoch.
     pub at_ms: u64,
-    /// Their spaces, or the first of them.
+    /// The affected spaces. A long list is truncated.
     pub spaces: Vec<String>,
 }
 
@@ -56,7 +56,7 @@ pub struct KeyEviction {
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct State {
-    /// When a tenth of the keys that it left will have expired.
+    /// When 10% of the remaining keys will have expired.
     due_at_ms: u64,
     evicted_at_ms: Option<u64>,
     evicted_spaces: Vec<String>,
@@ -75,7 +75,7 @@ pub(crate) async fn sweep(
     let len_max = settings.keys_max;
     let len = store.count(kind.prefix).await?;
     let mut state = kind.state(store).await?;
-    // A later time than the end of the window comes from a clock that was set back.
+    // A due time beyond the window means that the clock was set back.
     let is_due = now >= state.due_at_ms || state.due_at_ms > now.saturating_add(window_ms);
     if len == 0 || (!is_due && len <= len_max.saturating_add(len_max / 10)) {
         return Ok((0, 0));
@@ -164,7 +164,7 @@ impl State {
     }
 }
 
-/// Selects the keys beyond the limit. They come oldest first, and the space that has most loses first.
+/// Selects the keys to evict, starting with the space that has the most. `keys` must be sorted oldest first.
 fn excess(keys: Vec<(u64, Revision, String)>, len_max: usize) -> Vec<(String, Revision)> {
     let by_space = keys
         .into_iter()

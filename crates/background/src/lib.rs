@@ -1,4 +1,35 @@
-//! Processes accepted events and executions: matching, delivery, retries, destinations, schedules.
+//! Runs background work from acceptance to completion: events, jobs, groups, schedules and SQS messages.
+//!
+//! This crate knows nothing about HTTP requests, status codes or providers. It calls functions through [`Node`].
+//!
+//! # Where to start
+//! - **Events:** `emit.rs` queues a delivery per subscription, and `deliver.rs` invokes the version that `callee.rs`
+//!   selects.
+//! - **Jobs:** `executions/submit.rs` stores a record and queues a delivery, in one write where
+//!   `executions/atomic_enqueue.rs` allows it. `deliver/execution.rs` marks the job as running once it has a slot, and
+//!   stores the result. A delayed job waits in the store (`parked.rs`) until `executions/timers.rs` queues it.
+//! - **Groups:** members wait in the store (`groups.rs`). `groups/advance.rs` queues the next ones when a member joins
+//!   or leaves, and `groups/check.rs` replaces lost deliveries.
+//! - **Notifications:** `destinations.rs` queues them, and `destinations/deliver.rs` posts or emits them.
+//! - **Schedules:** `scheduler.rs` claims each due slot in the store, queues its event, and records the progress.
+//! - **SQS:** `sources/leases.rs` picks the polling node, `sources/poller.rs` controls concurrency, and
+//!   `sources/batch.rs` processes the messages.
+//! - **Paused functions:** `pause.rs` tells the delivery loop which deliveries to hold. The loop asks before it checks
+//!   a delivery's age, and again once the delivery has a slot.
+//!
+//! # Invariants
+//! - An execution is updated only at the revision that was read. Any node may run or cancel it, and it must finish
+//!   exactly once (ADR 0023).
+//! - A schedule fires only after a conditional write to its progress, so two nodes cannot both claim a slot. Nothing
+//!   fires while the store rejects writes (ADR 0024).
+//! - A notification is queued before the finished work is settled, so a crash can duplicate it but not lose it.
+//! - An event's idempotency key suppresses a request only after the event was queued. Otherwise the retry of a failed
+//!   request would be dropped.
+//! - An event carries its own chain of hops, so loop detection works with every queue backend (ADR 0058).
+//! - An SQS message never enters Hearth's queue, and is deleted only after a success or by a filter that could parse
+//!   it. SQS thus holds all state, and a crash loses nothing.
+//! - The top-level modules form no import cycle, so each can be read without those above it. In particular, `emit`
+//!   builds on `executions`, which builds on `groups`.
 
 mod callee;
 pub mod content;

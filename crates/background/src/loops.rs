@@ -1,14 +1,14 @@
-//! Ends chains of deliveries that have become too long: see docs/adr/0058.
+//! Stops event loops by limiting the length of a chain of deliveries. See ADR 0058.
 
 use std::sync::Arc;
 
 use protocol::invocation::Chain;
 use protocol::{Component, Effect, ErrorCode, Failure, Function};
 
-/// The chain of a delivery to a function. `extra_hops` are allowed beyond the function's limit.
+/// Extends a chain by a delivery to `function`. `extra_hops` are allowed beyond the function's limit.
 ///
 /// # Errors
-/// A permanent failure that shows the loop, when the chain is longer than the function allows.
+/// Returns a permanent failure that describes the loop if the chain is too long.
 pub(crate) fn next_hop(
     previous: Option<&Chain>,
     function: &Function,

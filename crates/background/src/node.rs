@@ -16,19 +16,20 @@ use queue::LeasedDelivery;
 use serde::Deserialize;
 use tokio::time::Instant;
 
-/// How long a job waits for a limit at a time. Then it returns to the front of the queue, where its age and its function are checked.
+/// How long a job waits for a limit before it returns to the front of the queue, where its age and function are checked
+/// again.
 const LIMIT_WAIT: Duration = Duration::from_secs(2);
 
 /// The message of the failure of [`check_reserved`].
 pub(crate) const ZERO_RESERVED: &str = "the function's reserved concurrency is 0";
 
-/// The node as event processing uses it: [`actors::Control`] in a running node, a scripted one in tests.
+/// What background work needs from a node. Implemented by [`actors::Control`], and by fakes in tests.
 #[boxed_async]
 pub trait Node: Send + Sync + fmt::Debug + 'static {
     /// The functions and subscriptions that this node has loaded. Runs for every event, so it must be cheap.
     fn registry(&self) -> Arc<Registry>;
 
-    /// Whether the registry has a domain. Runs for every event, so it should not count a reference that all threads share.
+    /// Whether any domain is registered. This runs for every event, so avoid cloning an `Arc` that all threads share.
     fn has_domains(&self) -> bool {
         !self.registry().domains.is_empty()
     }
@@ -40,10 +41,10 @@ pub trait Node: Send + Sync + fmt::Debug + 'static {
     /// [`FailedInvocation`], with the code for the caller.
     async fn invoke(&self, request: Request) -> Result<CompletedInvocation, Box<FailedInvocation>>;
 
-    /// Like [`Node::invoke`], for a visitor's request: the list of calls gets its method and path.
+    /// Like [`Node::invoke`], but records the HTTP method and path in the call log.
     ///
     /// # Errors
-    /// As [`Node::invoke`].
+    /// See [`Node::invoke`].
     async fn invoke_http(
         &self,
         request: Request,
@@ -52,10 +53,10 @@ pub trait Node: Send + Sync + fmt::Debug + 'static {
         self.invoke(request).await
     }
 
-    /// Like [`Node::invoke`], for a release command or a check: the list of calls gets the trigger `release`.
+    /// Like [`Node::invoke`], for a release command or check. The call is logged with the trigger `release`.
     ///
     /// # Errors
-    /// As [`Node::invoke`].
+    /// See [`Node::invoke`].
     async fn invoke_for_release(
         &self,
         request: Request,
@@ -77,7 +78,7 @@ pub trait Node: Send + Sync + fmt::Debug + 'static {
         self.invoke(request).await
     }
 
-    /// The quotas; without them there are no limits.
+    /// Returns the quotas, or `None` if no limits apply.
     fn quotas(&self) -> Option<&Quotas>;
 
     /// Whether all nodes of the cluster are known to have a feature.
@@ -124,7 +125,7 @@ impl Node for Control {
         let id = request.id.clone();
         let version = request.version;
         let outcome = self.invoker.invoke_job(request, gate).await;
-        // A job that has to wait is no failed call.
+        // A job that must wait for capacity does not count as a failed call.
         let is_waiting = outcome
             .as_ref()
             .is_err_and(|failed| queue::delivery::is_capacity_rejection(&failed.failure));
@@ -148,7 +149,7 @@ impl Node for Control {
     }
 }
 
-/// Runs a function, and counts and lists the call if the function is registered.
+/// Invokes a function and, if it is registered, records the call in the metrics and the call log.
 async fn invoke_counted(
     control: &Control,
     request: Request,
@@ -186,7 +187,7 @@ fn log_call(
     }
 }
 
-/// The failure of a run that answers with its output however it ended.
+/// Extracts the failure from a run that returns its output even when it fails.
 fn run_failure(reply: &Reply, node: &str) -> Option<Failure> {
     let ended = reply.ended.as_deref()?;
     let (code, effect) = match ended.outcome {
@@ -200,7 +201,7 @@ fn run_failure(reply: &Reply, node: &str) -> Option<Failure> {
     Some(failure)
 }
 
-/// The `statusCode` of an answer in the form of Event Gateway or of AWS's gateways.
+/// Reads `statusCode` from a response in the format of Event Gateway or AWS's gateways.
 fn status_in_body(reply: &Reply) -> Option<u16> {
     #[derive(Deserialize)]
     #[serde(rename_all = "camelCase")]
@@ -227,10 +228,10 @@ pub(crate) fn check_reserved(function: &Function) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Admits a job within the limits of its function and its space. Only the first in line waits for them.
+/// Admits a job under the limits of its function and space. Only jobs at the front of their lane wait.
 ///
 /// # Errors
-/// A refusal that returns the job to its place in the queue.
+/// Returns a rejection that puts the job back at its position in the queue.
 pub(crate) async fn admit(
     node: &dyn Node,
     function: &Function,
@@ -242,7 +243,7 @@ pub(crate) async fn admit(
     let until = Instant::now() + LIMIT_WAIT * u32::from(leased.handling.may_wait);
     let admitted = quotas.admit_job(quotas.call_limits(function), until).await;
     admitted.ok_or_else(|| {
-        let message = "it waits for the rate or concurrency limit of its function or space";
+        let message = "waiting for the rate or concurrency limit of the function or its space";
         Failure::new(
             ErrorCode::RateLimited,
             Component::Gateway,
@@ -262,10 +263,7 @@ pub(crate) fn failed_before_call(failure: Failure) -> FailedInvocation {
     }
 }
 
-/// Returns the registry of a node.
-///
-/// # Errors
-/// When it has not loaded them yet.
+/// Returns the node's registry, or fails if it is not loaded yet.
 pub(crate) fn loaded(node: &dyn Node) -> Result<Arc<Registry>, Failure> {
     let registry = node.registry();
     if registry.is_loaded {

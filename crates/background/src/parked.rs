@@ -1,10 +1,12 @@
-//! Deliveries that wait in the config store, outside all queues.
+//! Parks deliveries in the config store, outside any queue.
 //!
-//! One is stored as `parked/<area>/<class>/<space>/<function>/<name>/<number>`, in parts that fit a request to etcd. A part of class
-//! `n` has at most 2^n bytes, so counts of keys give the usage without a read, and without a counter that could drift.
+//! A delivery is split into parts that fit an etcd request, stored at
+//! `parked/<area>/<class>/<space>/<function>/<name>/<number>`. A part of size class `n` is at most 2^n bytes, so
+//! counting keys yields the usage without reading values or maintaining a counter that could drift.
 //!
-//! Its owner keeps its size, and a key that leads a node to it. To queue it safely, a node claims it in the owner's record, loads
-//! it, queues it, and only then commits its deletion. After a crash in between, another node repeats these steps.
+//! The owning job or group member records the delivery's size, and has a key through which nodes find it. To queue the
+//! delivery safely, a node claims it in the owner's record, loads it, queues it, and only then deletes it. After a
+//! crash, another node repeats these steps.
 
 use std::collections::HashMap;
 use std::fmt::Display;
@@ -26,35 +28,36 @@ const PREFIX: &str = "parked/";
 /// The area that holds the deliveries of delayed executions.
 pub(crate) const DELAYED_AREA: &str = "delayed";
 
-/// What its release and a queue add to an encoded delivery at most.
+/// The maximum overhead that releasing and queueing add to an encoded delivery.
 const QUEUE_OVERHEAD_BYTES: usize = 1024;
 
 /// The classes of parts, from 512 bytes to [`PART_BYTES`].
 const CLASSES: RangeInclusive<u32> = 9..=19;
 const PART_BYTES: usize = 512 << 10;
 
-/// The size of the largest delivery, whose parts one transaction can still delete.
+/// The maximum size of a delivery, chosen so that one transaction can delete all its parts.
 const BYTES_MAX: usize = 64 * PART_BYTES;
 
 /// The size of the largest delivery that is read together with others.
 const SHARED_READ_BYTES_MAX: usize = 16 << 10;
 
-/// What each part counts for besides its class: its key, and the records of its owner.
+/// The overhead charged per part, for its key and its owner's records.
 const OVERHEAD_BYTES: u64 = 512;
 
-/// How long counts are used. What other nodes add meanwhile can exceed the limit.
+/// How long counts are cached. Other nodes' writes during this time can exceed the limit.
 const COUNTS_AGE_MAX: Duration = Duration::from_secs(1);
 
-/// The same while less than half of the room is used, and this node has added little: etcd visits every key that it counts.
+/// How long counts are cached while usage is below 50% and this node has added little. Counting is expensive, because
+/// etcd visits every key.
 const LOW_COUNTS_AGE_MAX: Duration = Duration::from_secs(10);
 
-/// The pause before a request without room counts again. Those that are refused meanwhile share that count.
+/// The delay before a request that is over the limit counts again. Concurrent requests share the new count.
 const RECOUNT_PAUSE: Duration = Duration::from_millis(200);
 
-/// How long a request waits for counts, its own and those of others.
+/// The timeout for a reservation, including the wait for other requests' counts.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The place of a delivery in the store.
+/// The location of a parked delivery.
 #[derive(Debug)]
 pub(crate) struct Parked {
     area: &'static str,
@@ -62,7 +65,7 @@ pub(crate) struct Parked {
     bytes: usize,
 }
 
-/// The room that the deliveries of one area take.
+/// Tracks the storage used by the deliveries in one area.
 #[derive(Debug)]
 pub(crate) struct ParkedUsage {
     store: Arc<dyn Store>,
@@ -84,7 +87,8 @@ struct Counts {
 }
 
 impl Parked {
-    /// The place of a delivery whose [`Delivery::encode`] has this size. `area` names what all that share a limit wait for.
+    /// Locates a delivery whose [`Delivery::encode`] output is `bytes` long. Deliveries in the same `area` share a
+    /// limit.
     pub(crate) fn new(
         area: &'static str,
         (space, function_id): (&Space, &FunctionId),
@@ -95,7 +99,7 @@ impl Parked {
         Self { area, path, bytes }
     }
 
-    /// The writes that store the encoded delivery. A transaction can take one of them.
+    /// The writes that store the encoded delivery. Each needs its own transaction.
     pub(crate) fn writes(&self, encoded: &Bytes) -> Vec<Write> {
         let parts = self.keys().into_iter().zip(encoded.chunks(PART_BYTES));
         parts
@@ -103,7 +107,7 @@ impl Parked {
             .collect()
     }
 
-    /// The writes that remove it. They fit one transaction.
+    /// The writes that delete the delivery, which fit in one transaction.
     pub(crate) fn deletions(&self) -> Vec<Write> {
         self.keys().into_iter().map(Write::Delete).collect()
     }
@@ -163,8 +167,8 @@ impl ParkedUsage {
         }
     }
 
-    /// Counts a new delivery; false if its space would use more than four fifths of what the others leave of `bytes_max`. So no
-    /// space takes the last room.
+    /// Reserves storage for a delivery. Returns `false` if its space would exceed 80% of the capacity that other spaces
+    /// leave unused, so that no space can fill the area.
     pub(crate) async fn reserve(
         &self,
         space: &Space,
@@ -176,14 +180,14 @@ impl ParkedUsage {
             if self.try_reserve(space, bytes, bytes_max, None).await? {
                 return Ok(true);
             }
-            // Room may have been freed since the last count.
+            // Storage may have been freed since the last count.
             let refused_at = Some(Instant::now());
             sleep(RECOUNT_PAUSE).await;
             self.try_reserve(space, bytes, bytes_max, refused_at).await
         };
         timeout(COUNT_TIMEOUT, reserving).await.unwrap_or_else(|_| {
             Err(StoreError::Unavailable {
-                why: "counting the waiting work timed out".to_owned(),
+                why: "timed out measuring the storage used by delayed or grouped work".to_owned(),
                 effect: Effect::Refused,
             })
         })
@@ -285,7 +289,7 @@ pub(crate) fn check_size(bytes: usize, batch_max: usize) -> Result<(), Failure> 
     Err(Failure::new(code, queue, Effect::Refused, why))
 }
 
-/// The bytes that a part of this class counts for.
+/// The bytes charged for a part of this size class.
 fn room(class: u32) -> u64 {
     (1_u64 << class) + OVERHEAD_BYTES
 }

@@ -1,4 +1,4 @@
-//! What the pause of a function holds. See docs/guides/background-work.md.
+//! Decides which deliveries are held while a function is paused. See docs/guides/background-work.md.
 
 use std::time::Duration;
 
@@ -14,18 +14,17 @@ use crate::emit::Emitter;
 /// A function whose background work is held.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PausedFunction {
-    /// Its space.
     pub space: Space,
-    /// Its id.
     pub function_id: FunctionId,
-    /// When it was paused, in milliseconds since 1970.
+    /// When the function was paused, in milliseconds since the Unix epoch.
     pub paused_at_ms: u64,
-    /// Its deliveries in this node's queue.
+    /// The number of the function's deliveries in this node's queue.
     pub queued: usize,
 }
 
 impl Emitter {
-    /// The paused functions, by space and id. Visits all functions and, if one is paused, all deliveries of this node.
+    /// Lists the paused functions, sorted by space and ID. Scans all functions and, if any is paused, all of this
+    /// node's deliveries.
     pub fn paused_functions(&self) -> Vec<PausedFunction> {
         let registry = self.node().registry();
         let paused = registry.iter().filter_map(|registered| {
@@ -54,7 +53,7 @@ impl Emitter {
     }
 }
 
-/// The state of a delivery's function. That of the current record applies to all versions.
+/// Whether a delivery's function is paused. The current record applies to all versions.
 pub(crate) fn function_state(registry: &Registry, delivery: &Delivery) -> FunctionState {
     let Some(registered) = registry.function(&delivery.space, &delivery.function_id) else {
         return FunctionState::Active;

@@ -1,4 +1,4 @@
-//! Plugins that hook into events: which run at which stage, what they may change, and how a refusal is reported.
+//! Runs the plugins for each stage of an event, and converts their rejections to failures.
 
 use std::sync::Arc;
 
@@ -27,10 +27,10 @@ impl Plugins {
         self.0.as_ref().is_some_and(|hooks| hooks.any(stage, mode))
     }
 
-    /// Runs the sync plugins of a stage, which may change the subject.
+    /// Runs the synchronous plugins of a stage, which may modify the subject.
     ///
     /// # Errors
-    /// When one refuses it.
+    /// Fails if a plugin rejects the subject.
     pub async fn run_sync(&self, stage: Stage, subject: &mut dyn Subject) -> Result<(), Failure> {
         match &self.0 {
             Some(hooks) if hooks.any(stage, Mode::Sync) => {
@@ -44,7 +44,7 @@ impl Plugins {
     /// Applies the request timeout to all plugin calls of one request.
     ///
     /// # Errors
-    /// Those of `plugin_calls`, or a timeout.
+    /// Fails if `plugin_calls` fails or times out.
     pub async fn bounded(
         &self,
         plugin_calls: impl Future<Output = Result<(), Failure>>,
@@ -66,7 +66,7 @@ impl Plugins {
     }
 }
 
-/// Converts a refusal to a failure: no function has run.
+/// Converts a plugin's rejection. No function has run at this point.
 fn failure(refusal: &PluginRejection) -> Failure {
     let code = match refusal {
         PluginRejection::Vetoed { .. } => ErrorCode::Vetoed,

@@ -1,9 +1,9 @@
-//! The scheduler fires the slots of schedules, each once in the cluster, coordinated by the store.
+//! Fires each slot (due time) of a schedule once across the cluster.
 //!
-//! It runs on every node, has no state that it cannot read again from the store, and sleeps until the next slot. A rendezvous
-//! hash ranks the nodes for each schedule: the first claims a slot when it is due, each further one half a second later, if the
-//! slot is unclaimed. A claim is a conditional write on the schedule's progress (`progress`), so only one of two concurrent
-//! claims succeeds, and while the store cannot be written nothing fires. See docs/adr/0024.
+//! The scheduler runs on every node, can rebuild all its state from the store, and sleeps until the next slot.
+//! Rendezvous hashing ranks the nodes for each schedule. The first node claims a slot when it is due, and each
+//! following node tries half a second later. A claim is a conditional write to the schedule's progress record, so only
+//! one concurrent claim succeeds, and nothing fires while the store rejects writes. See ADR 0024.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -30,50 +30,47 @@ mod state;
 use fire::{AttemptRunner, Meters};
 use state::{AttemptResult, Key, State, VersionedProgress};
 
-/// The longest sleep: a jump of the cluster time is noticed after that.
+/// The maximum sleep, which bounds how late a jump in the cluster time is noticed.
 const SLEEP_MAX: Duration = Duration::from_secs(5);
 
 /// The pause before a panicked scheduler is restarted.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// One slot of a schedule.
+/// One due time of a schedule.
 #[derive(Debug, Clone)]
 pub struct Slot {
-    /// The schedule.
     pub schedule: Arc<ScheduleRecord>,
     /// The time, in milliseconds since 1970.
     pub slot_ms: u64,
 }
 
-/// What became of a slot.
+/// The result of firing a slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SlotOutcome {
-    /// Its deliveries are queued.
+    /// The slot's deliveries were queued.
     Queued,
-    /// Nothing is queued, because the last run of its schedule has not ended.
+    /// Nothing was queued, because the schedule's previous run has not finished.
     Skipped,
 }
 
 /// Emits the events of schedules.
 #[boxed_async]
 pub trait Fire: Send + Sync + fmt::Debug + 'static {
-    /// Queues the deliveries of a slot. A repeated call for the same slot gives them the same ids.
+    /// Queues the deliveries of a slot. Retries for the same slot use the same delivery IDs.
     ///
     /// # Errors
-    /// When it was not queued; the effect says whether it may have been.
+    /// Fails if queueing was not confirmed. The failure's effect says whether the slot may have been queued anyway.
     async fn fire(&self, slot: &Slot) -> Result<SlotOutcome, Failure>;
 }
 
 /// Arguments of [`Scheduler::start`].
 #[derive(Debug, Clone)]
 pub struct Args {
-    /// The limits and times.
     pub settings: SchedulesSettings,
     /// This node.
     pub node_id: NodeId,
-    /// Its `--name`.
+    /// The node's `--name`.
     pub node_name: Arc<str>,
-    /// Its generation.
     pub generation: Generation,
     /// The store of schedules and their progress.
     pub store: Arc<dyn Store>,
@@ -81,7 +78,7 @@ pub struct Args {
     pub registry: Reader<Registry>,
     /// The other nodes.
     pub members: watch::Receiver<Arc<Members>>,
-    /// While it is true, this node claims no slots.
+    /// While `true`, this node claims no slots.
     pub paused: watch::Receiver<bool>,
     /// Emits the events of schedules.
     pub fire: Arc<dyn Fire>,
@@ -97,10 +94,10 @@ pub struct Scheduler {
 }
 
 impl Scheduler {
-    /// Starts the scheduler. The metrics recorder must be installed before.
+    /// Starts the scheduler. Install the metrics recorder first.
     ///
     /// # Panics
-    /// Outside of a tokio runtime.
+    /// Panics outside a tokio runtime.
     pub fn start(args: Args) -> Self {
         let tasks = TaskTracker::new();
         let stop = CancellationToken::new();

@@ -16,17 +16,17 @@ pub trait WebhookSender: Send + Sync + fmt::Debug + 'static {
     /// Posts a request, and waits for a successful status.
     ///
     /// # Errors
-    /// Why the request failed, with the status if there was one.
+    /// The failure includes the response status, if there was one.
     async fn post(&self, url: &str, letter: WebhookRequest) -> Result<(), Failure>;
 }
 
 /// Sends messages to the SQS queues and SNS topics of destinations.
 #[boxed_async]
 pub trait MessageSender: Send + Sync + fmt::Debug + 'static {
-    /// Sends a message for a space, with the node's credentials.
+    /// Sends a message on behalf of a space, using the node's credentials.
     ///
     /// # Errors
-    /// Why it was not accepted; `Forbidden` if the space may not use the credentials.
+    /// Fails if AWS does not accept the message, or with `Forbidden` if the space may not use the credentials.
     async fn send(
         &self,
         space: &Space,
@@ -39,18 +39,16 @@ pub trait MessageSender: Send + Sync + fmt::Debug + 'static {
 /// A request to a URL.
 #[derive(Debug, Clone)]
 pub struct WebhookRequest {
-    /// Headers, by name in lower case, besides the content type.
+    /// Headers other than the content type, with lower-case names.
     pub headers: Vec<(String, Bytes)>,
     /// The media type of the body.
     pub content_type: String,
-    /// The body.
     pub body: Bytes,
 }
 
 /// What a node needs to notify destinations.
 #[derive(Debug, Clone)]
 pub struct Destinations {
-    /// The limits.
     pub settings: DestinationsSettings,
     /// Posts to URLs.
     pub post: Arc<dyn WebhookSender>,

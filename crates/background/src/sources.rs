@@ -36,11 +36,9 @@ type Keys = BTreeSet<String>;
 /// Arguments of [`EventSources::start`].
 #[derive(Debug, Clone)]
 pub struct Args {
-    /// The node's settings.
     pub settings: Arc<Settings>,
     /// This node.
     pub node_id: NodeId,
-    /// Its generation.
     pub generation: Generation,
     /// The store of the leases.
     pub store: Arc<dyn Store>,
@@ -48,7 +46,7 @@ pub struct Args {
     pub registry: Reader<Registry>,
     /// The other nodes.
     pub members: watch::Receiver<Arc<Members>>,
-    /// While it is true, this node leaves the mappings to the others.
+    /// While `true`, this node leaves all mappings to its peers.
     pub paused: watch::Receiver<bool>,
     /// Invokes functions.
     pub node: Arc<dyn Node>,
@@ -56,7 +54,7 @@ pub struct Args {
     pub sqs: Arc<dyn SqsApi>,
 }
 
-/// The polling of a node. Dropping this does not stop it: use [`EventSources::stop`].
+/// A node's running pollers. Dropping this does not stop them: use [`EventSources::stop`].
 #[derive(Debug, Clone)]
 pub struct EventSources {
     tasks: TaskTracker,
@@ -66,10 +64,10 @@ pub struct EventSources {
 }
 
 impl EventSources {
-    /// Starts it. While no mapping is enabled, it sends nothing to the store or to AWS.
+    /// Starts polling. No requests go to the store or to AWS until a mapping is enabled.
     ///
     /// # Panics
-    /// Outside of a tokio runtime.
+    /// Panics outside a tokio runtime.
     pub fn start(args: Args) -> Self {
         let tasks = TaskTracker::new();
         let stop = CancellationToken::new();
@@ -164,7 +162,7 @@ async fn run_pollers(
     }
 }
 
-/// Waits until the registry has other mappings or functions than this one; false when it will change no more.
+/// Waits until the mappings or functions differ from `known`. Returns `false` if the registry has shut down.
 async fn wait_for_change(registry: &Reader<Registry>, known: &Registry) -> bool {
     let mut changes = registry.changes();
     let is_unchanged = || {
@@ -186,7 +184,7 @@ async fn wait_for_change(registry: &Reader<Registry>, known: &Registry) -> bool 
     true
 }
 
-/// The messages of a paused function stay in their queue, where each receipt would count as an attempt.
+/// Returns the mappings to poll. Paused functions are excluded, because SQS counts each receipt as an attempt.
 fn enabled_mappings(registry: &Registry) -> BTreeMap<String, Arc<EventSourceMapping>> {
     let table = registry.table::<EventSourceMapping>();
     let all = table.iter().map(|stored| &stored.record);

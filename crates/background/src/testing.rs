@@ -46,7 +46,7 @@ pub struct Posts {
     pub letters: Mutex<Vec<(String, WebhookRequest)>>,
     /// The accepted messages, with their queues or topics.
     pub messages: Mutex<Vec<(MessageArn, Message)>>,
-    /// The failures of the next requests, the last one first; then all are accepted.
+    /// A stack of failures for the next requests. Once it is empty, requests succeed.
     pub refusals: Mutex<Vec<Failure>>,
 }
 

@@ -1,4 +1,5 @@
-//! Starts workflows for events and asynchronous invocations, calls functions for them, and handles their ends.
+//! Connects workflows to background work: starts them for events, invokes their functions, and handles their
+//! completion.
 
 use actors::invoker::{CompletedInvocation, Request, StartGate};
 use boxed_async::boxed_async;
@@ -44,7 +45,7 @@ impl EndHook for Emitter {
     }
 
     async fn run(&self, ended: EndedWorkflow) -> Result<Vec<QueuedNotification>, Failure> {
-        // At the second end of a resumed workflow, the member is gone.
+        // When a resumed workflow finishes again, it has already left its group.
         if let Some(member) = ended.head.notify().member {
             let left = self.jobs().groups().leave(&member).await;
             left.map_err(|error| Failure {
@@ -56,10 +57,11 @@ impl EndHook for Emitter {
     }
 }
 
-/// Starts the one workflow of an event, however often that is delivered or emitted. It takes the event's place in its group.
+/// Starts exactly one workflow for an event, however often the event is delivered or emitted. The workflow takes over
+/// the event's group membership.
 ///
 /// # Errors
-/// When it is not known to be started.
+/// Fails if the start is not confirmed.
 pub(crate) async fn start(
     emitter: &Emitter,
     delivery: &Delivery,
@@ -68,7 +70,7 @@ pub(crate) async fn start(
     member: Option<&EventMember<'_>>,
 ) -> Result<CompletedInvocation, Failure> {
     let workflows = emitter.workflows()?;
-    // With the data, so that a sender that repeats its ids loses nothing.
+    // Include the data in the name, so that a sender that reuses event IDs loses nothing.
     let origin = delivery.origin.to_string();
     let data = event.plain().data.bare_bytes(&event.data_type);
     let parts = [

@@ -1,4 +1,4 @@
-//! The task that regularly compares the counts of a node's queue with what the queue really contains.
+//! Periodically compares a queue's counters with the deliveries that it actually stores.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,27 +8,25 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use crate::backend::{Audit, Queue};
 
-/// The parameters of the task.
+/// Arguments of [`run`].
 #[derive(Debug)]
 pub struct Args {
-    /// The queue.
     pub queue: Arc<dyn Queue>,
-    /// The pause between two audits, and the time limit of each.
+    /// The time between audits, which is also the timeout of each audit.
     pub interval: Duration,
     /// The node, for the log.
     pub node: String,
     /// The backend of the queue, for the log.
     pub backend: &'static str,
-    /// The metrics of the task.
     pub meters: Meters,
 }
 
 /// The metrics of audits.
 #[derive(Debug, Clone)]
 pub struct Meters {
-    /// Deliveries that must be in the queue according to the counts.
+    /// The number of deliveries that the counters expect in the queue.
     pub pending: Gauge,
-    /// Deliveries that are missing in the queue; below 0, those that ended and are still there.
+    /// The latest [`Audit::drift`].
     pub drift: Gauge,
     /// Audits that completed.
     pub done: Counter,
@@ -56,11 +54,11 @@ struct ReportedGauges {
 enum DriftChange {
     /// Two audits in a row found a drift.
     Drifted,
-    /// The drift is over.
+    /// The counters match the storage again.
     Balanced,
 }
 
-/// Audits the queue regularly, until it is dropped.
+/// Audits the queue periodically until the future is dropped.
 pub async fn run(args: Args) {
     let Args {
         queue,
@@ -132,7 +130,7 @@ impl DriftLog {
 }
 
 impl Meters {
-    /// Metrics that are exported. The recorder must be installed before.
+    /// Registers the metrics. Install the metrics recorder first.
     pub fn exported() -> Self {
         let audits = |outcome| metrics::counter!("hearth_queue_audits_total", "outcome" => outcome);
         Self {

@@ -1,4 +1,4 @@
-//! The interface that every queue of deliveries implements, and its types.
+//! The [`Queue`] trait, its types, and the backends that implement it.
 
 use std::fmt;
 use std::str::FromStr;
@@ -51,7 +51,7 @@ pub(crate) use retention::overflow_reason;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct DeliveryId(uuid::Uuid);
 
-/// A text is not the id of a delivery.
+/// The string is not a valid delivery ID.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("a delivery id must be a UUID, got \"{0}\"")]
 pub struct InvalidDeliveryId(String);
@@ -59,29 +59,26 @@ pub struct InvalidDeliveryId(String);
 /// One event on its way to one subscriber, or one invocation on its way to its function.
 #[derive(Debug, Clone)]
 pub struct Delivery {
-    /// Its id.
     pub id: DeliveryId,
     /// The event or invocation, encoded by the caller of [`Queue::enqueue`]. All deliveries of an event share these bytes.
     pub event: Bytes,
-    /// The function's space.
     pub space: Space,
     /// The function to call.
     pub function_id: FunctionId,
     /// The alias that selects the function's version. An execution has its qualifier in `event` instead.
     pub alias: Option<AliasName>,
-    /// What it belongs to.
     pub origin: Origin,
-    /// Its index among the deliveries of its event, from 0.
+    /// The zero-based index among the deliveries of the same event. For a workflow, this is the number of its timer.
     pub ordinal: u32,
     /// When the event was accepted.
     pub accepted_at: SystemTime,
-    /// The earliest moment at which it may be leased; `None` for at once.
+    /// The earliest time at which the delivery may be leased. `None` means immediately.
     pub not_before: Option<SystemTime>,
     pub priority: Priority,
     /// Set for an event that was released from a group. A job's execution record names its group instead.
     pub group_ticket: Option<Box<GroupTicket>>,
-    /// Whether it becomes a dead letter, instead of its event being refused, when its function is failing and has no room. This
-    /// matters only to [`Queue::enqueue`], and is not stored.
+    /// If the function is failing and has used its share of the queue, dead-letter this delivery instead of rejecting
+    /// the whole event. Only [`Queue::enqueue`] reads this flag, and it is not stored.
     pub may_overflow: bool,
     /// Whether [`Queue::redrive`] has requeued this delivery. Earlier versions do not store the flag, and drop it when they
     /// rewrite a record.
@@ -89,12 +86,11 @@ pub struct Delivery {
 }
 
 impl Delivery {
-    /// Whether it continues a running workflow.
     fn is_of_workflow(&self) -> bool {
         matches!(self.origin, Origin::Workflow(_))
     }
 
-    /// Its [`LeasedDelivery::age`] after this many microseconds in a queue.
+    /// Computes [`LeasedDelivery::age`] from the time spent in the queue.
     fn age_after(&self, queued_us: u64) -> Duration {
         let due = self
             .not_before
@@ -116,80 +112,78 @@ pub enum Priority {
 /// What a delivery belongs to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Origin {
-    /// It carries an event for this subscription.
+    /// An event for this subscription.
     Subscription(SubscriptionId),
-    /// It carries an asynchronous invocation, whose status this execution records.
+    /// An asynchronous invocation, whose status is recorded in this execution.
     Execution(ExecutionId),
-    /// It tells a destination that a delivery or an execution ended; this is the id of what ended.
+    /// A notification to a destination that the delivery or execution with this ID has finished.
     End(DeliveryId),
-    /// It says that this workflow has work that is due, and carries nothing.
+    /// A signal that this workflow has work due. There is no payload.
     Workflow(ExecutionId),
 }
 
-/// The right to make a delivery. It ends with [`Queue::settle`], or is lost when it is not extended in time.
+/// Time-limited ownership of a delivery. A lease lasts until [`Queue::settle`], and expires unless it is extended in
+/// time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Lease {
-    /// The delivery.
     pub id: DeliveryId,
-    /// Grows with each lease of a delivery, so that a lost lease cannot settle it.
+    /// Increases with each lease of a delivery, so that an expired lease cannot settle it.
     pub epoch: u64,
 }
 
 /// A delivery with its lease.
 #[derive(Debug, Clone)]
 pub struct LeasedDelivery {
-    /// The lease.
     pub lease: Lease,
-    /// The delivery.
     pub delivery: Arc<Delivery>,
-    /// The attempts that it has used since it was accepted or redriven.
+    /// Attempts used since the delivery was accepted or redriven.
     pub attempts: u32,
-    /// The time since it was accepted or redriven, by the queue's clock. That of an execution that was queued late counts from
-    /// [`Delivery::not_before`].
+    /// Time since the delivery was accepted or redriven, by the queue's clock. For an execution that was queued late,
+    /// the age counts from [`Delivery::not_before`].
     pub age: Duration,
-    /// How it is to be handled.
     pub handling: Handling,
 }
 
-/// What the queue knows about a leased delivery besides its attempts.
+/// Flags that tell the delivery loop how to treat a leased delivery.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Handling {
-    /// It is among the first in line for its function, so it may wait for a limit. Others are settled with [`Outcome::Wait`].
+    /// The delivery is near the front of its lane, so it may wait for a rate or concurrency limit. Other deliveries are
+    /// settled with [`Outcome::Wait`] instead.
     pub may_wait: bool,
-    /// It comes from a node that died, which it may have caused, so the start of each attempt must be stored.
+    /// The delivery was taken over from a crashed node and may have caused the crash, so the start of each attempt must
+    /// be stored.
     pub is_suspect: bool,
-    /// It was accepted only to become a dead letter: see [`Delivery::may_overflow`].
+    /// The delivery was accepted only to become a dead letter. See [`Delivery::may_overflow`].
     pub is_overflow: bool,
 }
 
-/// How a lease ends.
+/// How a lease is settled.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
     /// The function accepted the event.
     Delivered,
-    /// There was nothing left to do, as its execution had ended.
+    /// There was nothing to do, for example because the execution had already finished.
     Void,
-    /// It failed for good, and the caller has recorded that elsewhere.
+    /// The delivery failed permanently, and the caller has recorded the failure elsewhere.
     Failed,
-    /// It waits for another attempt.
+    /// The delivery will be retried.
     Retry {
-        /// The pause before it may be leased again.
+        /// The delay before the next lease.
         after: Duration,
         /// Whether this lease counts as an attempt in [`LeasedDelivery::attempts`].
         counts: bool,
     },
-    /// Its function cannot take it now. It keeps its place in line and its attempts, and the function's other deliveries wait behind it.
+    /// The function cannot accept the delivery now. The delivery keeps its position and uses no attempt, and later
+    /// deliveries to the function wait behind it.
     Wait {
-        /// The least pause before the function gets its next delivery, unless one that runs ends before.
+        /// The minimum delay before the function's next delivery, unless a running one finishes sooner.
         at_least: Duration,
-        /// Why.
         cause: WaitCause,
     },
-    /// It failed for good and becomes a dead letter.
+    /// The delivery failed permanently and becomes a dead letter.
     DeadLetter {
-        /// Why.
         reason: Failure,
-        /// The function's last answer, as the caller encoded it; empty when there was none. The caller limits its size.
+        /// The function's last response, or empty if there was none. The caller encodes it and limits its size.
         answer: Bytes,
     },
 }
@@ -197,37 +191,35 @@ pub enum Outcome {
 /// Why a function cannot take a delivery now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WaitCause {
-    /// It is busy or at a limit, or something that all its deliveries need is missing.
+    /// The function is busy or at a limit, or a dependency of all its deliveries is unavailable.
     Busy,
-    /// It is failing, and is not called for a while.
+    /// The function is failing, and is temporarily not called.
     Failing,
-    /// No node takes this delivery. That may be due to the version that it names, so others get their turn after a while.
+    /// No node accepts this delivery. The cause may be specific to its version, so other deliveries eventually overtake
+    /// it.
     Unplaced,
 }
 
-/// An entry of the dead letter queue (DLQ): a delivery that was given up, kept for inspection.
+/// An entry in the dead letter queue (DLQ): a permanently failed delivery that is kept for inspection.
 #[derive(Debug, Clone)]
 pub struct DlqEntry {
-    /// Its position among the dead letters of a queue. Later ones have greater positions.
+    /// The cursor for listing dead letters. Newer entries have higher positions.
     pub position: u64,
-    /// The delivery.
     pub delivery: Delivery,
-    /// The attempts that it used.
     pub attempts: u32,
-    /// When it ended.
+    /// When the delivery became a dead letter.
     pub died_at: SystemTime,
-    /// Why.
     pub reason: Failure,
-    /// The function's last answer; empty when there was none.
+    /// The function's last response, or empty if there was none.
     pub answer: Bytes,
 }
 
 /// What a queue does with a delivery whose lease was lost, or whose node died.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DeliveryGuarantee {
-    /// It is dropped, and whether it was made is unknown. Dead letters are not kept.
+    /// The delivery is dropped, and its outcome is unknown. Dead letters are not kept.
     AtMostOnce,
-    /// It is leased again until it is settled. Dead letters are kept.
+    /// The delivery is leased again until it is settled. Dead letters are kept.
     AtLeastOnce,
 }
 
@@ -236,7 +228,7 @@ pub enum DeliveryGuarantee {
 pub enum Location {
     /// On this node's disk. No other process leases them.
     Disk,
-    /// In the etcd of the config store. It supports [`Queue::enqueue_with`].
+    /// In the same etcd as the config store. Such a queue supports [`Queue::enqueue_with`].
     Store,
     /// In memory, or on other servers.
     Other,
@@ -245,54 +237,57 @@ pub enum Location {
 /// How many deliveries may run at once, and how many more may start now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Permits {
-    /// Permits that are not in use.
     pub free: usize,
-    /// All permits.
     pub total: usize,
 }
 
-/// How much a queue contains.
+/// The current size of a queue.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Stats {
-    /// Deliveries that wait, including those that wait for a start time or another attempt.
+    /// Waiting deliveries, including delayed ones and pending retries.
     pub waiting: usize,
-    /// Their size in bytes: for each delivery its event, and some overhead.
+    /// The size of the waiting deliveries. Each counts for its event plus a fixed overhead.
     pub waiting_bytes: usize,
-    /// Deliveries that are leased.
     pub leased: usize,
     /// Dead letters.
     pub dead: usize,
 }
 
-/// The deliveries that a node accepted. Every backend passes the same conformance suite. Backends differ in how much survives the
-/// process, and in whether a delivery is leased again when its lease was lost: see [`DeliveryGuarantee`].
+/// A queue of the deliveries that a node has accepted.
+///
+/// Every backend passes the same conformance suite. Backends differ in durability, and in whether a delivery is leased
+/// again after its lease expires: see [`DeliveryGuarantee`].
 #[boxed_async]
 pub trait Queue: Send + Sync + fmt::Debug + 'static {
-    /// What it guarantees for each delivery.
     fn guarantee(&self) -> DeliveryGuarantee;
 
-    /// Where it stores its deliveries.
     fn location(&self) -> Location {
         Location::Other
     }
 
-    /// The servers that its backend has told it about, as `HOST:PORT`. They may be more than the settings name.
+    /// Returns the servers that the backend advertises, as `HOST:PORT`. These can include servers that are not in the
+    /// settings.
     async fn announced_servers(&self, _timeout: Duration) -> Vec<String> {
         Vec::new()
     }
 
-    /// Accepts all of these or none. When it returns, they are as durable as the backend makes them. A queue ignores a
-    /// delivery whose id already waits or runs on this node, so a caller that does not know whether `enqueue` succeeded may repeat it.
+    /// Accepts all deliveries or none, and returns once they are as durable as the backend can make them.
+    ///
+    /// A delivery whose ID is already waiting or running on this node is ignored, so it is safe to retry a call whose
+    /// result is unknown.
     ///
     /// # Errors
-    /// [`Error::Full`], [`Error::TooLarge`] and [`Error::Unavailable`]: nothing was accepted. [`Error::MayBeAccepted`]: that is unknown.
+    /// After [`Error::Full`], [`Error::TooLarge`] or [`Error::Unavailable`], nothing was accepted. After
+    /// [`Error::MayBeAccepted`], the result is unknown.
     async fn enqueue(&self, deliveries: Vec<Delivery>) -> Result<(), Error>;
 
-    /// Accepts new deliveries and commits a transaction of the config store: both or neither. Returns the revision of the commit.
-    /// `None` if nothing was written because the queue cannot do this, or a precondition failed, possibly that of a concurrent call.
+    /// Atomically accepts new deliveries and commits a config store transaction. Returns the revision of the commit.
+    ///
+    /// Returns `None` and writes nothing if the backend does not support this, or if a precondition failed. That
+    /// precondition may belong to a concurrent call.
     ///
     /// # Errors
-    /// As [`Queue::enqueue`].
+    /// See [`Queue::enqueue`].
     async fn enqueue_with(
         &self,
         _deliveries: Vec<Delivery>,
@@ -301,11 +296,11 @@ pub trait Queue: Send + Sync + fmt::Debug + 'static {
         Ok(None)
     }
 
-    /// Leases deliveries that are due, at most one for each free permit. Functions take turns, within the share that
-    /// [`Permits::allow_another`] gives each. Does not wait.
+    /// Leases at most one due delivery per free permit, without waiting. Functions are served round-robin, within the
+    /// share that [`Permits::allow_another`] grants them.
     ///
     /// # Errors
-    /// When the backend does not answer in time. What it leased by then can be leased again when those leases expire.
+    /// Fails if the backend times out. Deliveries that were already leased become available when those leases expire.
     async fn lease(&self, permits: Permits) -> Result<Vec<LeasedDelivery>, Error>;
 
     /// Waits until [`Queue::lease`] may find a delivery that it did not find before.
@@ -314,11 +309,11 @@ pub trait Queue: Send + Sync + fmt::Debug + 'static {
     /// Safe: nothing is lost when the future is dropped. Only one task may wait at a time.
     async fn ready(&self);
 
-    /// Counts the attempt of a lease, whose function is about to be called. A lease that is lost before this costs no attempt. With
-    /// `must_store`, the attempt counts even if this node dies, since this returns only when it is stored.
+    /// Counts an attempt just before the function is called. Losing the lease earlier uses no attempt. With
+    /// `must_store`, waits until the attempt is persisted, so that it counts even if this node crashes.
     ///
     /// # Errors
-    /// [`Error::LeaseLost`] or [`Error::Unavailable`]: the function must not be called.
+    /// Returns [`Error::LeaseLost`] or [`Error::Unavailable`]. The function must not be called in either case.
     async fn start(&self, lease: &Lease, must_store: bool) -> Result<(), Error>;
 
     /// Extends a lease by another lease timeout.
@@ -327,28 +322,28 @@ pub trait Queue: Send + Sync + fmt::Debug + 'static {
     /// [`Error::LeaseLost`].
     async fn extend(&self, lease: &Lease) -> Result<(), Error>;
 
-    /// Ends a lease. If the node dies right afterwards, the delivery may be repeated.
+    /// Releases a lease and applies its outcome. If the node crashes right afterwards, the delivery may be repeated.
     ///
     /// # Errors
-    /// [`Error::LeaseLost`]; nothing was changed.
+    /// Returns [`Error::LeaseLost`], and changes nothing, if the lease is no longer valid.
     async fn settle(&self, lease: &Lease, outcome: Outcome) -> Result<(), Error>;
 
-    /// Cancels a delivery that waits or is leased; false when there is none with this id. A task that has it on lease learns of this
-    /// when it extends or settles the lease.
+    /// Cancels a waiting or leased delivery. Returns `false` if the ID is unknown. The holder of the lease finds out
+    /// when it next extends or settles it.
     ///
     /// # Errors
-    /// [`Error::Unavailable`] when it may come back after a restart.
+    /// Returns [`Error::Unavailable`] if the delivery may reappear after a restart.
     async fn cancel(&self, id: DeliveryId) -> Result<bool, Error>;
 
-    /// The dead letters after this position, oldest first; 0 is before all of them. A page has at most `max`, or more where several
-    /// share the last position.
+    /// Lists the dead letters after a position, oldest first. Pass 0 for the first page. A page exceeds `max` only if
+    /// several entries share its last position.
     ///
     /// # Errors
     /// [`Error::Unavailable`].
     async fn list_dlq(&self, after: u64, max: usize) -> Result<Vec<DlqEntry>, Error>;
 
-    /// Like [`Queue::list_dlq`], for the dead letters of one space. Those of others are not read, except that a shared queue reads
-    /// a new one to learn its space.
+    /// Like [`Queue::list_dlq`], but for one space. Entries of other spaces are not read, except that a shared queue
+    /// reads each new entry to learn its space.
     ///
     /// # Errors
     /// [`Error::Unavailable`].
@@ -365,27 +360,29 @@ pub trait Queue: Send + Sync + fmt::Debug + 'static {
     /// [`Error::Unavailable`].
     async fn find_in_dlq(&self, id: DeliveryId) -> Result<Option<DlqEntry>, Error>;
 
-    /// Queues a dead letter again, as if it had just been accepted; false when there is none with this id.
+    /// Requeues a dead letter, resets its age and attempts, and sets [`Delivery::is_redriven`]. Returns `false` if the
+    /// ID is unknown.
     ///
     /// # Errors
-    /// [`Error::Full`]: nothing was changed. [`Error::Unavailable`]: it may be a dead letter again after a restart.
+    /// After [`Error::Full`], nothing has changed. After [`Error::Unavailable`], the delivery may be a dead letter
+    /// again after a restart.
     async fn redrive(&self, id: DeliveryId) -> Result<bool, Error>;
 
-    /// Deletes a dead letter; false when there is none with this id.
+    /// Deletes a dead letter. Returns `false` if the ID is unknown.
     ///
     /// # Errors
-    /// [`Error::Unavailable`] when it may come back after a restart.
+    /// Returns [`Error::Unavailable`] if the entry may reappear after a restart.
     async fn purge(&self, id: DeliveryId) -> Result<bool, Error>;
 
-    /// How much it contains, as far as this node knows. Cheap.
+    /// Returns the size of the queue as this node last saw it. Cheap.
     fn stats(&self) -> Stats;
 
-    /// Why this node cannot deliver now, if it cannot. Cheap.
+    /// Describes what currently prevents this node from delivering, if anything. Cheap.
     fn problem(&self) -> Option<String> {
         None
     }
 
-    /// Why the stream of NATS has refused deliveries for lack of room in the last minutes, if it has. Cheap.
+    /// Returns the reason if the NATS stream was full and rejected deliveries in the last few minutes. Cheap.
     fn recent_overflow(&self) -> Option<String> {
         None
     }
@@ -396,45 +393,41 @@ pub trait Queue: Send + Sync + fmt::Debug + 'static {
     /// Whether this delivery waits on this node. Cheap.
     fn has_waiting(&self, id: DeliveryId) -> bool;
 
-    /// The size of the largest batch that it accepts, as [`Delivery::encode`] measures it. Cheap.
+    /// The maximum size of a batch, as measured by [`Delivery::encode`]. Cheap.
     fn batch_bytes_max(&self) -> usize {
         usize::MAX
     }
 
-    /// The deliveries on this node by function, in any order. Visits each delivery, in memory.
+    /// Summarizes this node's deliveries by function, in no particular order. Scans every delivery in memory.
     fn backlogs(&self) -> Vec<Backlog>;
 
-    /// Counts what happened to this node's deliveries, and how many are really in the storage. Expensive.
+    /// Returns this node's counters together with the number of deliveries that are actually stored. Expensive.
     ///
     /// # Errors
     /// [`Error::Unavailable`].
     async fn audit(&self) -> Result<Audit, Error>;
 
-    /// Notes that this node will start no more deliveries. A shared queue lets other nodes have those that wait.
+    /// Signals that this node will start no more deliveries. A shared queue offers the waiting ones to other nodes.
     fn pause(&self) {}
 
-    /// Closes the queue before this moment: stores what happened to its deliveries, and leaves those that wait to whichever node may
-    /// make them. Nothing is accepted or leased afterwards. Dropping a queue without closing it has the effect of a crash.
+    /// Closes the queue by the deadline: flushes all changes, and leaves waiting deliveries to whichever node can
+    /// deliver them. Nothing is accepted or leased afterwards. Dropping a queue without closing it is equivalent to a
+    /// crash.
     async fn close(&self, _until: Instant) {}
 }
 
 /// Why an operation on a queue failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// There is no room; nothing was accepted.
+    /// The queue has reached a limit. Nothing was accepted.
     #[error("the queue is full: {0}")]
     Full(Bound),
-    /// The lease expired, or the delivery has ended or is leased to another task.
+    /// The lease expired, or the delivery has finished or is leased to another task.
     #[error("the lease of delivery {} was lost", .0.id)]
     LeaseLost(Lease),
     /// The batch is larger than this kind of queue accepts; nothing was accepted.
     #[error("a batch of {bytes} bytes is too large for the queue, at most {max} are accepted")]
-    TooLarge {
-        /// The size of the batch.
-        bytes: usize,
-        /// The largest size that is accepted.
-        max: usize,
-    },
+    TooLarge { bytes: usize, max: usize },
     /// The storage of the queue failed.
     #[error("the queue is not available: {0}")]
     Unavailable(String),
@@ -448,7 +441,7 @@ pub enum Error {
 pub enum Bound {
     /// The number of deliveries.
     Len(usize),
-    /// The size of their events.
+    /// The total size of the waiting events.
     Bytes(usize),
     /// The share of one function.
     Function(FunctionId),
@@ -465,7 +458,7 @@ pub enum Bound {
 }
 
 impl Outcome {
-    /// The change that is counted for it.
+    /// The counter that this outcome increments.
     fn change(&self) -> Change {
         match self {
             Self::Delivered => Change::Delivered,
@@ -478,10 +471,11 @@ impl Outcome {
 }
 
 impl Permits {
-    /// Whether a function with `leased` deliveries may have another one. Half of the permits are reserved for functions that have
-    /// none. Of the other half, a function may take another permit while it has fewer than it leaves free. So one function that hangs
-    /// holds a quarter of all permits, several that hang share them, and another function has to wait only when more than half as many
-    /// functions hang as there are permits.
+    /// Whether a function that holds `leased` permits may take another.
+    ///
+    /// Half of the permits are reserved for functions that hold none. In the other half, a function may take a permit
+    /// while it holds fewer than remain free. One hanging function therefore holds 25% of the permits, and several
+    /// share the unreserved half. A healthy function waits only if more than `total / 2` functions hang.
     pub fn allow_another(self, leased: usize) -> bool {
         match leased {
             0 => self.free > 0,
@@ -489,25 +483,22 @@ impl Permits {
         }
     }
 
-    /// Whether a space with `leased` deliveries may have another one. The last twentieth of the permits is reserved for spaces that have
-    /// none, so that a space with many functions that hang cannot take them all.
+    /// Whether a space that holds `leased` permits may take another. The last 5% are reserved for spaces that hold
+    /// none, so that a space with many hanging functions cannot take them all.
     fn allow_another_of_space(self, leased: usize) -> bool {
         leased == 0 || self.free > self.total / 20
     }
 }
 
 impl DeliveryId {
-    /// Makes a random id.
     pub fn random() -> Self {
         Self(uuid::Uuid::new_v4())
     }
 
-    /// The id as 16 bytes.
     pub fn into_bytes(self) -> [u8; 16] {
         self.0.into_bytes()
     }
 
-    /// The id with these bytes.
     pub fn from_bytes(bytes: [u8; 16]) -> Self {
         Self(uuid::Uuid::from_bytes(bytes))
     }
@@ -554,7 +545,7 @@ impl fmt::Display for Bound {
             Self::Bytes(max) => {
                 write!(
                     f,
-                    "events of {max} bytes wait on this node (queue.bytes_max)"
+                    "the events waiting on this node have reached the limit of {max} bytes (queue.bytes_max)"
                 )
             }
             Self::Function(id) => write!(
@@ -569,10 +560,13 @@ impl fmt::Display for Bound {
                 f,
                 "function {id} is failing, and failing functions have used their share of this node's queue"
             ),
-            Self::Disk(max) => write!(f, "its files take {max} bytes of disk (queue.disk_max)"),
+            Self::Disk(max) => write!(
+                f,
+                "its files have reached the limit of {max} bytes (queue.disk_max)"
+            ),
             Self::Cluster(max) => write!(
                 f,
-                "events of {max} bytes wait in the cluster (queue.cluster_bytes_max)"
+                "the events waiting in the cluster have reached the limit of {max} bytes (queue.cluster_bytes_max)"
             ),
             Self::Storage(reason) => f.write_str(reason),
         }
@@ -580,7 +574,6 @@ impl fmt::Display for Bound {
 }
 
 impl Error {
-    /// The error's code.
     pub fn code(&self) -> ErrorCode {
         match self {
             Self::Full(_) => ErrorCode::Overloaded,
@@ -590,7 +583,7 @@ impl Error {
         }
     }
 
-    /// Whether something may have been changed.
+    /// Whether the failed operation may have changed the queue.
     pub fn effect(&self) -> Effect {
         match self {
             Self::Full(_) | Self::LeaseLost(_) | Self::TooLarge { .. } | Self::Unavailable(_) => {

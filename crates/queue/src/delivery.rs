@@ -28,7 +28,7 @@ use log_throttle::LogThrottle;
 pub use meters::Meters;
 pub use retry::{Retry, RetryOverride, attempts_exhausted, is_capacity_rejection, is_retryable};
 
-/// The least time that the queue has to close.
+/// The minimum time allowed for closing the queue.
 const CLOSE_TIME_MIN: Duration = Duration::from_secs(1);
 
 /// How a successful attempt ended.
@@ -36,37 +36,36 @@ const CLOSE_TIME_MIN: Duration = Duration::from_secs(1);
 pub enum Completion {
     /// The function accepted the event.
     Delivered,
-    /// There was nothing left to do, as its execution had ended.
+    /// There was nothing to do, for example because the execution had already finished.
     Void,
 }
 
-/// Whether a function takes deliveries.
+/// Whether a function is accepting deliveries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FunctionState {
-    /// It takes them.
     Active,
-    /// They wait in line, and do not expire.
+    /// Deliveries wait in order, and do not expire.
     Paused,
-    /// Its last pause ended this long ago. No delivery counts as older than that.
+    /// The function was resumed this long ago, which caps the age of its deliveries.
     Resumed(Duration),
 }
 
 /// Hands an event, or an invocation, to a function.
 #[boxed_async]
 pub trait Deliver: Send + Sync + fmt::Debug + 'static {
-    /// Makes one attempt and waits for its end. Must call [`Attempt::start`] before the function.
+    /// Makes one attempt and waits for it to finish. Must call [`Attempt::start`] before invoking the function.
     ///
     /// # Errors
-    /// Why the attempt failed. That decides what happens to the delivery: see [`Retry`].
+    /// Returns the failure of the attempt, which decides whether the delivery is retried. See [`Retry`].
     ///
     /// # Cancel safety
     /// Dropping the future cancels the invocation.
     async fn deliver(&self, attempt: &Attempt<'_>) -> Result<Completion, Failure>;
 
-    /// Waits until [`Deliver::retry_override`] knows the functions.
+    /// Waits until the functions are loaded, which [`Deliver::retry_override`] needs.
     ///
     /// # Errors
-    /// A refusal for lack of capacity, if it does not know them in time.
+    /// Returns a capacity rejection if they are not loaded in time.
     async fn ready(&self) -> Result<(), Failure> {
         Ok(())
     }
@@ -100,7 +99,7 @@ pub trait Deliver: Send + Sync + fmt::Debug + 'static {
 pub struct Args {
     /// The queue to lease deliveries from.
     pub queue: Arc<dyn Queue>,
-    /// What calls the functions.
+    /// Invokes the functions.
     pub deliver: Arc<dyn Deliver>,
     /// How many deliveries may run at once.
     pub permits: usize,
@@ -108,7 +107,6 @@ pub struct Args {
     pub lease_timeout: Duration,
     /// When a failed delivery is retried.
     pub retry: Retry,
-    /// The metrics of the loop.
     pub meters: Meters,
 }
 
@@ -161,10 +159,10 @@ struct AttemptEnd {
 struct Permit(Arc<Shared>);
 
 impl DeliveryLoop {
-    /// Starts to deliver.
+    /// Starts the loop.
     ///
     /// # Panics
-    /// Outside of a tokio runtime.
+    /// Panics outside a tokio runtime.
     pub fn start(args: Args) -> Self {
         let shared = Arc::new(Shared {
             args,
@@ -191,14 +189,17 @@ impl DeliveryLoop {
         }
     }
 
-    /// Starts no more attempts until [`DeliveryLoop::drain`]. Those that run go on, and those that wait for a slot return to the queue.
+    /// Stops starting attempts until [`DeliveryLoop::drain`]. Running attempts continue, and those waiting for a slot
+    /// return to the queue.
     pub fn pause(&self) {
         self.shared.set_paused(true);
         self.shared.args.queue.pause();
     }
 
-    /// Stops the loop by the deadline, which cancels deliveries that still run. Until then it waits for them, and also delivers what
-    /// waits if the queue would lose it. Callers must have stopped enqueueing. Returns what is left in the queue.
+    /// Stops the loop, and returns what remains in the queue. Callers must have stopped enqueueing.
+    ///
+    /// Waits for running deliveries until the deadline, then cancels them. If the queue is not durable, waiting
+    /// deliveries are delivered too.
     pub async fn drain(self, deadline: Instant) -> Stats {
         let queue = &self.shared.args.queue;
         let guarantee = queue.guarantee();
@@ -245,7 +246,8 @@ async fn lease_deliveries(
     let queue = &shared.args.queue;
     while !stop.is_cancelled() {
         let permits = shared.permits();
-        // Also without free permits: a queue that other nodes share then hands its deliveries to them.
+        // Call `lease` even without free permits, because that tells a shared queue to hand deliveries over to other
+        // nodes.
         let leased = queue.lease(permits).await.unwrap_or_else(|error| {
             shared
                 .warnings
@@ -263,7 +265,7 @@ async fn lease_deliveries(
             tasks.spawn(abort.clone().run_until_cancelled_owned(attempt));
         }
         if !has_none {
-            // There may be more: functions that had enough permits were passed over.
+            // More deliveries may be due, since functions at their share of permits were skipped.
             continue;
         }
         tokio::select! {
@@ -407,7 +409,7 @@ impl Shared {
 }
 
 impl AttemptEnd {
-    /// The end of a lease whose function is paused. Its lane leases the first in line again within a second.
+    /// The outcome for a paused function. The lane leases its first delivery again within a second.
     fn held() -> Self {
         let outcome = Outcome::Wait {
             at_least: Duration::ZERO,

@@ -1,5 +1,5 @@
-//! Points at which a process kills itself when a test asks for that. Only the tests of this crate compile them: no feature enables them
-//! in any other build.
+//! Fault injection points at which a test can make the process kill itself. They are compiled only into this crate's
+//! tests, and no feature enables them elsewhere.
 
 /// Marks a point. A test kills a process at each of them: `faults/tests.rs` reads their names from the sources.
 macro_rules! fault_point {

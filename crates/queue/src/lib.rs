@@ -1,8 +1,21 @@
-//! Queues of event deliveries, and the loop that hands each delivery to its function.
+//! Queues of deliveries, and the loop that hands each delivery to its function.
 //!
-//! Invariants: an event is accepted for all its subscribers or for none; a full queue refuses and never drops; a lost lease cannot
-//! settle a delivery; waiting costs no attempt; a function that is slow, fails or hangs does not use up the permits or the queue space of others.
-//! This crate does not know what a function is or how to call one: the loop calls a [`Deliver`].
+//! [`backend`] defines the [`Queue`] trait and implements it in memory, on disk, in etcd and in NATS. [`delivery`]
+//! leases deliveries fairly across functions, and decides on retries. This crate does not know how to call a function:
+//! the loop delegates that to a [`Deliver`].
+//!
+//! # Invariants
+//! - A batch is accepted atomically, so that a client can retry a rejected event without some subscribers receiving it
+//!   twice.
+//! - A full queue rejects new deliveries rather than dropping accepted ones, because their senders will not retry. Only
+//!   the memory queue loses waiting deliveries, when its process exits.
+//! - A full queue can still drain. Finishing a delivery may need extra space, so backends keep a reserve.
+//! - A delivery cannot be settled after its lease expires, because another task or node may own it by then.
+//! - No function is called before [`Attempt::start`], and waiting uses no attempt. Otherwise a backlog or a crash could
+//!   exhaust the attempts of deliveries that never ran (ADR 0061).
+//! - No function or space can use all permits or all capacity, so one that hangs or fails does not block the others.
+//! - Each change is counted under the lock that makes it, so that [`audit`] can detect lost deliveries by comparing the
+//!   counters with the storage (ADR 0026).
 
 #[macro_use]
 mod faults;

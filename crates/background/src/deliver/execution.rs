@@ -21,7 +21,7 @@ use crate::executions::{
 use crate::node::{admit, check_reserved, failed_before_call, loaded};
 use crate::{content, destinations, loops};
 
-/// The pause before a retry of an execution whose end could not be recorded.
+/// The retry delay if an execution's failure could not be recorded.
 const RECORD_RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 /// Records the start of a run in its queue and in its execution.
@@ -55,13 +55,13 @@ impl StartGate for RunGate<'_> {
     }
 }
 
-/// Calls the function once and records the outcome, unless the execution has already ended.
+/// Calls the function once and records the outcome, unless the execution has already finished.
 ///
 /// # Errors
-/// Why the invocation failed, or why its notifications are still pending.
+/// Fails if the invocation fails, or its notifications cannot be queued.
 ///
 /// # Cancel safety
-/// Dropping the future cancels the invocation; the execution begins again with its next delivery.
+/// Dropping the future cancels the invocation. The next delivery restarts the execution.
 pub(super) async fn run(
     emitter: &Emitter,
     attempt: &Attempt<'_>,
@@ -86,7 +86,7 @@ pub(super) async fn run(
         BeginOutcome::Exhausted(used) => {
             return Err(attempts_exhausted(used, attempts_max(attempt)));
         }
-        // It has ended, but its node died before sending the notifications, or could not send them.
+        // The execution has finished, but its node died or failed to queue the notifications.
         BeginOutcome::Ended(notification) => {
             notify(emitter, *notification, &submitted, None).await?;
             return Ok(Completion::Void);
@@ -147,7 +147,7 @@ fn request(
         0,
     )?);
     let version = match &submitted.qualifier {
-        // The headers of the call are not stored.
+        // The original request's headers are not stored, so they cannot select a version.
         Some(qualifier) => loaded(emitter.node())?.resolve(
             space,
             function_id,
@@ -241,7 +241,7 @@ async fn notify(
     outcome.await.map(|_| ())
 }
 
-/// Records a failed attempt, which is no error if the execution has ended meanwhile.
+/// Records a failed attempt. Returns `Ok` if the execution has finished in the meantime.
 async fn fail(gate: &RunGate<'_>, failed: FailedInvocation) -> Result<Completion, Failure> {
     let FailedInvocation {
         mut failure,
@@ -252,10 +252,10 @@ async fn fail(gate: &RunGate<'_>, failed: FailedInvocation) -> Result<Completion
         if is_capacity_rejection(&failure) {
             return Err(failure);
         }
-        // An instance that does not start is an attempt as well.
+        // A failure to start an instance also counts as an attempt.
         gate.start().await?;
     }
-    // After a crash, the execution knows of more attempts than its queue.
+    // After a crash, the record may count more attempts than the queue does.
     failure.is_last |= gate.run.attempts_used() >= Some(attempts_max(gate.attempt));
     match gate
         .executions
@@ -272,8 +272,8 @@ async fn fail(gate: &RunGate<'_>, failed: FailedInvocation) -> Result<Completion
     }
 }
 
-/// Records that an execution is given up, if `outcome` says so, and sends its notifications. Returns [`Outcome::Failed`] then:
-/// the delivery becomes no dead letter, as the record has the failure.
+/// If `outcome` is a permanent failure, records it, sends the notifications and returns [`Outcome::Failed`]. No dead
+/// letter is needed, because the execution's record holds the failure.
 pub(super) async fn failed(
     emitter: &Emitter,
     delivery: &Delivery,
@@ -303,7 +303,7 @@ async fn give_up(
     failure: &Failure,
 ) -> Result<(), Failure> {
     let submitted = read(delivery).ok();
-    // A malformed invocation never began, so it has its first claim.
+    // A malformed invocation never started, so it still has its first fencing token.
     let fencing_token = submitted
         .as_ref()
         .map_or(1, |submitted| submitted.fencing_token);
@@ -314,7 +314,7 @@ async fn give_up(
         destinations::has_destination(emitter, delivery, qualifier, None, Status::Failed);
     let executions = emitter.executions();
     let space = &delivery.space;
-    // First, so that no failed execution lacks its payload because its node died in between.
+    // Store the payload first, so that a crash cannot leave a failed execution without one.
     let kept = executions
         .store_payload(space, id, fencing_token, &delivery.event)
         .await;
@@ -362,7 +362,8 @@ pub(super) fn stored_result(
     let body = completed.reply.body.expect_whole();
     let content_type = completed.reply.content_type.clone();
     let shown = content::shown(body, content_type.as_deref(), bytes_max).map_err(|error| {
-        let message = format!("the function's answer has the type JSON but is not JSON: {error}");
+        let message =
+            format!("the function's response has a JSON content type but is not JSON: {error}");
         let code = ErrorCode::MalformedAnswer;
         let component = Component::Function;
         Failure::new(code, component, Effect::Finished, message).at_node(&completed.node)

@@ -1,4 +1,4 @@
-//! Notifies the `onSuccess` and `onFailure` of a function when the delivery of an event has ended.
+//! Notifies a function's `onSuccess` or `onFailure` destination after an event's delivery finishes.
 
 use protocol::destination::{EventName, InvocationEnded};
 use protocol::execution::{Status, Trouble};
@@ -13,8 +13,8 @@ use crate::destinations::{self, CompletionEvent, CompletionNotice, InvocationDet
 use crate::groups::EventMember;
 
 impl DeliveryInvoker {
-    /// Calls the function, and notifies the `onSuccess` of its record. If that fails, the attempt counts as interrupted, and a
-    /// further one repeats the call.
+    /// Calls the function, and notifies its `onSuccess` destination. If notifying fails, the attempt counts as
+    /// interrupted, and the retry calls the function again.
     pub(super) async fn call_and_notify(
         &self,
         attempt: &Attempt<'_>,
@@ -25,14 +25,15 @@ impl DeliveryInvoker {
         let delivery = &leased.delivery;
         let callee = self.callee(delivery)?;
         let completed = self.call(attempt, &mut event, &callee, member).await?;
-        // A workflow has only started, and notifies of its own end.
+        // A workflow has only just started, and sends its own notifications when it finishes.
         if callee.function.is_durable()
             || !self.has_destination(delivery, callee.version, &event, Status::Succeeded)
         {
             return Ok(());
         }
         let value_max = self.value_max();
-        // A result that does not match its content type is no failure for functions without destinations, so it is omitted here.
+        // Omit a result that does not match its content type. Without a destination, it would not fail the delivery
+        // either.
         let result = execution::stored_result(&completed, value_max).ok();
         let ended = InvocationEnded {
             result,

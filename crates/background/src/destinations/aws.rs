@@ -1,4 +1,5 @@
-//! An end in the formats of AWS Lambda: the record for destinations, and the message for a `DeadLetterConfig`.
+//! Reports a finished invocation in AWS Lambda's formats: the record for destinations, and the message for a
+//! `DeadLetterConfig`.
 //!
 //! See <https://docs.aws.amazon.com/lambda/latest/dg/invocation-async-retain-records.html>.
 
@@ -28,16 +29,16 @@ pub(super) const TOPIC_BYTES_MAX: usize = 254 * 1024;
 /// The length of the attribute `ErrorMessage` on AWS.
 const ERROR_BYTES_MAX: usize = 1024;
 
-/// What a function was called with and what it answered, both whole.
+/// The untruncated request and response of an invocation.
 #[derive(Debug)]
 pub struct Payloads {
     request: Bytes,
     request_type: String,
-    /// With its media type.
+    /// The response body and its media type.
     response: Option<(Bytes, String)>,
 }
 
-/// What AWS's formats need beyond the data of a notification, whose values are truncated.
+/// The details that AWS's formats need in addition to the truncated data of a notification.
 #[derive(Debug)]
 pub(crate) struct InvocationDetails {
     /// The version or alias that the caller named.
@@ -90,7 +91,7 @@ impl Payloads {
 }
 
 impl CompletionEvent<'_> {
-    /// AWS's record in JSON. If it would exceed `bytes_max`, it has the truncated values of the notification.
+    /// Encodes AWS's invocation record as JSON. Falls back to the truncated values if it would exceed `bytes_max`.
     pub(super) fn record(&self, account: &AwsAccount, bytes_max: usize) -> String {
         let request = self.data.payload.as_ref().map(|payload| &*payload.value);
         let result = self.data.result.as_ref().map(|result| &*result.value);
@@ -124,7 +125,7 @@ impl CompletionEvent<'_> {
             .as_ref()
             .map(|error| error_object(error, self.id))
             .unwrap_or_default();
-        // SQS refuses control characters, and empty values.
+        // SQS rejects control characters and empty values.
         let text = error["errorMessage"].as_str().unwrap_or_default();
         let text = text[..text.floor_char_boundary(ERROR_BYTES_MAX)].replace(char::is_control, " ");
         let text = if text.trim().is_empty() {
@@ -201,7 +202,7 @@ impl CompletionEvent<'_> {
     }
 }
 
-/// The error object that the function answered with, or else the one that a synchronous call gets.
+/// Returns the function's own error object, or else the one that a synchronous call would return.
 fn error_object(error: &Trouble, id: impl Display) -> Value {
     let of_runtime = lambda_error::to_object(error, id);
     let answer = serde_json::from_str::<Value>(of_runtime.as_deref().unwrap_or(&error.answer)).ok();

@@ -14,13 +14,11 @@ use crate::senders::WebhookRequest;
 /// The path of the emitted events, which subscriptions can match.
 const PATH: &str = "/";
 
-/// A notification of one destination, as it is queued.
+/// A queued notification for one destination.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct CompletionNotice {
-    /// The destination.
     #[serde(rename = "to")]
     pub destination: Destination,
-    /// The event for it.
     #[serde(rename = "e")]
     pub event: Event,
     /// AWS's record of the invocation, a JSON object, if the notice becomes a message of SQS or SNS.
@@ -48,7 +46,7 @@ impl CompletionNotice {
         })
     }
 
-    /// Adds the members of AWS's record to the envelope of the event. No name is in both.
+    /// Merges the fields of AWS's record into the event's envelope. The field names do not overlap.
     pub(crate) fn with_record(&self, envelope: Bytes) -> Bytes {
         let record = self
             .record
@@ -64,8 +62,8 @@ impl CompletionNotice {
         }
     }
 
-    /// # Errors
-    /// When too many notifications in a row led to it: functions that are destinations of each other would continue forever.
+    /// Rejects a notice whose chain of notifications is too long. Functions that are each other's destinations would
+    /// otherwise loop forever.
     pub(crate) fn check_depth(&self, depth_max: u32) -> Result<(), Failure> {
         let depth = depth_of(&self.event);
         if depth <= depth_max {
@@ -81,9 +79,6 @@ impl CompletionNotice {
 }
 
 /// Posts a notification to a URL, as a CloudEvent in binary mode.
-///
-/// # Errors
-/// Why it was not accepted.
 pub(crate) async fn post(emitter: &Emitter, url: &str, event: &Event) -> Result<(), Failure> {
     let EncodedEvent {
         payload,

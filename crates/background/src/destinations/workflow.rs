@@ -1,4 +1,4 @@
-//! Notifies destinations of the end of a workflow.
+//! Notifies destinations when a workflow finishes.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::emit::Emitter;
 
 const JSON: &str = "application/json";
 
-/// Whether anybody is to be notified of this end.
+/// Whether the finished workflow has a callback or a destination.
 pub(crate) fn is_wanted(emitter: &Emitter, head: &Head) -> bool {
     let start = head.notify();
     let status = head.status.of_execution();
@@ -24,10 +24,7 @@ pub(crate) fn is_wanted(emitter: &Emitter, head: &Head) -> bool {
         || function_has_destination(emitter, function, start.qualifier.as_ref(), None, status)
 }
 
-/// Queues the notifications of an end. Each end of a workflow has its own ids.
-///
-/// # Errors
-/// When they are not queued.
+/// Queues the notifications of a finished workflow. A resumed workflow finishes again, and uses new IDs each time.
 pub(crate) async fn notify_end(
     emitter: &Emitter,
     ended: EndedWorkflow,

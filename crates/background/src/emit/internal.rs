@@ -1,4 +1,5 @@
-//! Events that the node emits for schedules and notifications: they go to subscribers like a client's events.
+//! Emits the node's own events for schedules and notifications. They reach subscribers in the same way as client
+//! events.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -34,10 +35,7 @@ impl Emitter {
         Ok(deliveries)
     }
 
-    /// Queues the deliveries of such an event. A refused event is emitted again later, so it is not counted yet.
-    ///
-    /// # Errors
-    /// The queue's.
+    /// Queues the deliveries of an internal event. A rejected event is not counted, because it will be emitted again.
     pub(crate) async fn accept_internal(&self, deliveries: Vec<Delivery>) -> Result<(), Failure> {
         let meters = &self.meters;
         if deliveries.is_empty() {
@@ -51,7 +49,8 @@ impl Emitter {
     }
 }
 
-/// The typed subscriptions that match. None if the event type has an authorizer: that needs a request, and there is none.
+/// Returns the matching typed subscriptions. An event type with an authorizer matches none, because there is no request
+/// to authorize.
 fn typed<'e>(
     registry: &Registry,
     space: &Space,

@@ -1,5 +1,5 @@
-//! System events: emitted on the path `/` for subscribers of every space, and queued separately, best effort. Async plugins get
-//! them too.
+//! Emits system events on the path `/`, to subscribers in every space and to asynchronous plugins. They use a separate,
+//! best-effort queue.
 
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -26,7 +26,7 @@ fn typed_name(stage: Stage) -> &'static str {
     }
 }
 
-/// None of these blocks, and without subscribers each costs only a lookup in the index.
+/// These methods never block. Without subscribers, each costs only an index lookup.
 impl Emitter {
     /// Reports that an event was received, before it is routed. `headers` are those of the request, flattened.
     pub fn received(&self, path: &str, event: &Event, headers: impl Fn() -> Vec<(String, String)>) {
@@ -90,7 +90,7 @@ impl Emitter {
         event: &Event,
         outcome: Outcome<'_>,
     ) {
-        // The delivery of a system event emits none itself: that would never end.
+        // Delivering a system event must not emit another, which would loop forever.
         if event.is_system() {
             return;
         }
@@ -102,7 +102,7 @@ impl Emitter {
         self.system(stage, Some(space), event, about);
     }
 
-    /// Notifies async plugins and the subscribers of a system event. `space` is the one it is about, as a label of the received
+    /// Notifies asynchronous plugins and the subscribers of a system event. `space` only labels the metric of received
     /// events.
     fn system<'a>(
         &self,

@@ -1,4 +1,4 @@
-//! Removes the idempotency keys of events by age and number. Beyond the number, the space that has most loses first.
+//! Removes expired idempotency keys of events. If too many remain, the space with the most keys is evicted first.
 
 use std::sync::Arc;
 
@@ -18,10 +18,10 @@ use crate::key_retention::{self, OF_EVENTS};
 const LAST_SWEEP_KEY: &str = "swept/eventkeys";
 
 impl Emitter {
-    /// Removes old idempotency keys of events, in turn with the other nodes. Never returns.
+    /// Periodically removes old idempotency keys of events. Only one node sweeps per interval. Never returns.
     ///
     /// # Cancel safety
-    /// Safe: the next sweep completes the work.
+    /// Cancel safe: the next sweep completes the work.
     pub async fn sweep_event_keys(self: Arc<Self>) {
         let executions = self.executions();
         let store = executions.store();

@@ -1,9 +1,9 @@
-//! Accepts asynchronous invocations: one execution per idempotency key.
+//! Accepts asynchronous invocations, creating one execution per idempotency key.
 //!
-//! Where `joined.rs` cannot store and queue it in one step, a record and its key are written together, then the invocation is queued,
-//! and then the client gets its response. If the node dies before the last step, it leaves a record with status `accepted`, which no
-//! client knows of. A concurrent call with the same key waits for a while, then claims the record and queues the invocation itself; a
-//! delivery that the first node may have queued is void, as it has an earlier claim. A record that is never claimed is swept with its key.
+//! Unless `atomic_enqueue.rs` applies, a node writes the record and its key, queues the invocation, and then responds.
+//! A crash in between leaves a record with status `accepted` that no client knows about. Another request with the same
+//! key waits briefly, then claims the record and queues the invocation itself. Its new fencing token invalidates any
+//! delivery that the first node queued. The sweep removes unclaimed records and their keys.
 
 use std::time::SystemTime;
 
@@ -23,32 +23,28 @@ use super::atomic_enqueue::AtomicEnqueue;
 use super::{Error, Executions, KEYS, Record, VersionedRecord, count, execution_key};
 use crate::groups::Position;
 
-/// The pauses of a call while another one with its key queues the execution.
+/// The backoff while another request with the same key is queueing the execution.
 const QUEUEING_BACKOFF: Backoff =
     Backoff::capped(Duration::from_micros(500), Duration::from_millis(50));
 
 /// An asynchronous invocation that a client requests.
 #[derive(Debug)]
 pub struct NewExecution<'a> {
-    /// The function's space.
     pub space: &'a Space,
-    /// The function.
     pub function_id: &'a FunctionId,
     /// The version or alias that the caller named.
     pub qualifier: Option<&'a Qualifier>,
     /// The current time.
     pub accepted_at: SystemTime,
-    /// It does not begin earlier.
+    /// The earliest time to start.
     pub not_before: Option<SystemTime>,
-    /// It does not begin later.
+    /// The deadline to start.
     pub expires_at: SystemTime,
-    /// The URL to notify when it has ended.
+    /// The URL to notify when the execution finishes.
     pub callback: Option<&'a str>,
-    /// The failed execution that it repeats.
+    /// The failed execution that this one retries.
     pub retry_of: Option<ExecutionId>,
-    /// The name of its group.
     pub group: Option<&'a str>,
-    /// Its idempotency key, if any.
     pub key: Option<IdempotencyKey<'a>>,
 }
 
@@ -57,16 +53,17 @@ pub struct NewExecution<'a> {
 pub struct IdempotencyKey<'a> {
     /// The `Idempotency-Key`.
     pub text: &'a str,
-    /// The payload: the same key with another one is refused.
+    /// Reusing the key with a different payload is rejected.
     pub payload: &'a [u8],
 }
 
 /// The outcome of [`Executions::accept`].
 #[derive(Debug)]
 pub enum Accepted {
-    /// The caller must queue it, and then call [`Executions::mark_queued`], or [`Executions::withdraw`] if that failed.
+    /// The caller must queue the execution and then call [`Executions::mark_queued`], or [`Executions::withdraw`] on
+    /// failure.
     New(Box<EnqueueClaim>),
-    /// The execution is queued or waits in the store, since this call or an earlier one with its key.
+    /// The execution was already queued or parked, by this request or an earlier one with the same key.
     Known(ExecutionId, Status),
     /// The key names this execution, whose record has expired.
     Expired(ExecutionId),
@@ -78,10 +75,10 @@ pub(super) enum Placement<'a> {
     Queued(AtomicEnqueue<'a>),
 }
 
-/// How an execution waits in the store, for its time or for its group.
+/// How to park an execution that is delayed or must wait for its group.
 pub(super) struct Parking<'a> {
     pub(super) make_delivery: &'a (dyn Fn(ExecutionId) -> Delivery + Sync),
-    /// Its position in its group; `None` if it is delayed.
+    /// The position in the group, or `None` for a delayed execution.
     pub(super) position: Option<Position>,
     pub(super) workflow_name: Option<String>,
 }
@@ -89,9 +86,8 @@ pub(super) struct Parking<'a> {
 /// The right and obligation to queue an execution.
 #[derive(Debug)]
 pub struct EnqueueClaim {
-    /// The execution.
     pub id: ExecutionId,
-    /// The number of this claim on the execution; the delivery contains it.
+    /// The token that the delivery must carry.
     pub fencing_token: u32,
     space: Space,
     revision: Revision,
@@ -110,28 +106,30 @@ pub(super) struct KeyRecord {
 
 /// The state of an idempotency key.
 enum KeyLookup {
-    /// It is unused or expired, and can name a new execution if this precondition holds.
+    /// The key is unused or expired, and can be written under this precondition.
     Free(Precondition),
     Resolved(Accepted),
-    /// Its execution was removed concurrently.
+    /// The key's execution was removed concurrently.
     Removed,
-    /// Its execution is being queued.
+    /// Another request is queueing the key's execution.
     BeingQueued(Box<VersionedRecord>),
 }
 
 impl Executions {
-    /// Records an execution, or finds the one that its key names.
+    /// Records a new execution, or finds the existing one for its idempotency key.
     ///
     /// # Errors
-    /// [`Error::KeyReused`], [`Error::Contended`], or the store's; then nothing was accepted.
+    /// Returns [`Error::KeyReused`], [`Error::Contended`] or [`Error::Store`]. Nothing was accepted in any of these
+    /// cases.
     ///
     /// # Cancel safety
-    /// Dropping the future may leave a record that no client knows of; the next call with its key claims it, or it is swept.
+    /// Dropping the future may leave an unacknowledged record. The next request with the same key claims it, or the
+    /// sweep removes it.
     pub async fn accept(&self, new: &NewExecution<'_>) -> Result<Accepted, Error> {
         self.accept_with(new, None).await
     }
 
-    /// Like [`Executions::accept`]. With a placement, a new execution is stored with its delivery, and is complete then.
+    /// Like [`Executions::accept`]. With a `placement`, the delivery is stored too, so the caller need not queue it.
     pub(super) async fn accept_with(
         &self,
         new: &NewExecution<'_>,
@@ -173,7 +171,8 @@ impl Executions {
                             if self.store_queued(record, transaction, queueing).await? {
                                 return Ok(queued);
                             }
-                            // In separate steps, the keys of other calls cannot make this one fail.
+                            // Fall back to separate steps, where a conflict on another request's key cannot fail this
+                            // one.
                             placement = None;
                             continue;
                         }
@@ -198,10 +197,10 @@ impl Executions {
         })
     }
 
-    /// Records that an execution is queued. After that its client may be told that it is accepted.
+    /// Marks an execution as queued. Acknowledge it to the client only after this succeeds.
     ///
     /// # Errors
-    /// [`Error::GivenUp`], or the store's; then the client must not be told so.
+    /// Returns [`Error::GivenUp`] or [`Error::Store`].
     pub async fn mark_queued(&self, claim: Box<EnqueueClaim>) -> Result<Status, Error> {
         let EnqueueClaim {
             id,
@@ -213,7 +212,7 @@ impl Executions {
             let status = record.execution.status;
             (status != Status::Accepted && record.fencing_token == fencing_token).then_some(status)
         };
-        // Where it begins on this node meanwhile, that write says all that is needed.
+        // If the execution starts on this node in the meantime, that write makes this one unnecessary.
         self.commits.wait_for_turn().await;
         let mut status = self.recent.inspect(id, status_of).await.flatten();
         if status.is_none() {
@@ -254,7 +253,7 @@ impl Executions {
         }
     }
 
-    /// Finds the queued or ended execution that the key of a call names, with its status unless its record is gone.
+    /// Looks up a queued or finished execution by idempotency key. The status is `None` if its record has expired.
     pub(super) async fn find_by_key(
         &self,
         new: &NewExecution<'_>,
@@ -271,7 +270,6 @@ impl Executions {
         })
     }
 
-    /// Looks up the idempotency key of a call.
     async fn look_up_key(
         &self,
         new: &NewExecution<'_>,
@@ -439,7 +437,7 @@ impl Executions {
     }
 }
 
-/// The store key of an idempotency key. The text is hashed, as clients can choose any.
+/// The store key for an idempotency key, which is hashed because it is arbitrary client input.
 fn key_of(new: &NewExecution<'_>, key: &IdempotencyKey<'_>) -> String {
     let hash = hex::encode(Sha256::digest(key.text));
     format!("{KEYS}{}/{}/{hash}", new.space, new.function_id)

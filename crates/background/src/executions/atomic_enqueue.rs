@@ -1,8 +1,9 @@
-//! Stores a new execution as `queued` at once, which saves the write that confirms its delivery. No such record may be left without
-//! a delivery (docs/adr/0082):
+//! Stores a new execution directly as `queued`, which saves the write that confirms its delivery. Such a record must
+//! never exist without a delivery (ADR 0082):
 //!
-//! - A queue in the store's etcd writes both in one transaction.
-//! - A single node writes the delivery first. Its own delivery loop waits for the record, and skips a delivery that gets none.
+//! - If the queue shares the store's etcd, both are written in one transaction.
+//! - A single node writes the delivery first. Its delivery loop waits for the record, and skips the delivery if none
+//!   arrives.
 
 use config::Revision;
 use config::store::{Error as StoreError, Precondition, Transaction, Write};
@@ -20,7 +21,7 @@ pub(super) struct AtomicEnqueue<'a> {
 }
 
 impl AtomicEnqueue<'_> {
-    /// Whether the queue and the store allow it.
+    /// Whether this combination of queue and store supports an atomic enqueue.
     pub(super) fn is_possible(&self, executions: &Executions) -> bool {
         match self.queue.inner().location() {
             Location::Store => true,
@@ -48,7 +49,7 @@ impl Executions {
         let key = execution_key(&record.execution.space, id);
         transaction.writes.push(Write::Put(key, record.write()));
         let delivery = (queueing.make_delivery)(id);
-        // Its delivery waits for this lock before it looks for the record.
+        // The delivery waits for this lock before it looks for the record.
         let slot = self.recent.slot(id);
         let mut recent = slot.lock().await;
         let written = if queue.inner().location() == Location::Store {
@@ -64,8 +65,8 @@ impl Executions {
         Ok(true)
     }
 
-    /// Confirms that an execution without a record will get none, before its delivery is dropped. A single node may still be writing
-    /// it for a client that has gone, or after a disk failure, so this takes its turn behind those writes.
+    /// Confirms that a missing record will never arrive, before its delivery is dropped. A single node may still be
+    /// writing it after a client disconnect or a disk failure, so this check is ordered after the pending writes.
     pub(super) async fn confirm_unrecorded(
         &self,
         space: &Space,

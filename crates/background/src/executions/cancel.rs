@@ -1,5 +1,5 @@
-//! Cancels executions. Every node watches `cancelled/<id>`, stops its run, and removes the delivery from its queue. A delivery of
-//! another claim than the first is named by `cancelled/<id>/<claim>`, which earlier versions ignore.
+//! Cancels executions. Every node watches `cancelled/<id>`, stops its local run, and removes the delivery from its
+//! queue. A requeued delivery is identified by `cancelled/<id>/<fencing token>`, which earlier versions ignore.
 
 use std::time::Duration;
 
@@ -16,11 +16,12 @@ use super::{
 };
 
 impl Executions {
-    /// Cancels an execution on any node. Returns its record, also if it was already cancelled, and the pending notification, if
-    /// any.
+    /// Cancels an execution on any node, and returns its record and any pending notification. Cancelling twice is not
+    /// an error.
     ///
     /// # Errors
-    /// [`Error::NotFound`], [`Error::Ended`] if it ended otherwise, or the store's.
+    /// Returns [`Error::NotFound`], [`Error::Store`], or [`Error::Ended`] if the execution finished with another
+    /// status.
     pub async fn cancel(
         &self,
         space: &Space,
@@ -69,7 +70,7 @@ impl Executions {
         }
     }
 
-    /// Frees the room of a delivery that waits on this node. One that is leased, or stays after an error, ends as void.
+    /// Removes a delivery that is waiting on this node. If it is leased, or the removal fails, it is skipped later.
     pub(super) async fn remove_waiting(&self, id: DeliveryId) {
         if let Some(queue) = &self.queue
             && queue.has_waiting(id)
@@ -80,7 +81,7 @@ impl Executions {
     }
 }
 
-/// The writes that announce a cancellation. No node has anything of a delayed execution.
+/// The writes that announce a cancellation. A delayed execution needs none, because no node has queued it.
 fn marks(record: &Record, now: u64) -> Vec<Write> {
     if record.is_delayed {
         return Vec::new();
@@ -95,7 +96,7 @@ fn marks(record: &Record, now: u64) -> Vec<Write> {
     keys.into_iter().map(put).collect()
 }
 
-/// The executions and claims of the new marks.
+/// Extracts the execution IDs and fencing tokens of new cancellations.
 fn marked(events: Vec<WatchEvent>) -> Vec<(ExecutionId, u32)> {
     let mut marked = Vec::new();
     for event in events {

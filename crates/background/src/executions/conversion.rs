@@ -18,10 +18,11 @@ pub(crate) fn is_needed(jobs: &JobContext, request: &Request) -> bool {
     registered.is_some_and(|registered| registered.function.is_durable())
 }
 
-/// Replaces a job by its workflow, unless it has ended or belongs to another claim. Its idempotency key goes on naming the id.
+/// Replaces a job with its workflow, unless the job has finished or has a newer fencing token. Its idempotency key
+/// still maps to the same ID.
 ///
 /// # Errors
-/// When the workflow is not known to be stored. That uses no attempt, unless the payload is not valid for a workflow.
+/// Fails if the write is not confirmed. That uses no attempt, unless the payload is invalid for a workflow.
 pub(crate) async fn convert(
     jobs: &JobContext,
     (id, fencing_token): (ExecutionId, u32),
@@ -70,7 +71,9 @@ pub(crate) async fn convert(
         Ok(_) => Ok(Completion::Delivered),
         Err(workflows::Error::Store(StoreError::Precondition { .. })) => Err(concurrent_change()),
         Err(workflows::Error::NameTaken { id, .. }) => {
-            let why = format!("its Idempotency-Key has started workflow {id} meanwhile");
+            let why = format!(
+                "another request with the same Idempotency-Key has already started workflow {id}"
+            );
             let code = ErrorCode::InvalidRequest;
             let queue = Component::Queue;
             Err(Failure::new(code, queue, Effect::Refused, why))

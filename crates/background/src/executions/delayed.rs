@@ -1,7 +1,8 @@
-//! Delayed executions, which wait in the store and take no room in a queue. `release.rs` queues them when they are due.
+//! Parks delayed executions in the store, where they use no queue capacity. `timers.rs` queues them when they are due.
 //!
-//! One has three keys: its record `delayed/<space>/<name>`, named like those in `executions/`; its parked delivery; and a timer. The
-//! timer is `execution-timers/<time>/<id>`, or `execution-overdue/<space>/<function>/<due time>/<id>` while the queue has no room.
+//! Each has a record at `delayed/<space>/<name>` (named as in `executions/`), a parked delivery, and a timer. The timer
+//! is at `execution-timers/<time>/<id>`, or at `execution-overdue/<space>/<function>/<due time>/<id>` while the queue
+//! is full.
 
 use bytes::Bytes;
 use config::store::{Error as StoreError, Precondition, Transaction, Write};
@@ -22,7 +23,7 @@ pub(super) const OVERDUE: &str = "execution-overdue/";
 /// How long storing the parts of a large delivery may take. After that, they are removed as abandoned.
 const UPLOAD_TIMEOUT_MS: u64 = 60_000;
 
-/// The value of a timer. It also leads to a parked delivery that has no record.
+/// The stored value of a timer. It can locate the parked delivery even if the record is missing.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Timer {
@@ -56,7 +57,7 @@ impl Executions {
                 .push((guard, Precondition::Present));
         }
         record.execution.status = Status::Queued;
-        // Its release makes the first claim.
+        // The timer issues the first fencing token when it fires.
         record.fencing_token = 0;
         record.parked_bytes = Some(timer.bytes);
         transaction.writes.extend([
@@ -71,10 +72,10 @@ impl Executions {
         Ok(())
     }
 
-    /// Removes the delayed executions of a space.
+    /// Deletes the delayed executions of a space.
     ///
     /// # Errors
-    /// The store's; a repetition removes the rest.
+    /// Returns [`Error::Store`]. A retry deletes the rest.
     pub async fn delete_delayed(&self, space: &Space) -> Result<(), Error> {
         let prefix = format!("{RECORDS}{space}/");
         loop {
@@ -96,14 +97,14 @@ impl Executions {
         }
     }
 
-    /// Checks that the store takes a delivery of this size, and that the queue will.
+    /// Checks that a delivery of this size fits both the store and the queue.
     pub(super) fn check_parked_size(&self, bytes: usize) -> Result<(), Failure> {
         let queue = self.queue.as_ref();
         let batch_max = queue.map_or(usize::MAX, |queue| queue.batch_bytes_max());
         parked::check_size(bytes, batch_max)
     }
 
-    /// Checks the size of a delivery, and reserves room for it in the store.
+    /// Checks the size of a delivery, and reserves storage for it.
     async fn admit_delayed(&self, timer: &Timer) -> Result<(), Error> {
         self.check_parked_size(timer.bytes)?;
         let space = &timer.space;
@@ -145,12 +146,12 @@ impl Executions {
 }
 
 impl Record {
-    /// Whether it waits for its first attempt.
+    /// Whether the execution is waiting for its first attempt.
     pub(super) fn is_unstarted(&self) -> bool {
         self.execution.status == Status::Queued && self.execution.attempts_made == 0
     }
 
-    /// Gives up its parked delivery, if it has one, and returns the writes that remove that.
+    /// Detaches the parked delivery, if any, and returns the writes that delete it.
     pub(super) fn unpark(&mut self) -> Vec<Write> {
         let Some(timer) = self.timer() else {
             return Vec::new();

@@ -1,5 +1,5 @@
-//! Jobs in groups. A job joins in the commit that accepts it, or when it is due, and leaves in the commit that ends it. Its record's
-//! claim decides which of its deliveries may run.
+//! Jobs in groups. A job joins its group in the commit that accepts it, or when its delay is over, and leaves in the
+//! commit that finishes it. The fencing token in its record decides which delivery may run.
 
 use std::time::Duration;
 
@@ -121,7 +121,8 @@ impl GroupedJobs for JobContext {
     }
 }
 
-/// A workflow has its own timers. One that was removed with its space has not run its end hook.
+/// Checks whether a workflow still runs. Workflows recover through their own timers, but one that was deleted with its
+/// space never ran the hook that leaves its group.
 async fn examine_workflow(
     jobs: &JobContext,
     space: &Space,

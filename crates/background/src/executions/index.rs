@@ -1,9 +1,13 @@
-//! How the sweep finds executions without reading all of them.
+//! Lets the sweep find executions without reading all of them.
 //!
-//! Ids sort by time, so the sweep reads a record while it is new, and once more after a day. An execution that ends at once
-//! therefore writes no index. For the rest there are two, with empty values: `execution-ends/<time>/<space>/<id>` for those that are
-//! kept after their end, and `execution-checks/<time>/<space>/<id>` for those to be read again then. The sweep writes them, except
-//! for what it would miss: a late end, and a delayed execution that is released.
+//! IDs sort by time, so the sweep reads each record while it is new, and again after a day. An execution that finishes
+//! quickly therefore writes no index entry. Two indexes with empty values cover the rest:
+//!
+//! - `execution-ends/<time>/<space>/<id>`: finished executions that are retained.
+//! - `execution-checks/<time>/<space>/<id>`: executions to read again at that time.
+//!
+//! The sweep writes these entries, except for changes that it would miss: a late finish, and the release of a delayed
+//! execution.
 
 use std::ops::Range;
 
@@ -24,16 +28,15 @@ pub(super) const NEW_AGE_MAX_MS: u64 = 60_000;
 /// An execution that ends at this age or later writes its own index. The rest of [`NEW_AGE_MAX_MS`] allows for the commit.
 const LATE_END_MS: u64 = NEW_AGE_MAX_MS / 2;
 
-/// How long after its latest start an execution is considered lost: longer than any run may take.
+/// How long after its start deadline an execution counts as lost. This exceeds the longest possible run.
 pub(super) const LOST_AFTER_MS: u64 = 25 * 3_600_000;
 
 /// How long a notification may be pending before another node sends it. If its own node is still trying, it is sent twice.
 const NOTIFICATION_DELAY_MAX_MS: u64 = 60_000;
 
-/// The first page of a space, which is all that a sweep reads of one without new executions.
+/// The size of the first page per space. If the space has no new executions, the sweep reads no further.
 const FIRST_PAGE: usize = 16;
 
-/// An entry of an index.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct IndexEntry {
     pub(super) at_ms: u64,
@@ -41,7 +44,7 @@ pub(super) struct IndexEntry {
     pub(super) id: ExecutionId,
 }
 
-/// Reads the records of all spaces that were accepted within a time, and skips the others.
+/// Scans the records of all spaces that were accepted within a time range.
 #[derive(Debug)]
 pub(super) struct TimeScan {
     accepted_ms: Range<u64>,
@@ -95,7 +98,7 @@ impl TimeScan {
         }
     }
 
-    /// The next records, which may be none; `None` after the last.
+    /// Returns the next page, which may be empty, or `None` when the scan is complete.
     pub(super) async fn next_page(
         &mut self,
         store: &dyn Store,
@@ -132,7 +135,7 @@ impl TimeScan {
     }
 }
 
-/// The changes of the indexes that go with a write of this record. An ordinary execution has none.
+/// The index updates that accompany a write of this record. Most executions need none.
 pub(super) fn writes(record: &Record) -> Vec<Write> {
     let execution = &record.execution;
     let lost = || IndexEntry::of(record, record.expires_at_ms + LOST_AFTER_MS);

@@ -1,4 +1,5 @@
-//! Lists the executions of a space, newest first. Delayed ones have their own keys, so only a list that can have them reads them.
+//! Lists the executions of a space, newest first. Delayed executions are stored separately, and are read only if the
+//! filter can match them.
 
 use std::cmp::Reverse;
 
@@ -7,28 +8,25 @@ use protocol::{Execution, ExecutionId, FunctionId, Space, api};
 
 use super::{EXECUTIONS, Error, Executions, PAGE, Record, delayed, execution_id, key_under, parse};
 
-/// Records under one prefix that a list request reads at most, whether they match the filter or not.
+/// The maximum number of records that a request scans per prefix, whether or not they match.
 pub(super) const SCANNED_RECORDS_MAX: usize = 5_000;
 
-/// Selects the executions of a list.
+/// Selects executions to list. Unset fields match everything.
 #[derive(Debug, Clone, Default)]
 pub struct Filter {
-    /// Of this function only.
     pub function_id: Option<FunctionId>,
-    /// Of this group only.
     pub group: Option<String>,
-    /// With this status only.
     pub status: Option<Status>,
     /// Accepted at this moment or later, in milliseconds since 1970.
     pub since_ms: Option<u64>,
 }
 
 impl Executions {
-    /// Reads a page of up to `max` executions of a space, newest first, starting after `after`; also returns `after` for the next
-    /// page. A page with fewer executions need not be the last one if few match the filter.
+    /// Lists up to `max` executions of a space, newest first, starting after the cursor `after`. The result includes
+    /// the next cursor. With a selective filter, a short page is not necessarily the last.
     ///
     /// # Errors
-    /// The store's.
+    /// Returns [`Error::Store`].
     pub async fn list(
         &self,
         space: &Space,
@@ -36,7 +34,7 @@ impl Executions {
         after: Option<ExecutionId>,
         max: usize,
     ) -> Result<api::Executions, Error> {
-        // The delayed ones first, so that one that moves meanwhile is found twice rather than never.
+        // Read delayed executions first, so that one that moves concurrently is seen twice rather than missed.
         let mut waiting = page(Vec::new(), None);
         if self.may_match_delayed(space, filter).await? {
             waiting = self
@@ -47,7 +45,7 @@ impl Executions {
         let mut executions = others.executions;
         let mut next = others.next.max(waiting.next);
         executions.extend(waiting.executions);
-        // Both lists are complete down to the later of their ends.
+        // The merged list is complete only down to the newer of the two cursors.
         executions.retain(|execution| Some(execution.id) >= next);
         executions.sort_by_key(|execution| Reverse(execution.id));
         executions.dedup_by_key(|execution| execution.id);
@@ -110,7 +108,7 @@ impl Executions {
                 return Ok(page(executions, None));
             }
             if scanned >= SCANNED_RECORDS_MAX {
-                // By its key, since the last record may be one that cannot be read.
+                // Take the cursor from the key, because the last record may be unreadable.
                 let last = entries.last().and_then(|entry| execution_id(&entry.key));
                 return Ok(page(executions, last));
             }

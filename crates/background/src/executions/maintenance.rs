@@ -1,5 +1,4 @@
-//! Background tasks of each node for executions: following cancellations, and sweeping in turn with the other nodes. Also
-//! reports how full the store is.
+//! Runs a node's background tasks for executions: watching cancellations and sweeping. Also reports storage usage.
 
 use std::sync::Arc;
 
@@ -9,14 +8,14 @@ use support::failure_log::FailureSummary;
 use super::{CompletionNotifier, Error, Executions};
 use crate::key_retention::{self, KeyEviction};
 
-/// How the limits of delayed executions, groups and idempotency keys hold, for `hearth doctor`.
+/// Storage usage of delayed executions, groups and idempotency keys, for `hearth doctor`.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Capacity {
-    /// The part of `executions.delayed_bytes_max` that is used. Below 80, no space is refused.
+    /// Usage of `executions.delayed_bytes_max`. No space is rejected below 80%.
     pub delayed_percent: u64,
-    /// The same for `executions.grouped_bytes_max`.
+    /// Usage of `executions.grouped_bytes_max`.
     pub grouped_percent: u64,
-    /// The removals of keys that may still be within their window.
+    /// Recent evictions of idempotency keys that had not expired.
     pub evictions: Vec<KeyEviction>,
 }
 
@@ -31,10 +30,10 @@ impl Executions {
         tokio::join!(self.follow_cancellations(), sweeping);
     }
 
-    /// Reads how the limits hold.
+    /// Reads the current storage usage.
     ///
     /// # Errors
-    /// The store's.
+    /// Returns [`Error::Store`].
     pub async fn capacity(&self) -> Result<Capacity, Error> {
         let used = self.delayed_usage.total().await?;
         let evictions = key_retention::evictions(self.store(), &self.settings).await?;

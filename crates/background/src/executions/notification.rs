@@ -1,4 +1,5 @@
-//! Notifications of ended executions: the write that ends an execution marks one as pending, until it is in a queue.
+//! Tracks pending notifications. The write that finishes an execution sets a flag, which is cleared once its
+//! notifications are queued.
 
 use std::fmt;
 
@@ -8,14 +9,15 @@ use protocol::{Execution, ExecutionId, Space};
 
 use super::{Error, Executions, Record};
 
-/// An execution that has ended, and whose destinations may have to be notified.
+/// A finished execution whose destinations may need to be notified.
 #[derive(Debug, Clone, PartialEq)]
 pub struct PendingNotification(pub Execution);
 
 /// Sends notifications that the execution's own node did not send.
 #[boxed_async]
 pub trait CompletionNotifier: Send + Sync + fmt::Debug + 'static {
-    /// Queues the notification; true when it is in a queue or nothing is to be notified. The notifier logs its failures.
+    /// Queues a notification. Returns `true` on success, or if there is no destination. Implementations log their own
+    /// failures.
     async fn notify(&self, notification: PendingNotification) -> bool;
 }
 
@@ -23,7 +25,8 @@ impl Executions {
     /// Records which notifications of an execution were queued.
     ///
     /// # Errors
-    /// The store's, when it was unreachable for longer than `executions.record_timeout`; then the notifications are repeated.
+    /// Fails if the store is unavailable for longer than `executions.record_timeout`. The notifications are then sent
+    /// again.
     pub async fn mark_notified(
         &self,
         space: &Space,
@@ -43,7 +46,6 @@ impl Executions {
 }
 
 impl Record {
-    /// The pending notification, if any.
     pub(super) fn pending_notification(&self) -> Option<PendingNotification> {
         self.has_pending_notifications
             .then(|| PendingNotification(self.execution.clone()))

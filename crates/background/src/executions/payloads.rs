@@ -1,7 +1,7 @@
-//! The payloads of failed executions, which are kept so that they can be run again.
+//! Retains the payloads of failed executions, so that they can be retried.
 //!
-//! `payloads/<space>/<id>` describes one, and `payload-parts/<space>/<id>/<number>` has it as it was queued, in parts that fit a
-//! request to etcd. The description is written first and removed last, so it leads to all parts.
+//! `payloads/<space>/<id>` is a manifest, and `payload-parts/<space>/<id>/<number>` holds the queued bytes in parts
+//! that fit an etcd request. The manifest is written first and deleted last, so no part is orphaned.
 
 use std::collections::HashSet;
 use std::sync::atomic::Ordering;
@@ -23,10 +23,8 @@ use crate::content;
 pub(super) const PAYLOADS: &str = "payloads/";
 const PARTS: &str = "payload-parts/";
 
-/// The size of a part.
 const PART_BYTES: usize = 512 << 10;
 
-/// The description of a payload.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct PayloadManifest {
@@ -38,10 +36,10 @@ struct PayloadManifest {
 }
 
 impl Executions {
-    /// The whole payload of an execution that failed or expired, while it is kept.
+    /// Returns the full payload of a failed or expired execution, if it is still retained.
     ///
     /// # Errors
-    /// The store's.
+    /// Returns [`Error::Store`].
     pub async fn payload(&self, execution: &Execution) -> Result<Option<Content>, Error> {
         let submitted = self.read_payload(execution).await?;
         Ok(submitted.map(|kept| content::payload(&kept.payload, &kept.content_type, usize::MAX)))
@@ -105,7 +103,7 @@ impl Executions {
         Ok(())
     }
 
-    /// Removes the payloads that are too old or beyond the limits, and returns the executions of the others.
+    /// Deletes payloads that have expired or exceed the limits. Returns the executions whose payloads remain.
     pub(super) async fn trim_payloads(&self, now: u64) -> Result<HashSet<ExecutionId>, StoreError> {
         self.untrimmed_bytes.store(0, Ordering::Relaxed);
         let mut all = self.list_payloads().await?;

@@ -1,5 +1,5 @@
-//! The records that this node wrote or read last. A change begins with such a copy instead of a read; its precondition finds out
-//! whether the copy is outdated.
+//! Caches the records that this node recently read or wrote. An update starts from the cached copy, and its
+//! precondition detects whether the copy is stale.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -38,7 +38,7 @@ impl RecentRecords {
         slot
     }
 
-    /// Looks at the copy of a record, if there is one, after any change that is under way.
+    /// Inspects a cached record, after waiting for any update in progress.
     pub(super) async fn inspect<T>(
         &self,
         id: ExecutionId,
@@ -55,7 +55,7 @@ impl RecentRecords {
         *slot.lock().await = Some(written);
     }
 
-    /// Returns a record, and leaves a copy in its locked slot unless no change of it is expected.
+    /// Caches and returns a record. A record that is not expected to change again is evicted instead.
     pub(super) fn keep(
         &self,
         slot: &mut Option<VersionedRecord>,

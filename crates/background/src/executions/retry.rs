@@ -9,12 +9,11 @@ use protocol::{ExecutionId, Space};
 
 use super::{Error, JobContext, Options, not_found, submit};
 
-/// Submits the payload of an execution that failed or expired once more, to the same function and version or alias, and with the same
-/// callback and group. An execution is retried once: a repeated call returns the same new one. The result and `age_max` are those of
-/// [`submit()`].
+/// Resubmits a failed or expired execution with the same payload, function, qualifier, callback and group. This is
+/// idempotent: another call returns the same new execution. See [`submit()`] for `age_max` and the result.
 ///
 /// # Errors
-/// [`Error::NotFound`], [`Error::NotRetryable`], or why the new execution is not accepted.
+/// Returns [`Error::NotFound`], [`Error::NotRetryable`], or any error of [`submit()`].
 pub async fn retry(
     jobs: &JobContext,
     space: &Space,
@@ -47,7 +46,8 @@ pub async fn retry(
         begun: None,
     };
     let options = Options {
-        // Concurrent retries get one execution. No client's key is equal to this one, as a header has no line break.
+        // The key deduplicates concurrent retries. It cannot collide with a client's key, because headers cannot
+        // contain line breaks.
         key: Some(format!("retry\n{id}")),
         callback: failed.callback,
         retry_of: Some(id),

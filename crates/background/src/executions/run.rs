@@ -1,4 +1,4 @@
-//! Records the attempts and the end of an execution on the node that runs it.
+//! Records the attempts and the outcome of an execution, on the node that runs it.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -15,19 +15,19 @@ use super::{
     Error, Executions, LocalRuns, PendingNotification, Record, count, end, now_ms, result_key,
 };
 
-/// How many attempts of an execution are stored: the last ones.
+/// The number of most recent attempts that a record keeps.
 const ATTEMPTS_KEPT: usize = 10;
 
 /// How many starts with an unknown result a node remembers.
 const UNSTARTED_MAX: usize = 10_000;
 
-/// An execution that waits for a slot or runs on this node, until this is dropped.
+/// A guard that registers an execution as waiting for a slot or running on this node.
 #[derive(Debug)]
 pub struct Run {
     pub(super) id: ExecutionId,
     pub(super) space: Space,
     fencing_token: u32,
-    /// Once it has started: the number of the attempt, from 1, and the attempts that count towards the limit.
+    /// Set at the start: the one-based attempt number, and the attempts that count towards the limit.
     started: OnceLock<(u32, u32)>,
     /// The version of the function that runs, if the call names one.
     version: Option<Version>,
@@ -39,11 +39,11 @@ pub struct Run {
 /// The outcome of [`Executions::prepare`].
 #[derive(Debug)]
 pub enum BeginOutcome {
-    /// It may start.
+    /// The execution may start.
     Run(Run),
-    /// It has used this number of attempts, which is all that it has.
+    /// The execution has used this many attempts, and has none left.
     Exhausted(u32),
-    /// It has ended, and its notifications are pending.
+    /// The execution has finished, but its notifications are pending.
     Ended(Box<PendingNotification>),
     /// There is nothing to do.
     Obsolete,
@@ -52,16 +52,15 @@ pub enum BeginOutcome {
 /// The outcome of recording the end of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EndOutcome {
-    /// The execution has it.
+    /// The result was stored.
     Recorded,
-    /// Another attempt has begun since. Its node may have lost the delivery before, so the execution still needs one.
+    /// Another attempt has started since. That node may already have lost its lease, so this delivery must stay queued.
     Superseded,
     /// The execution has ended, or belongs to another delivery.
     Obsolete,
 }
 
 impl Run {
-    /// The execution's id.
     pub fn id(&self) -> ExecutionId {
         self.id
     }
@@ -95,10 +94,11 @@ impl Drop for Run {
 }
 
 impl Executions {
-    /// Checks that an execution may start on this node: it has not ended, belongs to this delivery, and has an attempt left.
+    /// Checks that an execution may start on this node: it is unfinished, the fencing token is current, and an attempt
+    /// remains.
     ///
     /// # Errors
-    /// The store's; then the execution must not start.
+    /// Fails if the store does. The execution must not start in that case.
     pub async fn prepare(
         &self,
         space: &Space,
@@ -106,7 +106,7 @@ impl Executions {
         fencing_token: u32,
         attempts_max: u32,
     ) -> Result<BeginOutcome, Error> {
-        // Registered before the record is read: a cancellation after that finds the run.
+        // Register before reading the record, so that any later cancellation finds the run.
         let run = self.enter(space, id, fencing_token);
         let may_start = |record: &Record| {
             record.is_open_for(fencing_token) && record.attempts_used() < attempts_max
@@ -140,14 +140,16 @@ impl Executions {
         Ok(BeginOutcome::Obsolete)
     }
 
-    /// Records that a run starts; false if [`Executions::prepare`] would no longer let it. An execution that is already running is
-    /// taken over: only one delivery of it can be leased, so its node was lost.
+    /// Records the start of a run. Returns `false` if [`Executions::prepare`] would no longer allow it.
+    ///
+    /// An execution that is already running is taken over. Only one of its deliveries can be leased at a time, so its
+    /// previous node must have been lost.
     ///
     /// # Errors
-    /// The store's; then the run must not start.
+    /// Fails if the store does. The run must not start in that case.
     pub async fn start(&self, run: &Run, attempts_max: u32) -> Result<bool, Error> {
         let now = now_ms();
-        // First, since the write can take effect although it fails, or although this future is dropped.
+        // Note this first, because the write can take effect even if it fails or this future is dropped.
         self.running.lock().note_unstarted(run.id, now);
         let changed = self.change(&run.space, run.id, Duration::ZERO, |record| {
             let may_start =
@@ -168,7 +170,7 @@ impl Executions {
     /// Prepares and starts an execution, without a limit on its attempts.
     ///
     /// # Errors
-    /// The store's.
+    /// Returns [`Error::Store`].
     #[cfg(any(test, feature = "test-util"))]
     pub async fn begin(
         &self,
@@ -184,11 +186,11 @@ impl Executions {
         }
     }
 
-    /// Ends an execution with its function's result. `has_destination` tells whether the function's record names a destination.
-    /// Also returns the pending notification.
+    /// Marks an execution as succeeded and stores its result. Also returns the pending notification, if there is a
+    /// callback or `has_destination` is set.
     ///
     /// # Errors
-    /// The store's, when it was unreachable for longer than `executions.record_timeout`.
+    /// Fails if the store is unavailable for longer than `executions.record_timeout`.
     pub async fn succeed(
         &self,
         run: &Run,
@@ -221,7 +223,7 @@ impl Executions {
     /// Records a failed attempt.
     ///
     /// # Errors
-    /// The store's, when it was unreachable for longer than `executions.record_timeout`.
+    /// Fails if the store is unavailable for longer than `executions.record_timeout`.
     pub async fn attempt_failed(
         &self,
         run: &Run,
@@ -246,11 +248,11 @@ impl Executions {
         Ok(closed.await?.0)
     }
 
-    /// Ends an execution as failed, unless it has already ended. `has_destination` tells whether the function's record names a
-    /// destination. Returns the pending notification.
+    /// Marks an unfinished execution as failed or expired. Returns the pending notification, if there is a callback or
+    /// `has_destination` is set.
     ///
     /// # Errors
-    /// The store's, when it was unreachable for longer than `executions.record_timeout`.
+    /// Fails if the store is unavailable for longer than `executions.record_timeout`.
     pub async fn give_up(
         &self,
         space: &Space,
@@ -281,7 +283,7 @@ impl Executions {
         if is_ended {
             count(status);
         }
-        // Also for one that had already ended, if its node died before sending the notifications.
+        // This also covers an execution that finished earlier, but whose node died before sending the notifications.
         Ok(record.pending_notification())
     }
 
@@ -343,18 +345,19 @@ impl LocalRuns {
 }
 
 impl Record {
-    /// The attempts that count towards its limit: at least the one that an earlier version left running.
+    /// The attempts that count towards the limit. Earlier versions do not store this, so a running execution counts at
+    /// least one.
     fn attempts_used(&self) -> u32 {
         self.attempts_used
             .max(u32::from(self.execution.status == Status::Running))
     }
 
-    /// Whether it has not ended, and belongs to the delivery with this claim.
+    /// Whether the execution is unfinished, and this fencing token is current.
     pub(super) fn is_open_for(&self, fencing_token: u32) -> bool {
         !self.execution.status.is_end() && self.fencing_token == fencing_token
     }
 
-    /// Removes an attempt that this node has recorded since this time and did not make; false if there is none.
+    /// Undoes a start that this node recorded after `since_ms` but never ran. Returns `false` if there is none.
     fn take_back_start(&mut self, node: &str, since_ms: u64) -> bool {
         let execution = &mut self.execution;
         let is_own = |last: &mut Attempt| last.node == node && last.started_at_ms >= since_ms;

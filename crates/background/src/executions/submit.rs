@@ -21,15 +21,13 @@ use crate::{groups, loops};
 /// A caller's options for an asynchronous invocation.
 #[derive(Debug, Default, PartialEq)]
 pub struct Options {
-    /// When it may begin.
     pub start: StartTime,
-    /// Its idempotency key.
+    /// The idempotency key.
     pub key: Option<String>,
-    /// The URL to notify when it has ended.
+    /// The URL to notify when the execution finishes.
     pub callback: Option<String>,
-    /// The failed execution that it repeats.
+    /// The failed execution that this one retries.
     pub retry_of: Option<ExecutionId>,
-    /// The name of its group.
     pub group: Option<String>,
 }
 
@@ -48,7 +46,7 @@ pub enum StartTime {
 /// An invocation as it is queued.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct QueuedInvocation {
-    /// The number of the claim on the execution that queued it.
+    /// The execution's fencing token when this delivery was queued.
     #[serde(rename = "c")]
     pub(crate) fencing_token: u32,
     #[serde(rename = "p")]
@@ -63,7 +61,7 @@ pub(crate) struct QueuedInvocation {
 }
 
 impl QueuedInvocation {
-    /// Encodes it without spare capacity, since many may wait.
+    /// Encodes the invocation without spare capacity, since many may be waiting in memory.
     pub(crate) fn encode(&self) -> Bytes {
         let event = rmp_serde::to_vec_named(self).expect("an invocation can be serialized");
         event.into_boxed_slice().into()
@@ -71,7 +69,7 @@ impl QueuedInvocation {
 }
 
 impl StartTime {
-    /// The earliest time at which it may begin; `None` if at once.
+    /// The earliest time to start, or `None` for immediately.
     fn not_before(self, now: SystemTime, delay_max: Duration) -> Result<Option<SystemTime>, Error> {
         let delay = match self {
             Self::Now => return Ok(None),
@@ -97,10 +95,10 @@ impl StartTime {
     }
 }
 
-/// Checks the function, the payload and the delay of a request as [`submit`] does, and stores nothing.
+/// Validates a request's function, payload size and delay, without storing anything.
 ///
 /// # Errors
-/// When [`submit`] would refuse it for one of these.
+/// Returns the error that [`submit`] would return for these.
 pub fn check(jobs: &JobContext, request: &invoker::Request, start: StartTime) -> Result<(), Error> {
     function(jobs, request)?;
     let delay_max = jobs.executions().settings().delay_max;
@@ -108,12 +106,14 @@ pub fn check(jobs: &JobContext, request: &invoker::Request, start: StartTime) ->
     Ok(())
 }
 
-/// Records an execution and queues it, or finds the one that its key names. The qualifier selects the version at delivery. An
-/// execution that does not begin within its function's maximum age, or else `age_max`, is given up. Returns the status of its
-/// record, unless that has expired.
+/// Records and queues an execution, or finds the existing one for its idempotency key. Returns its ID and status. The
+/// status is `None` if the record has expired.
+///
+/// The qualifier is resolved at delivery. The execution expires unless it starts within its function's maximum age,
+/// which defaults to `age_max`.
 ///
 /// # Errors
-/// When it is not accepted.
+/// Fails if the request is invalid, a limit is reached, or the store or queue is unavailable.
 pub async fn submit(
     jobs: &JobContext,
     (request, qualifier): (invoker::Request, Option<Qualifier>),
@@ -164,7 +164,7 @@ pub async fn submit(
     }
     let is_parked = is_grouped
         || (not_before.is_some() && jobs.node().cluster_supports(Feature::ExecutionTimers));
-    // A parked delivery is claimed when it is released.
+    // A parked delivery receives its fencing token when it is released.
     let make_delivery = &|id| delivery(&request, &new, id, u32::from(!is_parked));
     let placement = if is_parked {
         Some(Placement::Parked(Parking {
@@ -183,7 +183,7 @@ pub async fn submit(
     };
     let accepted = executions.accept_with(&new, placement.as_ref()).await;
     let accepted = accepted.map_err(|error| match error {
-        // Whatever the store did: nothing is queued yet, so nothing runs.
+        // Even if the write took effect, nothing has been queued, so nothing runs.
         Error::Store(error) if !is_parked => {
             let failure = Failure::from(&error);
             let effect = Effect::Refused;
@@ -227,7 +227,7 @@ async fn start_workflow(
     request: &invoker::Request,
     new: &NewExecution<'_>,
 ) -> Result<(ExecutionId, Option<Status>), Error> {
-    // The key may be that of a job from before the function was durable.
+    // The key may belong to a job from before the function became durable.
     if let Some(job) = jobs.executions().find_by_key(new).await? {
         return Ok(job);
     }
@@ -258,7 +258,6 @@ async fn start_workflow(
     }
 }
 
-/// The delivery of an execution for a claim.
 fn delivery(
     request: &invoker::Request,
     new: &NewExecution<'_>,
@@ -317,7 +316,8 @@ fn function(jobs: &JobContext, request: &invoker::Request) -> Result<Arc<Functio
     }
 }
 
-/// The maximum age by the settings of a version or an alias, if it has settings. They are in the function's current record.
+/// The maximum age from a version's or alias's own settings, which the current function record stores. The outer `None`
+/// means that it has no settings.
 fn qualified_age_max(
     jobs: &JobContext,
     request: &invoker::Request,

@@ -1,5 +1,5 @@
-//! Removes expired records: executions by age and number, those that no client knows of, and idempotency keys past their window.
-//! Beyond a limit on their number, the space that has most loses first. `index.rs` says which records a sweep reads.
+//! Removes old and unacknowledged executions, and expired idempotency keys. If too many remain, the space with the most
+//! is evicted first. `index.rs` explains which records a sweep reads.
 
 use std::collections::{BTreeSet, HashSet};
 use std::time::Duration;
@@ -46,11 +46,11 @@ const DELETIONS_PER_TRANSACTION: usize = 40;
 /// What a sweep did.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct SweepReport {
-    /// Executions removed after their end.
+    /// Finished executions that were removed.
     pub(super) removed: usize,
-    /// Removed executions that no client knows of.
+    /// Removed executions that were never acknowledged to a client.
     pub(super) unheard: usize,
-    /// Lost executions, which were ended.
+    /// Lost executions that were marked as failed or expired.
     pub(super) lost: usize,
     /// Pending notifications that were sent.
     pub(super) told: usize,
@@ -66,16 +66,16 @@ pub(super) struct SweepReport {
 struct Progress {
     /// Executions that were accepted at this time or later are still new.
     new_from_ms: u64,
-    /// Those that were accepted at this time or later were not read again yet.
+    /// Executions accepted at or after this time have not had their second read.
     reread_from_ms: u64,
     payloads_len: usize,
 }
 
-/// The executions that a sweep has read, by case.
+/// The executions that a sweep has read, grouped by the action they need.
 #[derive(Default)]
 struct SweepCandidates {
     read: HashSet<ExecutionId>,
-    /// Those that have ended. They may be missing from the index.
+    /// Finished executions, which may not be indexed yet.
     ended: BTreeSet<IndexEntry>,
     /// The checks that later sweeps need.
     checks: BTreeSet<IndexEntry>,
@@ -148,7 +148,7 @@ impl Executions {
         for candidate in candidates.lost {
             report.lost += usize::from(self.end_lost(candidate, now).await?);
         }
-        // Only now, so that the next sweep repeats what a failed one left.
+        // Save the progress last, so that the next sweep redoes the work of a failed one.
         let progress = serde_json::to_vec(&progress).expect("numbers can be serialized");
         self.store.put(PROGRESS_KEY, progress.into(), None).await?;
         (report.keys, report.keys_dropped) = self.sweep_keys(now).await?;
@@ -230,13 +230,13 @@ impl Executions {
                 candidates.ended.insert(ended);
             }
             None if age_ms <= NEW_AGE_MAX_MS => {}
-            // It may wait for any time, and its group finds a lost delivery.
+            // A group member may wait indefinitely, and its group detects lost deliveries.
             None if record.member.is_some() => {}
             None if execution.status == Status::Accepted => {
                 let unheard = VersionedRecord { record, revision };
                 candidates.unheard.push(unheard);
             }
-            // A backlog needs no checks: it is read again before it can count as lost.
+            // A queued execution needs no check yet, because its second read comes before it can count as lost.
             None if !record.is_synchronous && age_ms <= REREAD_AGE_MS => {}
             None => {
                 let lost_at_ms = self.lost_at_ms(&record, now);
@@ -252,13 +252,13 @@ impl Executions {
     /// After this time, an execution that has not ended counts as lost.
     fn lost_at_ms(&self, record: &Record, now: u64) -> u64 {
         if record.is_synchronous {
-            // Recording its end may take that long.
+            // Allow time to record the result.
             let patience_ms = duration_ms(self.settings.record_timeout) + NEW_AGE_MAX_MS;
             return record.expires_at_ms + patience_ms;
         }
         let execution = &record.execution;
         let due_ms = execution.not_before_ms.unwrap_or(execution.accepted_at_ms);
-        // Its maximum age counts anew after a pause of its function.
+        // The maximum age restarts when a paused function is resumed.
         let age_start_ms = self.node.as_ref().and_then(|node| {
             let registry = node.registry();
             let registered = registry.function(&execution.space, &execution.function_id)?;
@@ -268,7 +268,7 @@ impl Executions {
         record.expires_at_ms + paused_ms + LOST_AFTER_MS
     }
 
-    /// Removes ended executions beyond the limits, and adds those of `ended` that stay to the index. Returns how many it removed.
+    /// Removes finished executions beyond the limits, and indexes the rest of `ended`. Returns the number removed.
     async fn remove_ended(
         &self,
         now: u64,
@@ -285,7 +285,7 @@ impl Executions {
             .chain(ended.first())
             .map(|entry| entry.at_ms)
             .min();
-        // The index is read only when that is worth it: a tenth beyond the number, or a hundredth beyond the age.
+        // Reading the index is expensive, so wait until the count is 10% over its limit, or the age 1% over.
         let is_long = len.saturating_sub(payloads_len + len_max / 10) > len_max;
         let overdue_ms = now.saturating_sub(age_max_ms.saturating_add(age_max_ms / 100));
         let mut removed = 0;
@@ -302,7 +302,8 @@ impl Executions {
         Ok(removed)
     }
 
-    /// Applies the limits to the executions in the index and in `ended`. Leaves those in `ended` that stay and are not indexed.
+    /// Applies the limits to the index and `ended` together. Afterwards, `ended` contains the retained executions that
+    /// are not indexed yet.
     async fn remove_excess(
         &self,
         now: u64,
@@ -310,7 +311,7 @@ impl Executions {
     ) -> Result<usize, StoreError> {
         let indexed = index::read(self.store(), ENDS, u64::MAX).await?;
         let indexed = BTreeSet::from_iter(indexed);
-        // An execution stays as long as its payload.
+        // An execution is retained as long as its payload.
         let with_payload = self.trim_payloads(now).await?;
         let oldest_ms = now.saturating_sub(duration_ms(self.settings.keep_age_max));
         let mut expired = Vec::new();

@@ -1,5 +1,5 @@
-//! Records of synchronous runs, whose caller waits for them. They are in no queue: the node that begins one ends it, and if that
-//! node dies, the sweep does.
+//! Records synchronous runs, whose callers wait for the result. They are never queued. The node that starts a run also
+//! finishes it, and the sweep does so if that node dies.
 
 use std::time::Duration;
 
@@ -12,28 +12,27 @@ use protocol::{Execution, ExecutionId, FunctionId, Phases, Space, api};
 
 use super::{EndOutcome, Error, Executions, Record, Run, count, end, execution_key, result_key};
 
-/// The end of a synchronous run.
+/// The outcome of a synchronous run.
 #[derive(Debug, Clone)]
 pub struct SynchronousRunEnd {
     /// The final status.
     pub status: Status,
-    /// The name of the node that ran it, if it is another one.
+    /// The node that ran the function, if it was not this one.
     pub node: Option<String>,
     /// Whether it was a warm or a cold start.
     pub start: Option<StartKind>,
     /// How long each phase took.
     pub phases: Phases,
-    /// Its response or output.
+    /// The function's response or output.
     pub result: Option<api::ExecutionResult>,
-    /// Why it did not succeed.
     pub error: Option<Trouble>,
 }
 
 impl Executions {
-    /// Records that a run begins on this node; it ends within `limit`.
+    /// Records the start of a run on this node, which must finish within `limit`.
     ///
     /// # Errors
-    /// The store's; then the run was not recorded, or the sweep ends it.
+    /// Returns [`Error::Store`]. If the record was written anyway, the sweep marks it as failed.
     pub async fn begin_synchronous_run(
         &self,
         space: &Space,
@@ -76,7 +75,7 @@ impl Executions {
             stored: Bytes::new(),
         };
         record.begin(&self.node_name, unix_ms(now));
-        // Registered before the record is written: a cancellation after that finds the run.
+        // Register before writing the record, so that any later cancellation finds the run.
         let run = self.enter(space, id, record.fencing_token);
         run.note_start(&record);
         let absent = Some(Precondition::Absent);
@@ -86,10 +85,10 @@ impl Executions {
         Ok(run)
     }
 
-    /// Ends a synchronous run; `false` if it has already ended. Retries for `retry_for` while the store is unreachable.
+    /// Records the outcome of a synchronous run. Returns `false` if it has already finished.
     ///
     /// # Errors
-    /// The store's.
+    /// Fails if the store is unavailable for longer than `retry_for`.
     pub async fn end_synchronous_run(
         &self,
         run: &Run,

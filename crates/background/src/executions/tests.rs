@@ -269,7 +269,7 @@ async fn execution_ends_once_and_ignores_node_without_claim() {
     let cluster = three_nodes();
     let id = cluster.queued(0).await;
     let stopped = cluster.begin(0, id, 1).await.unwrap();
-    // Its lease expired, and another node has the delivery.
+    // The lease expired, and another node holds the delivery.
     let run = cluster.begin(1, id, 1).await.unwrap();
     assert!(!cluster.succeed(0, &stopped).await);
     let none = Phases::default();
@@ -405,7 +405,7 @@ async fn executions_are_listed_newest_first_in_pages() {
     drop(run);
 }
 
-/// A later version may have written them.
+/// A later version may have written the unreadable records.
 #[tokio::test]
 async fn list_continues_after_many_unreadable_records() {
     let cluster = three_nodes();

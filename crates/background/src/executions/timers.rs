@@ -1,8 +1,9 @@
-//! Queues delayed executions when they are due. All nodes do the same.
+//! Queues delayed executions when they are due. This runs on every node.
 //!
-//! A node leases a batch of due timers by moving them ahead, so they fire again if it dies. For each, it makes a new claim on the
-//! execution, which voids any earlier delivery, queues the parked delivery, and removes that and the timer. If the queue has no
-//! room, the timer joins the overdue ones of its function. Only the oldest of those are tried again.
+//! A node leases a batch of due timers by moving them into the future, so they fire again if it dies. For each timer,
+//! it increments the execution's fencing token to invalidate earlier deliveries, queues the parked delivery, and then
+//! deletes the parked copy and the timer. If the queue is full, the timer moves to its function's overdue list, of
+//! which only the oldest entries are retried.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,11 +25,11 @@ use super::{Error, Executions, delivery_id, now_ms};
 use crate::node::Node;
 use crate::quota_queue::QuotaQueue;
 
-/// The longest pause between two looks at the timers.
+/// The maximum interval between polls of the timers.
 pub(super) const POLL_INTERVAL_MS: u64 = 1_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(POLL_INTERVAL_MS);
 
-/// The pauses between two looks at the overdue timers: usually, and after some were queued.
+/// The interval between polls of the overdue timers: normally, and after progress.
 const OVERDUE_PAUSES: (Duration, Duration) = (Duration::from_secs(2), Duration::from_millis(50));
 
 /// After this time, a leased timer fires again.
@@ -37,16 +38,16 @@ pub(super) const LEASE_MS: u64 = 10_000;
 /// Timers that one transaction leases. etcd accepts 128 operations, and each needs two.
 const BATCH_LEN: usize = 40;
 
-/// The batches of overdue timers of one function, before the next function gets its turn.
+/// The maximum number of overdue batches per function before moving on to the next function.
 const OVERDUE_BATCHES_MAX: usize = 30;
 
 /// What happened to a due execution.
 enum FireOutcome {
-    /// It needs no timer any more.
+    /// The timer is no longer needed.
     Done,
-    /// The queue did not take it.
+    /// The queue rejected the delivery.
     Refused,
-    /// Another node has claimed it since.
+    /// Another node has issued a newer fencing token.
     Superseded,
 }
 
@@ -99,7 +100,7 @@ impl DelayTimers {
         }
     }
 
-    /// Fires a batch of due timers. Returns the pause until the next look.
+    /// Fires a batch of due timers. Returns the time until the next poll.
     pub(crate) async fn release_due(&self, now_ms: u64) -> Result<Duration, Error> {
         let end = timer_key(now_ms + POLL_INTERVAL_MS, "");
         let store = self.executions.store();
@@ -116,7 +117,7 @@ impl DelayTimers {
         Ok(Duration::ZERO)
     }
 
-    /// Fires the oldest overdue timers of each function, until its queue refuses one. Returns the pause until the next look.
+    /// Fires each function's oldest overdue timers until the queue rejects one. Returns the time until the next poll.
     pub(super) async fn release_overdue(&self) -> Result<Duration, Error> {
         let store = self.executions.store();
         let mut pause = OVERDUE_PAUSES.0;
@@ -139,7 +140,7 @@ impl DelayTimers {
         }
     }
 
-    /// Leases timers and fires them; false if another node came first, or the queue refused one.
+    /// Leases and fires timers. Returns `false` if another node leased them first, or the queue rejected a delivery.
     async fn fire_batch(&self, timers: Vec<Entry>, now_ms: u64) -> Result<bool, Error> {
         let mut lease = Transaction::default();
         let mut firing = Vec::new();
@@ -155,7 +156,7 @@ impl DelayTimers {
             let moved = [Write::Delete(timer.key), Write::Put(leased, timer.value)];
             lease.writes.extend(moved);
         }
-        // Not through the shared commits, which would pay for each conflict between nodes.
+        // Bypass group commit, where each conflict between nodes would slow down unrelated writes.
         if !self.executions.store().try_commit(lease).await? {
             return Ok(false);
         }
@@ -166,7 +167,7 @@ impl DelayTimers {
         Ok(are_taken)
     }
 
-    /// Releases the execution of a leased timer, and ends the lease; false if the queue refused it.
+    /// Queues the execution of a leased timer, and releases the lease. Returns `false` if the queue rejected it.
     async fn fire(&self, leased: String, timer: Timer) -> Result<bool, Error> {
         let mut transaction = Transaction::default();
         let is_taken = match self.release(&timer).await? {
@@ -175,7 +176,7 @@ impl DelayTimers {
             FireOutcome::Refused => {
                 let overdue = Write::Put(timer.overdue_key(), timer.encode());
                 transaction.writes.push(overdue);
-                // Otherwise another node has leased it since, and the execution would have two timers.
+                // If another node has leased the timer since, this write would create a second one.
                 let is_own = (leased.clone(), Precondition::Present);
                 transaction.preconditions.push(is_own);
                 false
@@ -186,7 +187,8 @@ impl DelayTimers {
         Ok(is_taken)
     }
 
-    /// Moves a due execution from the store into the queue, or into its group. Every delayed execution passes here, and repeating it is safe.
+    /// Moves a due execution from the store into the queue or its group. This is idempotent, and every delayed
+    /// execution passes through it.
     async fn release(&self, timer: &Timer) -> Result<FireOutcome, Error> {
         let executions = &self.executions;
         let space = &timer.space;
@@ -227,7 +229,7 @@ impl DelayTimers {
                 Failure::new(ErrorCode::Internal, Component::Store, Effect::Refused, why)
             }
         };
-        // No change if it has ended or was claimed meanwhile. The sweep sends its notifications.
+        // This does nothing if the execution has finished or has a newer token. The sweep sends the notifications.
         executions
             .give_up(space, id, fencing_token, &failure, true)
             .await?;
@@ -236,7 +238,7 @@ impl DelayTimers {
 
     /// Adds a due execution to its group; false if its function has no limit for groups, or it is no longer parked.
     async fn release_to_group(&self, timer: &Timer) -> Result<bool, Error> {
-        // First, so that the timers of a batch keep their order.
+        // Take the position first, so that the timers of a batch keep their order.
         let position = self.executions.groups.next_position().await?;
         let limit =
             self.executions
@@ -293,7 +295,7 @@ fn function_prefix(timer: &Entry) -> String {
     timer.key.split_inclusive('/').take(3).collect()
 }
 
-/// The pause after a look at the timers. Logs a failure.
+/// Returns the time until the next poll, and logs any failure.
 fn next_pause(outcome: Result<Duration, Error>, failures: &mut FailureLog) -> Duration {
     match outcome {
         Ok(pause) => {

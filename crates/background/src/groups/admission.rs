@@ -1,7 +1,7 @@
-//! The turn of an event in its group, from its release to its end.
+//! Decides whether a grouped event may run, and records its progress until it leaves the group.
 //!
-//! Its delivery has a ticket after the encoded event, which other readers ignore: the key of its member, and its claim. An attempt
-//! starts only while that member has the claim, so a repeated delivery cannot run after its successor.
+//! The delivery carries a [`GroupTicket`]. An attempt starts only while the member still has the ticket's fencing
+//! token, so a duplicate delivery cannot run after the next member.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -24,37 +24,38 @@ use super::{Groups, MemberRecord, to_json};
 /// The prefix of the [`Tombstone`]s, which are named like their members.
 const TOMBSTONES: &str = "group-failures/";
 
-/// How long a tombstone stays if its dead letter is stored. It tells an early redrive from a repeated delivery, and counts for no quota.
+/// How long a tombstone is kept once its dead letter is stored. Earlier versions need it to tell an early redrive from
+/// a duplicate. The time is short because tombstones count towards no quota.
 const TOMBSTONE_AGE_MS: u64 = 600_000;
 
-/// How long it stays otherwise, for a node that returns with its embedded queue.
+/// How long a tombstone is kept otherwise, in case a crashed node returns with its embedded queue.
 const TOMBSTONE_AGE_MAX_MS: u64 = 30 * 86_400_000;
 
-/// What the group of an event allows its delivery.
+/// Whether an event's group allows a delivery to run.
 #[derive(Debug)]
 pub(crate) enum GroupAdmission<'a> {
-    /// It has no group, or is a redriven dead letter, which has left its group.
+    /// The event has no group, or left its group as a dead letter and was redriven.
     Ungrouped,
-    /// It may run.
+    /// The event may run.
     Admitted(Box<EventMember<'a>>),
-    /// The event has succeeded, or belongs to another delivery.
+    /// The event has already succeeded, or a newer delivery has replaced this one.
     Stale,
-    /// The event was given up for this reason, but its node died before it became a dead letter.
+    /// The event failed permanently, but its node died before storing the dead letter.
     Failed(Box<Failure>),
 }
 
-/// The member of an event whose turn it is.
+/// The group membership of an admitted event.
 #[derive(Debug)]
 pub(crate) struct EventMember<'a> {
     groups: &'a Groups,
     record: MemberRecord,
-    /// That of the record, as this attempt has last read or written it.
+    /// The revision at which this attempt last read or wrote the record.
     revision: Mutex<Revision>,
-    /// Whether a workflow has taken its place.
+    /// Whether a workflow has taken over the membership.
     is_handed_over: AtomicBool,
 }
 
-/// Says for a while that an event has left its group by failing.
+/// A temporary record that an event failed and left its group.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Tombstone {
@@ -65,10 +66,10 @@ struct Tombstone {
 }
 
 impl Groups {
-    /// Finds out whether the delivery of an event may run.
+    /// Decides whether an event's delivery may run.
     ///
     /// # Errors
-    /// A refusal that returns it to its queue.
+    /// Returns a rejection that requeues the delivery if the store fails.
     pub(crate) async fn admit(
         &self,
         leased: &LeasedDelivery,
@@ -143,15 +144,13 @@ impl Groups {
 }
 
 impl EventMember<'_> {
-    /// The key of its record.
+    /// The store key of the member's record.
     pub(crate) fn key(&self) -> String {
         self.record.member.key()
     }
 
-    /// Checks that the event has an attempt left. Its queue does not know those of lost deliveries.
-    ///
-    /// # Errors
-    /// The reason to give it up.
+    /// Checks that the event has an attempt left. This includes attempts of lost deliveries, which the queue cannot
+    /// count.
     pub(crate) fn check_attempts(&self, attempt: &Attempt<'_>) -> Result<(), Failure> {
         let used = attempt.leased.attempts + self.record.lost_attempts.unwrap_or_default();
         match attempt.attempts_max {
@@ -160,10 +159,7 @@ impl EventMember<'_> {
         }
     }
 
-    /// Records that an attempt starts.
-    ///
-    /// # Errors
-    /// A refusal; the function must not be called.
+    /// Records the start of an attempt. The function must not be called if this fails.
     pub(crate) async fn start(&self) -> Result<(), Failure> {
         let started = MemberRecord {
             started_at_ms: Some(now_ms()),
@@ -174,25 +170,23 @@ impl EventMember<'_> {
         Ok(())
     }
 
-    /// Leaves its place to the workflow that it has started, whose end frees it.
-    ///
-    /// # Errors
-    /// A refusal.
+    /// Transfers the membership to the workflow that the event started. The workflow leaves the group when it finishes.
     pub(crate) async fn hand_over(&self, workflow: ExecutionId) -> Result<(), Failure> {
         self.is_handed_over.store(true, Ordering::Relaxed);
         let linked = MemberRecord {
             execution: Some(workflow),
             ..self.record.clone()
         };
-        // After a concurrent change, the workflow has ended, or another delivery finds it.
+        // A conflict is harmless: either the workflow has finished, or another delivery will find it.
         let written = unless_conflict(self.groups.replace(&linked, self.revision()).await);
         written.map(drop).map_err(|error| refusal(&error))
     }
 
-    /// Leaves the group after a success, unless a workflow has its place. Retries for `retry_for` while the store is unreachable.
+    /// Leaves the group after a success, unless a workflow has taken over the membership.
     ///
     /// # Errors
-    /// When that is not stored, or another attempt has started since. The delivery must stay in its queue.
+    /// Fails if another attempt has started, or the store is unavailable for longer than `retry_for`. The delivery must
+    /// then stay queued.
     pub(crate) async fn succeed(&self, retry_for: Duration) -> Result<(), Failure> {
         let until = Instant::now() + retry_for;
         let mut backoff = OUTAGE_BACKOFF;
@@ -216,10 +210,7 @@ impl EventMember<'_> {
         }
     }
 
-    /// Leaves the group, as its delivery is about to become a dead letter.
-    ///
-    /// # Errors
-    /// When that is not stored. The delivery must stay in its queue.
+    /// Leaves the group before the delivery becomes a dead letter. The delivery must stay queued if this fails.
     pub(crate) async fn fail(&self, reason: &Failure) -> Result<(), Failure> {
         let key = self.key();
         let at_ms = now_ms();
@@ -251,7 +242,7 @@ impl EventMember<'_> {
     }
 }
 
-/// Prepares the parked delivery of an event for the queue. Each claim has its own id.
+/// Prepares an event's parked delivery for the queue. Each fencing token yields a different delivery ID.
 pub(super) fn with_ticket(parked: Delivery, key: &str, fencing_token: u32) -> Delivery {
     let ticket = GroupTicket {
         member_key: key.to_owned(),
@@ -286,7 +277,7 @@ fn tombstone_removal(member_key: &str, at_ms: u64) -> Write {
     Write::Put(timer, removal.encode())
 }
 
-/// Returns a delivery to its queue without costing an attempt. Its next lease finds out what is left to do.
+/// Converts a store error to a rejection, which requeues the delivery without using an attempt.
 fn refusal(error: &StoreError) -> Failure {
     let code = match error {
         StoreError::Precondition { .. } => ErrorCode::Overloaded,

@@ -17,7 +17,7 @@ use super::{Error, GroupDispatcher, GroupId, Groups, MemberRecord, Wakeup, admis
 /// The name of the record that lists the released members. It sorts before their names.
 const HEAD: &str = "!";
 
-/// How many members of a backlog run at once after their function has lost its limit.
+/// The concurrency at which a backlog drains after its function's limit is removed.
 const DRAIN_LIMIT: u32 = 100;
 
 /// Members that one commit releases.
@@ -34,7 +34,7 @@ struct Released {
     at_ms: u64,
 }
 
-/// What a change of a group's head leaves to be done.
+/// The work that remains after a group's head was updated.
 #[derive(Debug, Default)]
 struct AdvancePlan {
     /// The members to queue, each with whether another of its group was released before.
@@ -90,7 +90,8 @@ impl GroupDispatcher {
         Ok(())
     }
 
-    /// Queues the delivery of a released member for a claim; false if the queue refused it. Its age counts from now.
+    /// Queues a released member with this fencing token, and restarts its age. Returns `false` if the queue rejected
+    /// it.
     pub(super) async fn queue_member(
         &self,
         record: &MemberRecord,
@@ -123,7 +124,7 @@ impl GroupDispatcher {
         };
         let space = &member.group.space;
         if let Some(id) = record.execution {
-            // No change if it has ended meanwhile. The sweep sends its notifications.
+            // This does nothing if the job has already finished. The sweep sends the notifications.
             self.jobs
                 .give_up(space, id, fencing_token, &failure)
                 .await?;
@@ -136,8 +137,8 @@ impl GroupDispatcher {
 }
 
 impl Groups {
-    /// Brings the head of a group up to date, and adds as many members as the limit allows. Each gets a timer, which queues it if this
-    /// node does not.
+    /// Updates a group's head, and releases as many members as the limit allows. A timer per member queues it if this
+    /// node fails to.
     async fn release_next(&self, group: &GroupId, limit: usize) -> Result<AdvancePlan, Error> {
         let prefix = group.prefix();
         let head_key = group.key(HEAD);
@@ -164,7 +165,7 @@ impl Groups {
                         true
                     }
                     Err(_) if last_key.as_ref().is_none_or(|last| key < *last) => false,
-                    // It is beyond the page, which matters only if there may be room.
+                    // The member sorts after this page. Look it up only if the group may be below its limit.
                     Err(_) => released.len() >= limit || self.store.get(&key).await?.is_some(),
                 };
                 if is_present {

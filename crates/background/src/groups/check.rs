@@ -1,5 +1,7 @@
-//! Keeps a lost delivery from blocking its group: a released member that shows no progress is queued again, under a new claim that
-//! voids the earlier delivery. The pauses between checks double, so a member that only waits in a long queue still gets its turn.
+//! Prevents a lost delivery from blocking its group.
+//!
+//! A released member that makes no progress is requeued with a new fencing token, which invalidates the earlier
+//! delivery. Checks back off exponentially, so a member that is merely waiting in a long queue eventually runs.
 
 use std::time::Duration;
 
@@ -15,10 +17,10 @@ use super::{Error, GroupDispatcher, GroupId, MemberRecord};
 /// The time from the release of a member to its first check, once it is in a queue.
 pub(super) const CHECK_AFTER_MS: u64 = 600_000;
 
-/// The longest pause between two checks of a member that is in a queue.
+/// The maximum interval between checks of a queued member.
 const CHECK_PAUSE_MAX_MS: u64 = 24 * 3_600_000;
 
-/// The longest pause between two offers of a member to a full queue.
+/// The maximum interval between retries while the queue is full.
 const OFFER_PAUSE_MAX_MS: u64 = 60_000;
 
 /// How long after the timeout of its last attempt, and the function's own backoff, a member counts as lost.
@@ -31,17 +33,17 @@ pub(super) struct Check {
     pub(super) group: GroupId,
     pub(super) name: String,
     pub(super) released_at_ms: u64,
-    /// Whether a queue is known to have accepted it.
+    /// Whether a queue has confirmed the member's delivery.
     pub(super) is_queued: bool,
 }
 
-/// What a check has found.
+/// The result of checking a released member.
 pub(crate) enum MemberState {
     /// The member has left its group.
     Gone,
-    /// It runs, or waits for a known reason.
+    /// The member is running, or is waiting for a known reason.
     Active,
-    /// It needs a delivery with this claim.
+    /// The member must be requeued with this fencing token.
     Lost(u32),
 }
 
@@ -51,7 +53,7 @@ impl Check {
         Write::Put(timers::key(at_ms, &self.name), timer.encode())
     }
 
-    /// The transaction that stores it in place of another timer, unless a node has leased that one.
+    /// Builds a transaction that replaces `timer` with this check, unless another node has leased that timer.
     pub(super) fn replacing(&self, timer: String, at_ms: u64) -> Transaction {
         Transaction {
             preconditions: vec![(timer.clone(), Precondition::Present)],
@@ -97,7 +99,7 @@ impl GroupDispatcher {
         Ok(())
     }
 
-    /// Makes a new claim on a member that has not started, or not for a long time.
+    /// Checks a member, and issues a new fencing token if it has not started an attempt recently.
     async fn examine(
         &self,
         record: &MemberRecord,
@@ -139,7 +141,7 @@ impl GroupDispatcher {
     }
 }
 
-/// The longest time between the starts of two attempts, by a function's own settings. Jitter lengthens a pause by up to a half.
+/// The maximum time between the starts of two attempts under a function's own settings, including up to 50% jitter.
 fn attempt_gap_max(function: &Function) -> Duration {
     let backoff = function.delivery.as_ref().and_then(|spec| spec.backoff);
     let (_, pause_max) = backoff

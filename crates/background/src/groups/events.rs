@@ -1,5 +1,5 @@
-//! Accepts events with a `partitionkey`. A delivery that cannot join its group is queued without it, since the key must never be the
-//! reason for a refusal.
+//! Adds events with a `partitionkey` to their groups. A delivery that cannot join its group is queued ungrouped,
+//! because the key must never cause an event to be rejected.
 
 use std::collections::HashSet;
 
@@ -16,7 +16,7 @@ use super::{Error, GroupId, Groups, Member, Wakeup};
 use crate::parked;
 use crate::quota_queue::QuotaQueue;
 
-/// Takes the deliveries of an event, which begin at `first`, that belong to a group.
+/// Removes and returns the grouped deliveries among `deliveries[first..]`, which all belong to `event`.
 pub(crate) fn take_grouped(
     registry: &Registry,
     event: &Event,
@@ -46,10 +46,10 @@ pub(crate) fn take_grouped(
 }
 
 impl Groups {
-    /// Queues the deliveries without a group, and then adds the others to their groups.
+    /// Queues the ungrouped deliveries, and then adds the others to their groups.
     ///
     /// # Errors
-    /// The queue's. Its effect says whether some may have been accepted.
+    /// Fails if the queue does. The failure's effect says whether some deliveries may have been accepted.
     pub(crate) async fn enqueue_events(
         &self,
         queue: &QuotaQueue,
@@ -67,7 +67,8 @@ impl Groups {
         let position = position
             .inspect_err(|error| self.warn_ungrouped(error))
             .ok();
-        // Each refusal takes time, and those that follow would overtake it.
+        // Skip a space after its first rejection: rejections are slow, and later events would overtake the rejected
+        // one.
         let mut refused_spaces = HashSet::new();
         for (index, (group, delivery)) in grouped.into_iter().enumerate() {
             let Some(position) = position.filter(|_| !refused_spaces.contains(&group.space)) else {

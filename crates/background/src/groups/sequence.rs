@@ -1,8 +1,8 @@
-//! Orders the members of groups without a counter that nodes would compete for, and without their clocks.
+//! Orders group members without a contended counter, and without relying on clocks.
 //!
-//! A position is the store's revision, read before the member is written. Work that is sent after another's 202 thus gets a greater
-//! one. Revisions begin anew when the records are copied to another store, so an epoch precedes them. Its record names the revision
-//! of an anchor, which a copy does not keep.
+//! A position is the store's revision, read before the member is written. Work submitted after an earlier request's 202
+//! therefore sorts later. Revisions restart when records are copied to another store, so positions are prefixed with an
+//! epoch. To detect a copy, the epoch record stores the revision of an anchor key, which copying does not preserve.
 
 use std::fmt::Display;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,7 +24,7 @@ const PREFIX: &str = "group-epoch/";
 const ANCHOR: &str = "group-epoch/anchor";
 const EPOCH: &str = "group-epoch/number";
 
-/// How long a request waits for reads, its own and those of others.
+/// The timeout for a position, including the wait for other requests' reads.
 const READ_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A place in the order of all members.
@@ -32,7 +32,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) struct Position {
     epoch: u64,
     revision: u64,
-    /// Orders those of one node that share a revision.
+    /// Breaks ties between one node's positions at the same revision.
     number: u64,
 }
 

@@ -275,7 +275,7 @@ async fn dead_letter_lets_the_next_event_run_and_survives_a_crash() {
     let settled = invocations.failed(&leased, &reason, outcome.clone()).await;
     assert_eq!(settled, outcome);
     cluster.work().await;
-    // Its node returns after a day, and has not stored the dead letter.
+    // The node returns after a day, without having stored the dead letter.
     fire(node, 86_400_000).await;
     let repeated = deliver(node, &leased).await.unwrap_err();
     assert!(repeated.is_last && repeated.message == "no stock");

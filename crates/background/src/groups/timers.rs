@@ -1,5 +1,5 @@
-//! The background work of each node for groups: advancing those that it has changed, firing the timers `group-timers/<time>/<name>`
-//! that other nodes left, and applying raised limits.
+//! The loops of the [`GroupDispatcher`]. They advance groups that this node changed, fire the timers that other nodes
+//! left at `group-timers/<time>/<name>`, and apply raised limits.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use super::{Error, GroupDispatcher, GroupId, function_prefix, to_json};
 
 const TIMERS: &str = "group-timers/";
 
-/// How long a node has for a step, before another repeats it.
+/// How long a node may take for a step before another node repeats it.
 pub(super) const LEASE_MS: u64 = 10_000;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -40,7 +40,7 @@ const PAGE_LEN: usize = 1_000;
 /// The `delivery.concurrentPerGroup` of the functions that have one.
 type Limits = HashMap<(Space, FunctionId), u32>;
 
-/// What is to be done when a timer fires.
+/// The action to take when a timer fires.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) enum Timer {
@@ -133,7 +133,7 @@ impl GroupDispatcher {
             let moved = [Write::Delete(entry.key), Write::Put(leased, entry.value)];
             lease.writes.extend(moved);
         }
-        // Not through the shared commits, which would pay for each conflict between nodes.
+        // Bypass group commit, where each conflict between nodes would slow down unrelated writes.
         if store.try_commit(lease).await? {
             for outcome in join_all(firing).await {
                 outcome?;

@@ -1,4 +1,5 @@
-//! The groups that this node is to advance. They take turns, and one advance serves all changes of its group so far.
+//! The queue of groups that this node must advance. Groups are served round-robin, and wakeups for the same group are
+//! coalesced.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 
@@ -10,7 +11,7 @@ use tokio::sync::Notify;
 use super::GroupId;
 use super::timers::{self, LEASE_MS, Timer};
 
-/// The most groups that wait, and the most timers of one. Timers that are left out fire.
+/// Limits on waiting groups and on timers per group. Dropping a wakeup is safe, because its stored timer still fires.
 const GROUPS_MAX: usize = 100_000;
 const TIMERS_MAX: usize = 10_000;
 
@@ -32,13 +33,13 @@ pub(super) struct Wakeups {
 struct State {
     /// The groups that wait, with the timers that their advance makes obsolete.
     waiting: HashMap<GroupId, Vec<String>>,
-    /// Those of them that are not being advanced.
+    /// The waiting groups that are not currently being advanced.
     order: VecDeque<GroupId>,
     advancing: HashSet<GroupId>,
 }
 
 impl Wakeup {
-    /// Adds the write of its timer.
+    /// Creates a wakeup, and appends the write that stores its timer.
     pub(super) fn store(group: &GroupId, writes: &mut Vec<Write>) -> Self {
         let name = format!("{:016x}", rand::random::<u64>());
         let group = group.clone();

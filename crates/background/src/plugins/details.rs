@@ -9,18 +9,14 @@ use protocol::{FunctionId, Space};
 pub enum SystemEventDetails<'a> {
     /// An event was received.
     Received {
-        /// The path.
         path: &'a str,
         /// The headers, flattened.
         headers: Vec<(String, String)>,
     },
     /// A function is called for an event.
     Call {
-        /// The function's space.
         space: &'a Space,
-        /// The function.
         function_id: &'a FunctionId,
-        /// The outcome of the call.
         outcome: Outcome<'a>,
     },
 }
@@ -28,7 +24,7 @@ pub enum SystemEventDetails<'a> {
 /// The outcome of a call.
 #[derive(Debug, Clone, Copy)]
 pub enum Outcome<'a> {
-    /// The call has not ended.
+    /// The call has not finished.
     Open,
     /// The function's response.
     Answered(&'a Bytes),
@@ -46,7 +42,7 @@ impl<'a> SystemEventDetails<'a> {
         }
     }
 
-    /// Encodes it as a JSON object; `envelope` is the event in the recipient's format.
+    /// Encodes the details as a JSON object. `envelope` is the event in the recipient's format.
     pub fn write(&self, envelope: &[u8]) -> Bytes {
         let mut json = Vec::with_capacity(envelope.len() + 256);
         match self {

@@ -1,4 +1,4 @@
-//! The form in which plugins see an event that is no HTTP request. They may change its data.
+//! Presents a non-HTTP event to plugins, which may replace its data.
 
 use base64::Engine;
 use bytes::Bytes;
@@ -12,7 +12,6 @@ use super::SystemEventDetails;
 /// An event, and the stage it is at.
 #[derive(Debug)]
 pub struct EventSubject<'a> {
-    /// The event.
     pub event: &'a mut Event,
     /// The content of the plugin's input besides the event.
     pub about: SystemEventDetails<'a>,
@@ -39,10 +38,10 @@ impl Subject for EventSubject<'_> {
     }
 }
 
-/// Reads data in the form that plugins get: JSON unchanged, anything else as a base64 string.
+/// Decodes data that a plugin returned. JSON is taken as is, and anything else must be a base64 string.
 ///
 /// # Errors
-/// When it is in another form.
+/// Fails if non-JSON data is not valid base64.
 pub fn read_data(data: &RawValue, is_json: bool) -> Result<Bytes, String> {
     if is_json {
         return Ok(Bytes::copy_from_slice(data.get().as_bytes()));

@@ -18,11 +18,10 @@ use tokio::time::Instant;
 use super::state::{Attempt, AttemptKind, AttemptResult, VersionedProgress, slots_between};
 use super::{Fire, Slot, SlotOutcome};
 
-/// A claim that took longer than this is renewed once before the event is queued: meanwhile other nodes may consider this one
-/// dead. Only once, so that slots still fire with a slow store.
+/// A claim that took longer than this to write is renewed before the event is queued, because peers may consider this
+/// node dead by then. It is renewed only once, so that slots still fire with a slow store.
 const CLAIM_FRESH: Duration = Duration::from_secs(1);
 
-/// Runs attempts.
 #[derive(Debug)]
 pub(super) struct AttemptRunner {
     pub(super) store: Arc<dyn Store>,
@@ -56,7 +55,7 @@ pub(super) struct Meters {
 }
 
 impl Meters {
-    /// Looks up the handles. The metrics recorder must be installed before.
+    /// Registers the metrics. Install the metrics recorder first.
     pub(super) fn new() -> Self {
         let slots = |outcome: &'static str| metrics::counter!("hearth_schedule_slots_total", "outcome" => outcome);
         let failures = |reason: &'static str| metrics::counter!("hearth_schedule_failures_total", "reason" => reason);
@@ -72,7 +71,6 @@ impl Meters {
 }
 
 impl AttemptRunner {
-    /// Runs one attempt.
     pub(super) async fn attempt(&self, attempt: &Attempt) -> AttemptResult {
         let ended = match attempt.what {
             AttemptKind::Begin(until_ms) => self.begin(attempt, until_ms).await,
@@ -147,7 +145,7 @@ impl AttemptRunner {
                     .await
             }
             Ok(Ok(SlotOutcome::Skipped)) => self.skip(attempt, claimed).await,
-            // It may have been queued: this node keeps the claim and tries again.
+            // The slot may have been queued, so keep the claim and retry.
             Ok(Err(failure)) if failure.effect != Effect::Refused => {
                 self.warn_queue(attempt, &failure.message);
                 AttemptResult::Refused(Some(claimed))

@@ -1,8 +1,8 @@
-//! Skips the slots of a schedule while its last run has not ended.
+//! Skips a schedule's slots while its previous run is unfinished.
 //!
-//! The run is recorded in the store before it is queued, and whichever node ends its delivery removes the record. A run whose end
-//! nobody reports counts as lost after a time, so that it does not stop the schedule. A run that starts a workflow replaces its
-//! record with one that names the workflow, whose own status then counts.
+//! A run is recorded in the store before it is queued, and the node that finishes its delivery removes the record. A
+//! run that never reports back eventually counts as lost, so that it cannot block the schedule. If a run starts a
+//! workflow, the record refers to that workflow instead, and the workflow's status decides.
 
 use std::time::Duration;
 
@@ -30,11 +30,11 @@ const WAIT_MAX: Duration = Duration::from_secs(3600);
 struct RunRecord {
     /// The id of its delivery.
     delivery: String,
-    /// When it was queued, in milliseconds since 1970.
+    /// When the run was queued, in milliseconds since the Unix epoch.
     at_ms: u64,
 }
 
-/// The stored record of a run that has started a workflow. Earlier versions cannot read it, so they take the run for ended.
+/// The record of a run that started a workflow. Earlier versions cannot read it, and treat the run as finished.
 #[derive(Debug, Serialize, Deserialize)]
 struct WorkflowRecord {
     workflow: ExecutionId,
@@ -62,7 +62,7 @@ pub(crate) async fn begin_run(
         .await
         .map_err(|error| Failure::from(&error))?;
     match entry.as_ref().and_then(read) {
-        // The slot is repeated, since its node died or the queue did not answer.
+        // This is a retry of the same slot, after its node died or the queue did not respond.
         Some(last) if last.delivery == run.delivery => return Ok(true),
         Some(last) if now_ms.abs_diff(last.at_ms) < duration_ms(lost_after) => return Ok(false),
         Some(last) => tracing::warn!(
@@ -85,10 +85,10 @@ pub(crate) async fn begin_run(
     stored.map(|_| true).map_err(|error| Failure::from(&error))
 }
 
-/// Lets the run of a delivery last until the workflow that it has started ends.
+/// Extends a run until the workflow that it started has finished.
 ///
 /// # Errors
-/// When the store fails; the delivery must be repeated then.
+/// Fails if the store does. The delivery must then be retried.
 pub(crate) async fn extend_run(
     jobs: &JobContext,
     delivery: &Delivery,
@@ -101,8 +101,8 @@ pub(crate) async fn extend_run(
     replace(jobs.executions().store(), &key, delivery, Some(record)).await
 }
 
-/// Lets the schedule of a delivery fire again. It is for every delivery that succeeded or is given up; only those of schedules
-/// that skip slots reach the store.
+/// Marks a run as finished, so that its schedule can fire again. Called for every finished delivery, but accesses the
+/// store only for schedules that skip overlapping runs.
 pub(crate) async fn end_run(jobs: &JobContext, delivery: &Delivery) {
     let Some(key) = run_key_of(jobs, delivery) else {
         return;
@@ -162,7 +162,7 @@ async fn replace(
     unless_conflict(written).map(drop)
 }
 
-/// The age at which a run counts as lost: its latest start, and then its time limit.
+/// The age at which a run counts as lost: its maximum wait plus the function's timeout.
 fn lost_after(jobs: &JobContext, delivery: &Delivery) -> Result<Duration, Failure> {
     let registry = loaded(jobs.node())?;
     let Ok(callee) = Callee::of(&registry, delivery) else {

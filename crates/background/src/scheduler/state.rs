@@ -24,23 +24,23 @@ const RANK_DELAY: Duration = Duration::from_millis(500);
 /// New schedules begin together at this interval, in milliseconds, so that their progress records share syncs of the store.
 const BEGIN_INTERVAL_MS: u64 = 1000;
 
-/// How long before a whole second they begin: between the slots of the first and the second node in rank.
+/// New schedules begin this long before a whole second, between the claims of the first- and second-ranked nodes.
 const BEGIN_OFFSET_MS: u64 = 750;
 
-/// A schedule whose first slot follows that time by at most this many milliseconds begins at once.
+/// A schedule begins immediately if its first slot is at most this long after the shared start time.
 const BEGIN_LEAD_MS: u64 = 10_000;
 
-/// How long the claim of a node that gossip calls dead stays valid. It outlasts a pause of 4 s, after which that node goes on
-/// queueing its slot.
+/// How long a claim stays valid if gossip reports its node as dead. This tolerates a 4 s pause, after which that node
+/// would continue to queue its slot.
 const DEAD_GRACE: Duration = Duration::from_secs(6);
 
-/// The pause after another node was first, until the watch has reported its change.
+/// How long to wait for the watch after losing a race to another node.
 const LOST_PAUSE: Duration = Duration::from_millis(250);
 
-/// The pauses after the queue refused a slot.
+/// The backoff after the queue rejects a slot.
 const REFUSED_BACKOFF: Backoff = Backoff::capped(Duration::from_secs(1), Duration::from_secs(30));
 
-/// The pauses after the store did not respond.
+/// The backoff while the store is unavailable.
 const STORE_BACKOFF: Backoff = Backoff::capped(Duration::from_millis(250), Duration::from_secs(2));
 
 /// `<space>/<id>`, the end of a record's key.
@@ -54,7 +54,7 @@ pub(super) struct State {
     generation: Generation,
     /// The schedules of the last registry.
     schedules: Table<ScheduleRecord>,
-    /// Those that are enabled.
+    /// The enabled schedules.
     entries: BTreeMap<Key, Entry>,
     progress: HashMap<Key, VersionedProgress>,
     /// When to check which schedule again, in cluster time.
@@ -72,7 +72,7 @@ pub(super) struct State {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct VersionedProgress {
     pub(super) progress: Progress,
-    /// The record as the store has it.
+    /// The record's stored bytes.
     pub(super) stored: Bytes,
     pub(super) revision: Revision,
 }
@@ -81,13 +81,13 @@ pub(super) struct VersionedProgress {
 struct Entry {
     registered: Arc<RegisteredSchedule>,
     hash: InstanceKey,
-    /// When this node learned of it.
+    /// When this node first saw the schedule.
     noted_ms: u64,
     /// Slots up to this time were missed, and are skipped.
     passed_ms: u64,
-    /// When it is checked next; equal to its entry in `due`.
+    /// The time of the next check, which matches the schedule's entry in `due`.
     at_ms: Option<u64>,
-    /// No attempt for it starts before this.
+    /// The earliest time of the next attempt.
     not_before: Option<Instant>,
     refused_times: u32,
     /// The slot that this node has queued, but not yet recorded in the store.
@@ -190,7 +190,7 @@ impl State {
     /// Updates the stored progress of one schedule; `None` if it has none.
     pub(super) fn on_progress(&mut self, key: &Key, known: Option<VersionedProgress>, now_ms: u64) {
         match known {
-            // The watch may report late what an attempt of this node has returned.
+            // The watch can lag behind the result of this node's own attempt.
             Some(known) if self.revision_of(key) >= Some(known.revision) => return,
             Some(known) => {
                 self.progress.insert(Arc::clone(key), known);
@@ -426,7 +426,7 @@ impl State {
         claim.node == self.node && claim.generation == self.generation
     }
 
-    /// How long a claim is left to its node. One that gossip does not know yet counts as alive.
+    /// How long before a claim may be taken over. A node that gossip does not know yet counts as alive.
     fn lifetime_of(&self, claim: &SlotClaim) -> Duration {
         match self.members.get(&claim.node) {
             // This node's attempt has ended, or the claim is from an earlier incarnation.
@@ -477,7 +477,7 @@ impl State {
 }
 
 impl Entry {
-    /// When its first progress record is written. Its slots count from `noted_ms` all the same.
+    /// When the first progress record is written. Slots still count from `noted_ms`.
     fn begins_at_ms(&self) -> u64 {
         let second_ms = (self.noted_ms + BEGIN_OFFSET_MS).next_multiple_of(BEGIN_INTERVAL_MS);
         let together_ms = second_ms - BEGIN_OFFSET_MS;

@@ -276,7 +276,7 @@ async fn queued_slot_is_recorded_although_schedule_changed() {
         settled.progress.fired.map(|fired| fired.slot_ms),
         Some(1000)
     );
-    // Its copy of the schedule is outdated, so the next claim fails.
+    // The node's copy of the schedule is stale, so the next claim fails.
     attempt.what = state::AttemptKind::Fire { slot_ms: 2000 };
     assert!(matches!(
         firing.attempt(&attempt).await,

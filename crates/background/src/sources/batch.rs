@@ -1,4 +1,4 @@
-//! One batch from its queue to its end: receive, filter, invoke, delete.
+//! Processes one batch of SQS messages: receive, filter, invoke, delete.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -18,10 +18,10 @@ use super::poller::Source;
 use super::sqs::{Queue, REQUEST_MESSAGES_MAX};
 use super::target::Target;
 
-/// The pauses before a refused invocation is retried.
+/// The backoff for retrying a rejected invocation.
 const RETRY_BACKOFF: Backoff = Backoff::capped(Duration::from_millis(100), Duration::from_secs(5));
 
-/// The least time between requests at an empty queue, for servers without long polling.
+/// The minimum interval between polls of an empty queue, for servers without long polling.
 const EMPTY_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Concurrent requests that delete the messages of a batch.
@@ -156,7 +156,7 @@ impl Batch {
             let part: Vec<_> = self.messages.drain(..len).collect();
             // A later attempt could still run when the queue delivers the messages again.
             let retry_until = began_at + hidden_for.min(visibility).saturating_sub(timeout);
-            // The remaining messages need the time of this part, and then their own.
+            // The remaining messages must stay hidden during both this invocation and their own.
             let extension = visibility.max(timeout) * 2;
             let (failed, is_extended) = future::join(
                 self.process_part(part, retry_until),
@@ -242,7 +242,7 @@ impl Batch {
     }
 }
 
-/// The gate of a batch, which has no attempts in a queue of the node and has not waited for limits.
+/// The start gate for an SQS batch, which stores no attempts and has not yet passed the rate and concurrency limits.
 struct BatchGate;
 
 #[boxed_async]

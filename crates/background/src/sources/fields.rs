@@ -1,4 +1,5 @@
-//! Reads the fields of a JSON text that filters name. As in AWS's matcher, all others are skipped, whatever they contain.
+//! Parses only the JSON fields that filters refer to. As in AWS's matcher, other fields are skipped whatever they
+//! contain.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +8,7 @@ use serde_json::{Map, Value};
 
 use super::Pattern;
 
-/// The most arrays and objects around a field that is read. Each level scans its text again.
+/// The maximum nesting depth of a parsed field. Each level rescans its text.
 const DEPTH_MAX: usize = 32;
 
 /// Reads the JSON text of the field at a dotted path, or of the whole event. Keys with dots become nested objects.

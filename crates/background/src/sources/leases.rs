@@ -23,10 +23,10 @@ use super::Keys;
 
 const PREFIX: &str = "pollers/";
 
-/// `pollers/nodes/<node>` has the node's generation.
+/// `pollers/nodes/<node>` stores the node's generation.
 const HEARTBEATS: &str = "pollers/nodes/";
 
-/// `pollers/leases/<space>/<uuid>` has the id of a node.
+/// `pollers/leases/<space>/<uuid>` stores the ID of the polling node.
 const LEASES: &str = "pollers/leases/";
 
 /// How long a node tries to delete its own heartbeat.
@@ -222,7 +222,8 @@ impl Leases {
         )
     }
 
-    /// Whether a free mapping falls to this node. A rendezvous hash spreads mappings over the nodes with a fresh heartbeat.
+    /// Whether this node should claim a free mapping. Rendezvous hashing spreads mappings over the nodes with a fresh
+    /// heartbeat.
     fn ranks_first(&self, mapping: &str) -> bool {
         let rank = |node: &NodeId| <[u8; 32]>::from(Sha256::digest(format!("{node}/{mapping}")));
         let own = rank(&self.node);
@@ -246,7 +247,8 @@ impl Leases {
         })
     }
 
-    /// Whether this node gossips with most nodes. Then it is the store that is down, and they take no lease from this node.
+    /// Whether gossip reaches a majority of nodes. If so, this node is not partitioned, and peers will not take its
+    /// leases.
     fn sees_majority(&self) -> bool {
         let members = self.members.borrow();
         let alive = self

@@ -17,7 +17,7 @@ pub(super) const ENVELOPE_BYTES: usize = r#"{"Records":[]}"#.len();
 pub(super) struct Message {
     pub(super) id: String,
     pub(super) receipt_handle: String,
-    /// Its record in an event, as JSON.
+    /// The message's JSON record in the event.
     record: String,
 }
 
@@ -54,7 +54,7 @@ impl Message {
         })
     }
 
-    /// Its bytes in an event, with the comma.
+    /// The message's size in the event, including the separating comma.
     pub(super) fn bytes(&self) -> usize {
         self.record.len() + 1
     }
@@ -65,8 +65,8 @@ impl Message {
         filters.is_empty() || self.matches(filters).unwrap_or(true)
     }
 
-    /// Matches a body that is a JSON object by its fields, an array by its elements or as text, and any other as text. `None` if
-    /// that is undecided.
+    /// Matches a JSON object body by its fields, an array by its elements or as text, and any other body as text.
+    /// Returns `None` if a needed field cannot be read.
     fn matches(&self, filters: &[Pattern]) -> Option<bool> {
         let is_match = |record: &Value| filters.iter().any(|filter| filter.matches(record));
         let mut record = fields::read(&self.record, None, filters)?;

@@ -7,7 +7,7 @@ use std::str::FromStr;
 use ipnet::IpNet;
 use serde_json::{Map, Value};
 
-/// The most levels of a pattern, where each dot in a name adds one. Matching recurses through them.
+/// The maximum depth of a pattern, which bounds recursion. Each dot in a name adds a level.
 const DEPTH_MAX: usize = 128;
 
 /// Conditions on the fields of a JSON object, all of which must hold. As in EventBridge, `a.b` names the field `b` in `a`.
@@ -64,7 +64,7 @@ impl Pattern {
         })
     }
 
-    /// Whether it has a condition on the field at this dotted path, or on one inside it.
+    /// Whether the pattern refers to the field at this dotted path, or to a field inside it.
     pub(super) fn names(&self, path: &str) -> bool {
         self.0.iter().any(|condition| match condition {
             Condition::Field(name, _) => name == path,
@@ -76,7 +76,7 @@ impl Pattern {
         })
     }
 
-    /// Whether it has a condition on a field inside this top-level one.
+    /// Whether the pattern refers to a field inside this top-level field.
     pub(super) fn names_inside(&self, field: &str) -> bool {
         self.0.iter().any(|condition| match condition {
             Condition::Field(..) => false,

@@ -15,13 +15,13 @@ use super::meters::Meters;
 use super::{Queue, SqsApi};
 use crate::node::Node;
 
-/// The most batches that are received at a time. An idle queue has one.
+/// The maximum number of concurrent receives. An idle queue uses one.
 const RECEIVERS_MAX: usize = 5;
 
 /// Failures reduce the concurrency to no less than this.
 const CONCURRENCY_MIN: usize = 2;
 
-/// The pauses after failed requests.
+/// The backoff after failed requests.
 const BACKOFF: Backoff = Backoff::capped(Duration::from_millis(250), Duration::from_secs(20));
 
 /// How often the queue's visibility timeout is read again.
@@ -34,20 +34,20 @@ pub(super) struct Source {
     pub(super) sqs: Arc<dyn SqsApi>,
     /// The mapping when polling began. Its id and queue never change.
     pub(super) mapping: Arc<EventSourceMapping>,
-    /// Ends the receiving. Messages that were received are still processed.
+    /// Stops receiving. Messages that were already received are still processed.
     pub(super) stop: CancellationToken,
 }
 
 struct Poller {
     source: Arc<Source>,
     meters: Arc<Meters>,
-    /// With the time at which its queue was looked up.
+    /// The consumer, and when its queue was looked up.
     consumer: Option<(Consumer, Instant)>,
     receiving: JoinSet<Result<Batch, String>>,
     /// Each task returns whether its invocation succeeded.
     processing: JoinSet<bool>,
     receivers: usize,
-    /// The most batches in both sets: one more after a success, half after a failure.
+    /// The limit on batches being received or processed. A success adds one, and a failure halves it.
     concurrency: usize,
     backoff: Backoff,
     paused_until: Option<Instant>,
@@ -80,7 +80,7 @@ pub(super) async fn run(source: Source) {
 }
 
 impl Poller {
-    /// Starts the requests that there is room for, and handles the next result. Cancelling it loses no batch.
+    /// Starts receives up to the concurrency limit, and handles the next result. Cancel safe.
     async fn step(&mut self) {
         if self.paused_until.is_none()
             && let Err(error) = self.start_receivers().await

@@ -11,13 +11,13 @@ use serde_json::{Value, json};
 
 use super::message::Message;
 
-/// The most messages that one request receives or deletes.
+/// The maximum number of messages per request.
 pub(super) const REQUEST_MESSAGES_MAX: usize = 10;
 
 /// The longest visibility timeout of SQS, 12 hours.
 const VISIBILITY_SECONDS_MAX: u64 = 43_200;
 
-/// The time limit of a request, besides its wait for messages.
+/// The request timeout, excluding the time for long polling.
 const TIMEOUT: Duration = Duration::from_secs(25);
 
 /// The pauses before the retries of a deletion.
@@ -54,7 +54,7 @@ pub enum SqsError {
     Unavailable(String),
 }
 
-/// A queue that exists.
+/// A handle to an existing SQS queue.
 #[derive(Debug)]
 pub struct Queue {
     api: Arc<dyn SqsApi>,

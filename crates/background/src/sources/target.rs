@@ -27,10 +27,10 @@ pub(super) struct Target {
 }
 
 impl Target {
-    /// Reads the current state of a mapping.
+    /// Resolves a mapping against the current registry.
     ///
     /// # Errors
-    /// When it, its function, version or alias is gone, or this node cannot read one of its filters.
+    /// Fails if the mapping, function, version or alias no longer exists, or a filter cannot be parsed.
     pub(super) fn resolve(
         registry: &Registry,
         mapping: &EventSourceMapping,
@@ -72,7 +72,8 @@ impl Target {
         Duration::from_secs(self.mapping.window_seconds.into())
     }
 
-    /// The most concurrent batches. More than the function has slots would use up their visibility timeout while they wait.
+    /// The maximum number of concurrent batches. Batches beyond the function's slots would use up their visibility
+    /// timeout while waiting.
     pub(super) fn concurrency_max(&self) -> usize {
         let function = &self.function;
         let instances = function.contract().map_or(1, |_| function.scaling().max);
@@ -109,7 +110,6 @@ impl Target {
         fitting.count()
     }
 
-    /// The invocation with this event.
     pub(super) fn request(&self, payload: Bytes) -> Request {
         Request {
             id: InvocationId::random(),

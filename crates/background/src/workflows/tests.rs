@@ -298,7 +298,7 @@ async fn workflow_holds_its_group_until_it_ends() {
         let head = workflows.head(&space, first).await.unwrap();
         assert_eq!(head.name(), "A-1");
         assert_eq!(head.to_execution().group.as_deref(), Some("ada"));
-        // Only its own invocation.
+        // Only the first workflow's own invocation is queued.
         assert_eq!(shop.queue.stats().waiting, 1);
         while workflows.head(&space, second).await.is_err() {
             until("there is work", is_queued).await;

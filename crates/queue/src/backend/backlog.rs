@@ -1,29 +1,26 @@
-//! The deliveries in a queue, summed up for each function.
+//! Per-function summaries of a queue.
 
 use std::collections::HashMap;
 use std::time::SystemTime;
 
 use protocol::{FunctionId, Space};
 
-/// The deliveries of one function on this node that have not ended.
+/// The unfinished deliveries of one function on this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Backlog {
-    /// The function's space.
     pub space: Space,
-    /// The function.
     pub function_id: FunctionId,
-    /// Deliveries that wait, including those that wait for a start time or another attempt.
+    /// Waiting deliveries, including delayed ones and pending retries.
     pub waiting: usize,
-    /// Deliveries that are leased.
     pub leased: usize,
-    /// When the oldest of them was accepted or redriven.
+    /// When the oldest delivery was accepted or redriven.
     pub oldest: SystemTime,
-    /// Whether its last attempts failed, or its endpoint is ejected.
+    /// Whether the function's recent attempts failed, or its endpoint is ejected.
     pub is_failing: bool,
 }
 
 impl Backlog {
-    /// Sums up deliveries, each given by its function, whether it is leased, and since when it is queued.
+    /// Aggregates `(space, function, is_leased, queued_at)` tuples by function.
     pub(super) fn sum<'a>(
         deliveries: impl Iterator<Item = (&'a Space, &'a FunctionId, bool, SystemTime)>,
     ) -> Vec<Self> {

@@ -8,7 +8,8 @@ use tokio::time::Instant;
 use super::Delivery;
 use super::record::micros;
 
-/// The cluster time at the moment when it became known, advanced by the monotonic clock. So a jump ends no lease, and no pause.
+/// Starts at the first known cluster time and then follows the monotonic clock, so that a jump in the cluster time
+/// expires no lease or backoff.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Clock {
     wall: u64,
@@ -33,7 +34,7 @@ impl Clock {
 
     /// The instant at which this clock shows `micros`.
     pub(super) fn instant(&self, micros: u64) -> Instant {
-        // At most a year ahead, which is as good as never and overflows no clock.
+        // Clamp to a year ahead, which is effectively never and cannot overflow.
         const YEAR: u64 = 31_536_000_000_000;
         let offset = micros.saturating_sub(self.started_at());
         let offset_max = self.started.elapsed() + Duration::from_micros(YEAR);
@@ -46,7 +47,7 @@ impl Clock {
     }
 }
 
-/// What the clock shows at a cluster time. Both are microseconds since 1970.
+/// Converts a cluster time to the queue's clock. Both are microseconds since the Unix epoch.
 pub(super) fn from_cluster_time(micros: u64) -> u64 {
     micros.saturating_add_signed(-steps_us())
 }
@@ -57,7 +58,7 @@ pub(super) fn due_of(delivery: &Delivery) -> u64 {
     not_before.map_or(0, from_cluster_time)
 }
 
-/// By how many microseconds dead letters are kept longer, since the cluster time is unknown or suspect.
+/// Extra retention for dead letters, in microseconds, while the cluster time is unknown or suspect.
 pub(super) fn retention_lag() -> u64 {
     retention_lag_ms().saturating_mul(1000)
 }

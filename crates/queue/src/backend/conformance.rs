@@ -23,7 +23,7 @@ mod dead;
 mod leases;
 mod spaces;
 
-/// How long something that must happen may take.
+/// The timeout for conditions that must eventually hold.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 /// How long a lease lasts in the tests of its expiry. In all others it outlasts the test.

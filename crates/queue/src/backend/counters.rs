@@ -7,29 +7,29 @@ use metrics::Counter;
 /// What happened to a delivery on this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Change {
-    /// It was accepted here.
+    /// Accepted by this node.
     Accepted,
-    /// It was in the storage when the queue was opened, from an earlier process.
+    /// Left by an earlier process, and found when the queue was opened.
     Found,
-    /// It came from another node, from this node before a restart, or from an `enqueue` whose result was unknown.
+    /// Taken over from another node, from this node before a restart, or from an `enqueue` whose result was unknown.
     TakenOver,
-    /// It was a dead letter, and waits again.
+    /// Requeued from the dead letter queue.
     Redriven,
     /// An attempt failed, and another one follows.
     Retried,
-    /// Its function accepted it.
+    /// Accepted by the function.
     Delivered,
-    /// It was given up and is a dead letter, or is only counted where the queue keeps none.
+    /// Failed permanently and became a dead letter. A queue without dead letters only counts this.
     DeadLettered,
-    /// It was given up, and its execution records the failure.
+    /// Failed permanently, with the failure recorded in its execution.
     Failed,
-    /// Its execution had ended before, for example because it was cancelled.
+    /// Skipped because its execution had already finished, for example by being cancelled.
     Void,
-    /// It was cancelled in the queue.
+    /// Cancelled while in the queue.
     Cancelled,
-    /// Another node took it over, or may have.
+    /// Taken over, or possibly taken over, by another node.
     GivenUp,
-    /// Its outcome is unknown, and it is not repeated.
+    /// Dropped with an unknown outcome.
     Lost,
 }
 
@@ -48,17 +48,16 @@ pub(super) struct Ledger {
 #[derive(Debug, Clone)]
 pub struct Counters([Counter; Change::ALL.len()]);
 
-/// The counts at one moment, and what the queue really contains.
+/// A snapshot of the counters and of what the queue actually stores.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Audit {
-    /// The counts.
     pub counts: DeliveryCounters,
-    /// Deliveries that wait or are leased, and are in the storage.
+    /// Waiting and leased deliveries that were found in storage.
     pub held: u64,
 }
 
 impl Change {
-    /// All of them, in the order in which they are declared.
+    /// All variants, in declaration order.
     pub const ALL: [Self; 12] = [
         Self::Accepted,
         Self::Found,
@@ -74,7 +73,7 @@ impl Change {
         Self::Lost,
     ];
 
-    /// Its name in metrics and logs.
+    /// The label in metrics and logs.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Accepted => "accepted",
@@ -92,7 +91,7 @@ impl Change {
         }
     }
 
-    /// By how much it changes the number of deliveries on this node.
+    /// The effect on the number of deliveries on this node.
     const fn adds(self) -> i64 {
         match self {
             Self::Accepted | Self::Found | Self::TakenOver | Self::Redriven => 1,
@@ -103,7 +102,6 @@ impl Change {
 }
 
 impl DeliveryCounters {
-    /// How often it happened.
     pub fn count(&self, change: Change) -> u64 {
         self.0[change as usize]
     }
@@ -113,12 +111,12 @@ impl DeliveryCounters {
         self.sum(1)
     }
 
-    /// The number of deliveries that ended here or left this node.
+    /// The number of deliveries that finished on this node or moved to another.
     pub fn removed(&self) -> u64 {
         self.sum(-1)
     }
 
-    /// The number of deliveries that must be in the queue.
+    /// The number of deliveries that should be in the queue.
     pub fn pending(&self) -> i64 {
         signed(self.added()) - signed(self.removed())
     }
@@ -130,7 +128,8 @@ impl DeliveryCounters {
 }
 
 impl Audit {
-    /// The number of deliveries that are missing in the queue; below 0, of those that ended and are still there.
+    /// The number of deliveries missing from the queue. A negative value means that finished deliveries are still
+    /// stored.
     pub fn drift(&self) -> i64 {
         self.counts.pending() - signed(self.held)
     }
@@ -157,7 +156,7 @@ impl Ledger {
 }
 
 impl Counters {
-    /// Metrics that are exported. The recorder must be installed before.
+    /// Registers the metrics. Install the metrics recorder first.
     pub fn exported() -> Self {
         Self(Change::ALL.map(
             |change| metrics::counter!("hearth_queue_deliveries_total", "change" => change.name()),

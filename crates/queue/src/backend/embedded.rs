@@ -1,13 +1,16 @@
-//! An at-least-once queue on the disk of the node: what was accepted survives a crash.
+//! An at-least-once queue on the node's disk. Accepted deliveries survive a crash.
 //!
-//! Guarantees. A delivery is synced to disk before `enqueue` returns. Its end is written at once and synced within a second: a process
-//! that is killed forgets nothing, and a machine that fails may repeat the deliveries of its last second. The same holds for
-//! attempts, unless their start must be stored. Leases belong to the process: open deliveries wait again after a restart. What cannot be written is refused, and does
-//! not reappear after a restart.
+//! # Guarantees
+//! - A delivery is synced to disk before `enqueue` returns.
+//! - Its outcome is written immediately and synced within a second. Killing the process loses nothing, but a machine
+//!   failure may repeat the last second of deliveries. The same applies to attempts, unless their start must be stored.
+//! - Leases belong to the process, so unfinished deliveries are requeued after a restart.
+//! - A batch that cannot be written is rejected, and does not reappear after a restart.
 //!
-//! `record.rs` is the content of the journal, `segment.rs` the format of its files, `journal.rs` the files, `writer.rs` the thread that
-//! writes them, `reserve.rs` the space that it needs on a full disk, and `index.rs` the part that is in memory. `replay.rs` builds the
-//! index when the queue is opened, and `read.rs` reads deliveries back.
+//! # Layout
+//! `record.rs` defines the journal's records and `segment.rs` its file format. `journal.rs` manages the files,
+//! `writer.rs` is the thread that writes them, and `reserve.rs` sets space aside for a full disk. `index.rs` holds the
+//! in-memory state, `replay.rs` rebuilds it at startup, and `read.rs` reads deliveries back.
 
 use std::fmt;
 use std::path::Path;
@@ -55,21 +58,20 @@ pub use journal::OpenError;
 
 /// The largest batch that is accepted, in bytes.
 const BATCH_BYTES_MAX: usize = 64 << 20;
-/// How many bytes may be on their way to the disk. Further callers wait.
+/// The maximum bytes waiting to be written. Callers beyond this limit wait.
 const HANDOVER_BYTES_MAX: usize = 2 * BATCH_BYTES_MAX;
 
 /// The settings of an embedded queue.
 #[derive(Debug, Clone, Copy)]
 pub struct Options {
-    /// The limits of what waits, and the duration of leases.
     pub limits: Limits,
-    /// The size on disk from which on nothing is accepted. Ending the deliveries that are there may take a few more segments.
+    /// The journal size at which new deliveries are rejected. Finishing the existing ones may need a few more segments.
     pub disk_bytes_max: u64,
     /// The size of a file of the journal, 1 GiB at most.
     pub segment_bytes: u32,
-    /// The bytes of events that are also kept in memory, which saves reads for deliveries that are leased soon.
+    /// The size of the event cache, which saves reads for deliveries that are leased soon.
     pub cache_bytes: usize,
-    /// The number of dead letters that are kept. Beyond it the oldest are dropped.
+    /// The maximum number of dead letters. The oldest are dropped first.
     pub dead_len_max: usize,
     /// Bytes of dead letters that are kept.
     pub dead_bytes_max: u64,
@@ -86,7 +88,7 @@ pub struct Meters {
     pub dead: Gauge,
     /// Bytes of the journal.
     pub bytes: Gauge,
-    /// Leases that were lost, so that their deliveries are repeated.
+    /// Expired leases, whose deliveries are repeated.
     pub lost: Counter,
     /// Dead letters that were dropped, as there were too many or they were too old.
     pub dropped: Counter,
@@ -98,7 +100,7 @@ pub struct Meters {
 pub struct EmbeddedQueue {
     shared: Arc<Shared>,
     disk: Arc<dyn Disk>,
-    /// Permits for the bytes on their way to the disk.
+    /// Limits the bytes waiting to be written.
     handover: Arc<Semaphore>,
     disk_bytes_max: u64,
     drop_warnings: LogThrottle,
@@ -128,10 +130,11 @@ impl Options {
 }
 
 impl EmbeddedQueue {
-    /// Opens the queue in this directory, or creates it. Blocks while it reads all files, so do not call it on a thread of the runtime.
+    /// Opens or creates the queue in a directory. This blocks while it reads all files, so do not call it on a runtime
+    /// thread.
     ///
     /// # Errors
-    /// When another process uses it, the disk fails, or acknowledged data is damaged.
+    /// Fails if another process is using the queue, on an I/O error, or if acknowledged data is damaged.
     pub fn open(path: &Path, options: Options, meters: Meters) -> Result<Self, OpenError> {
         let directory = Directory::open(path).map_err(|source| match source.kind() {
             std::io::ErrorKind::WouldBlock => OpenError::InUse(path.to_owned()),
@@ -151,7 +154,7 @@ impl EmbeddedQueue {
             age_max: micros(options.dead_age_max),
         };
         let index = Index::new(options.limits, retention, options.cache_bytes, clock.now());
-        // Offsets have 32 bits, and a segment may be longer by a batch.
+        // Offsets are 32 bits wide, and a segment can exceed its size by one batch.
         let segment_bytes = options.segment_bytes.min(1 << 30);
         let mut replay = Replay::new(index);
         let (journal, dropped) =
@@ -280,7 +283,7 @@ impl Queue for EmbeddedQueue {
     async fn ready(&self) {
         let due = self.shared.index.lock().next_due();
         match due.map(|due| self.shared.clock.instant(due)) {
-            // A shorter pause or lease notifies `changed` when it starts, and the caller comes back.
+            // A new, earlier deadline notifies `changed`, and the caller then waits again.
             Some(due) => tokio::select! {
                 () = self.shared.changed.notified() => {}
                 () = tokio::time::sleep_until(due) => {}
@@ -356,7 +359,7 @@ impl Queue for EmbeddedQueue {
         }
         self.trim(&mut index, now);
         self.shared.meters.update(&mut index);
-        // The function may have another lease now.
+        // The function may now be eligible for another lease.
         let has_waiting = index.stats().waiting > 0;
         drop(index);
         if has_waiting {
@@ -482,7 +485,7 @@ impl EmbeddedQueue {
             self.note_on_disk(&Record::Ended(Id(id)))
         };
         fault_point!("embedded.cancel.noted");
-        // A function that had a lease may have another one.
+        // Cancelling a lease may make its function eligible for another.
         self.shared.changed.notify_one();
         on_disk.wait().await?;
         fault_point!("embedded.cancel.on_disk");

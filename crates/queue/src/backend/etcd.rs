@@ -1,14 +1,18 @@
-//! An at-least-once queue in etcd, shared by the nodes of a cluster: the others take over the deliveries of a node that dies.
+//! An at-least-once queue in etcd, shared by all nodes. When a node dies, the others take over its deliveries.
 //!
-//! Guarantees. A delivery is in etcd before `enqueue` returns. It belongs to the session of the node that accepted it. When that
-//! session ends, other nodes take it over, and repeat what was running. Only stored attempts count then. The end of a delivery is written at once but not waited for,
-//! so a node that is killed may have made deliveries whose end is not stored. A node without a session accepts, leases and settles
-//! nothing.
+//! # Guarantees
+//! - A delivery is stored in etcd before `enqueue` returns, and belongs to the session of the accepting node.
+//! - When that session ends, other nodes take over its deliveries and repeat those that were running. Only stored
+//!   attempts count.
+//! - Outcomes are written immediately but asynchronously, so a killed node may not have stored its last ones.
+//! - A node without a session cannot accept, lease or settle deliveries.
 //!
-//! `keys.rs` has the keys in etcd, `transaction.rs` changes them, `accept.rs` adds deliveries, `session.rs` keeps the session alive, `held.rs` is what the node holds
-//! in memory, and `audit.rs` compares that with etcd. `writer.rs` is the task that writes changes, `cluster_view.rs` the one that
-//! watches the other nodes. `takeover.rs` and `handover.rs` move deliveries between nodes, `dead.rs` has the dead letters, `cancel.rs`
-//! asks other nodes to cancel a delivery, and `maintenance.rs` is what one node does for all.
+//! # Layout
+//! `keys.rs` defines the keys, and `transaction.rs` changes them. `accept.rs` adds deliveries, `held.rs` is the
+//! in-memory state, and `audit.rs` compares it with etcd. Background tasks renew the session (`session.rs`), write
+//! changes (`writer.rs`), watch the other nodes (`cluster_view.rs`) and clean up (`maintenance.rs`). `takeover.rs` and
+//! `handover.rs` move deliveries between nodes, `cancel.rs` cancels them on any node, and `dead.rs` manages dead
+//! letters.
 
 use std::fmt;
 use std::sync::Arc;
@@ -58,19 +62,17 @@ use keys::Keys;
 use shared::{Job, JobResult, Shared, unavailable};
 use transaction::{Changes, Op};
 
-/// The largest batch that is accepted, in bytes. The largest request that etcd accepts is half as large again.
+/// The maximum size of a batch. etcd's request limit is 50% higher.
 const BATCH_BYTES_MAX: usize = transaction::BYTES_MAX;
 
 /// The settings of a queue in etcd.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// The limits of what waits on this node, and the duration of leases.
     pub limits: Limits,
     /// This node.
     pub node: NodeId,
-    /// Its generation.
     pub generation: Generation,
-    /// The time after which etcd ends the session of a node that it does not hear.
+    /// How long a session survives without being renewed.
     pub session_timeout: Duration,
     /// The time limit of one operation.
     pub operation_timeout: Duration,
@@ -78,9 +80,9 @@ pub struct Options {
     pub cluster_bytes_max: u64,
     /// The size limit of etcd. No events are accepted once half of it is used.
     pub storage_max: u64,
-    /// The age from which on etcd's history is compacted; zero for never.
+    /// The age at which etcd's history is compacted. Zero disables compaction.
     pub compact_after: Duration,
-    /// The number of dead letters that are kept. Beyond it the oldest are dropped.
+    /// The maximum number of dead letters. The oldest are dropped first.
     pub dead_len_max: usize,
     /// Bytes of dead letters that are kept.
     pub dead_bytes_max: u64,
@@ -97,7 +99,7 @@ pub struct Meters {
     pub dead: Gauge,
     /// Bytes that etcd uses.
     pub bytes: Gauge,
-    /// Leases that were lost, so that their deliveries are repeated.
+    /// Expired leases, whose deliveries are repeated.
     pub lost: Counter,
     /// Dead letters that this node dropped, as there were too many or they were too old.
     pub dropped: Counter,
@@ -117,10 +119,10 @@ pub struct EtcdQueue {
 }
 
 impl EtcdQueue {
-    /// Opens the queue of this cluster. If etcd does not answer, this succeeds all the same, and nothing is accepted until it does.
+    /// Opens the cluster's queue. This succeeds even if etcd is down, but deliveries are rejected until it responds.
     ///
     /// # Errors
-    /// When the settings of etcd name no endpoint, or a file that cannot be read.
+    /// Fails if the etcd settings have no endpoint, or refer to an unreadable file.
     pub async fn open(
         settings: &EtcdSettings,
         cluster_id: &str,
@@ -148,7 +150,7 @@ impl EtcdQueue {
             shared,
             tasks,
         };
-        // Usually etcd answers, and the node can accept events as soon as it reports that it is ready.
+        // Wait briefly for a session, so that the node can normally accept events as soon as it reports ready.
         let _ = tokio::time::timeout(patience, queue.has_session()).await;
         Ok(queue)
     }
@@ -161,7 +163,7 @@ impl EtcdQueue {
     }
 }
 
-/// Runs one session after the other.
+/// Runs a session, and starts a new one whenever it is lost.
 async fn run(shared: &Shared, failure_detector: &dyn FailureDetector) {
     loop {
         let mut session = shared.begin_session().await;
@@ -244,7 +246,7 @@ impl Queue for EtcdQueue {
     async fn ready(&self) {
         let due = self.shared.state.lock().held.lease_table.next_due();
         match due.map(|due| self.shared.clock.instant(due)) {
-            // A shorter pause or lease notifies `changed` when it starts, and the caller comes back.
+            // A new, earlier deadline notifies `changed`, and the caller then waits again.
             Some(due) => tokio::select! {
                 () = self.shared.changed.notified() => {}
                 () = tokio::time::sleep_until(due) => {}
@@ -270,7 +272,7 @@ impl Queue for EtcdQueue {
         };
         shared.wake.notify_one();
         shared.wait_for_change(awaited).await?;
-        // It may have been cancelled, or the session may have become doubtful.
+        // While waiting, the delivery may have been cancelled, or the session may have been lost.
         self.extend(lease).await
     }
 
@@ -288,7 +290,7 @@ impl Queue for EtcdQueue {
         let shared = &self.shared;
         let now = shared.clock.now();
         let mut state = shared.state.lock();
-        // A delivery that did not run goes back even while the session is in doubt: its lease would block its lane.
+        // Requeue an unstarted delivery even while the session is in doubt, because its lease would block its lane.
         let is_held = state.current().is_some() || matches!(outcome, Outcome::Wait { .. });
         let change = outcome.change();
         let held = &mut state.held;
@@ -314,7 +316,7 @@ impl Queue for EtcdQueue {
             fault_point!("etcd.death.noted");
         }
         shared.update_meters(&mut state);
-        // The function may have another lease now.
+        // The function may now be eligible for another lease.
         let has_waiting = state.stats().waiting > 0;
         drop(state);
         shared.wake.notify_one();

@@ -1,4 +1,4 @@
-//! Chooses which delivery is leased next. Each function has a lane, and the lanes take turns.
+//! Chooses the next delivery to lease. Each function has a lane, and lanes are served round-robin.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -7,16 +7,17 @@ use protocol::Space;
 use super::Permits;
 use super::lane::{Lane, LaneKey, LaneKind, Usage};
 
-/// How far from the front of its lane a returned item is put at most. Only items that were leased together overtake each other.
+/// The maximum distance from the front at which a returned item is reinserted. Only items that were leased together can
+/// overtake each other.
 const RETURN_DEPTH_MAX: usize = 1_024;
 
 /// Items of type `T` by function, oldest first, and the number of leases of each function.
 #[derive(Debug)]
 pub(super) struct FairQueue<T> {
     lanes: HashMap<LaneKey, Lane<T>>,
-    /// The lanes with items, in the order of their turns.
+    /// Non-empty lanes, in round-robin order.
     order: VecDeque<LaneKey>,
-    /// The sums of the lanes of each space.
+    /// Totals by space.
     spaces: HashMap<Space, SpaceUsage>,
 }
 
@@ -62,7 +63,7 @@ impl<T> FairQueue<T> {
         self.usage_of(space).len
     }
 
-    /// Counts one waiting delivery less that has no item in its lane.
+    /// Releases the capacity of a waiting delivery that has no item in its lane.
     pub(super) fn release(&mut self, key: &LaneKey, bytes: usize) {
         self.lane(key).held.remove(bytes);
         change_space(&mut self.spaces, &key.space, |usage| {
@@ -71,7 +72,7 @@ impl<T> FairQueue<T> {
         self.forget_if_empty(key);
     }
 
-    /// The key that the queue stores for this lane, so that all users of the key can share its strings.
+    /// Returns the interned key of a lane, so that its users share the same strings.
     pub(super) fn shared(&self, key: &LaneKey) -> LaneKey {
         let entry = self.lanes.get_key_value(key);
         entry.map_or(key, |(shared, _)| shared).clone()
@@ -130,14 +131,13 @@ impl<T> FairQueue<T> {
         (all, of_space)
     }
 
-    /// When the first pause of a lane with items ends.
+    /// The earliest time at which a paused, non-empty lane resumes.
     pub(super) fn next_resume(&self) -> Option<u64> {
         let waiting = self.lanes.values().filter(|lane| !lane.items.is_empty());
         waiting.filter_map(Lane::paused_until).min()
     }
 
-    /// Takes the oldest item of the next lane, and tells whether it is among the first in line. Skips lanes that may not have
-    /// another lease.
+    /// Takes the oldest item of the next eligible lane. Also returns whether the item may wait for a limit.
     pub(super) fn take(
         &mut self,
         permits: Permits,
@@ -178,7 +178,6 @@ impl<T> FairQueue<T> {
         None
     }
 
-    /// Counts one lease less.
     pub(super) fn end_lease(&mut self, key: &LaneKey, is_started: bool) {
         let lane = self.lane(key);
         lane.started -= usize::from(is_started);
@@ -212,7 +211,8 @@ impl<T> FairQueue<T> {
         self.lanes.get_mut(key).expect("it was inserted above")
     }
 
-    /// Whether a lane lets another go first. A workflow that no node takes does not hold up the new ones.
+    /// Whether this lane of new workflows must yield to running ones. A workflow that no node accepts does not block
+    /// new ones.
     fn yields(&self, key: &LaneKey) -> bool {
         key.kind == LaneKind::NewWorkflows
             && self
@@ -232,7 +232,7 @@ impl<T> FairQueue<T> {
     }
 }
 
-/// Changes the sums of a space, and forgets a space that has nothing.
+/// Updates a space's totals, and removes them once they are zero.
 fn change_space(
     spaces: &mut HashMap<Space, SpaceUsage>,
     space: &Space,

@@ -1,15 +1,18 @@
-//! An at-least-once queue in streams of NATS: what was accepted survives the node, and another one takes it over.
+//! An at-least-once queue in NATS JetStream. When a node dies, the others take over its deliveries.
 //!
-//! JetStream is used as a log in which a record replaces the previous one only if its writer names that one's sequence. A record has
-//! the deliveries of one `enqueue`, and the session of the node that holds them. Their order and their leases are in that node's
-//! memory. When some of them have ended, a record with the others replaces it, and when all have, it is deleted. A node that takes a
-//! record over writes it again under its own session, and from then on the previous holder can change nothing: see ADR 0022.
+//! JetStream serves as a log with compare-and-swap: replacing a record requires its sequence number. A record contains
+//! the deliveries of one `enqueue`, and names the session that holds them. Ordering and leases live in that node's
+//! memory. As deliveries finish, the record is rewritten with the remaining ones, and finally deleted. A takeover
+//! rewrites the record under the new session, which fences off the previous holder. See ADR 0022.
 //!
-//! `accept.rs` accepts deliveries, `held.rs` is what the node holds in memory, `persist.rs` writes its changes, and `audit.rs` compares
-//! it with NATS. `session.rs` knows which nodes are alive, `sweep.rs` takes over the deliveries of dead ones, `handover.rs` gives
-//! away those of a node that stops, and `run.rs` has the tasks.
-//! `dead.rs` has the dead letters, `search.rs` lists those of a space, `trim.rs` limits their number, and `cancel.rs` cancels deliveries on any node. `api.rs` has
-//! the requests to JetStream, `connect.rs` the connection, `streams.rs` the streams, and `reserve.rs` makes room in a full one.
+//! # Layout
+//! - Deliveries: `accept.rs` adds them, `held.rs` is the in-memory state, `persist.rs` writes changes, `cancel.rs`
+//!   cancels on any node, and `audit.rs` compares memory with NATS.
+//! - Nodes: `session.rs` tracks liveness, `sweep.rs` takes over from dead nodes, `handover.rs` hands over at shutdown,
+//!   and `run.rs` runs the tasks.
+//! - Dead letters: `dead.rs` stores them, `search.rs` lists them by space, and `trim.rs` enforces retention.
+//! - NATS: `connect.rs` connects, `api.rs` sends requests, `streams.rs` sets up the streams, and `reserve.rs` lets a
+//!   full stream drain.
 
 use std::fmt;
 use std::sync::Arc;
@@ -65,17 +68,14 @@ const HEAD_BYTES: usize = 16 << 10;
 /// The settings of a queue in NATS.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// The limits of what waits on this node, and the duration of leases.
     pub limits: Limits,
-    /// The settings of NATS.
     pub settings: JetStreamSettings,
     /// The id of the cluster.
     pub cluster: String,
     /// This node. After a restart it takes back its deliveries at once.
     pub node: NodeId,
-    /// Its generation.
     pub generation: Generation,
-    /// The number of dead letters that are kept. Beyond it the oldest are dropped.
+    /// The maximum number of dead letters. The oldest are dropped first.
     pub dead_len_max: usize,
     /// Bytes of dead letters that are kept.
     pub dead_bytes_max: u64,
@@ -90,7 +90,7 @@ pub struct Meters {
     pub backlog: Gauge,
     /// Dead letters that are kept, of all nodes.
     pub dead: Gauge,
-    /// Leases that were lost, so that their deliveries are repeated.
+    /// Expired leases, whose deliveries are repeated.
     pub lost: Counter,
     /// Deliveries that were taken over from nodes that are gone.
     pub taken_over: Counter,
@@ -106,28 +106,22 @@ pub enum OpenError {
     /// A setting cannot be used.
     #[error("setting queue.jetstream.{key} is {value}, which cannot be used: {why}")]
     Setting {
-        /// The setting.
         key: &'static str,
-        /// Its value.
         value: String,
-        /// What is wrong with it.
         why: String,
     },
     /// The client cannot be created.
     #[error("cannot connect to NATS: {0}")]
     Connect(String),
-    /// A stream with this name has other settings.
+    /// A stream with this name exists with incompatible settings.
     #[error(
         "stream {stream} of NATS has {field} {found}, expected {wanted}: delete it (`nats stream rm {stream}`) if nothing in it is needed, or choose another name with queue.jetstream.stream"
     )]
     Stream {
-        /// The stream.
         stream: String,
         /// The field that differs.
         field: String,
-        /// Its value.
         found: String,
-        /// The expected value.
         wanted: String,
     },
     /// The server may lose what its replicas acknowledged.
@@ -140,15 +134,10 @@ pub enum OpenError {
         /// The configured number of replicas.
         replicas: u32,
     },
-    /// JetStream refuses a stream.
+    /// JetStream rejected a stream's configuration.
     #[error("NATS refuses stream {stream}: {why}")]
-    Refused {
-        /// The stream.
-        stream: String,
-        /// Its reason.
-        why: String,
-    },
-    /// JetStream does not answer.
+    Refused { stream: String, why: String },
+    /// JetStream did not respond.
     #[error("{0}")]
     Unavailable(String),
 }
@@ -169,7 +158,7 @@ struct Shared {
     session: String,
     clock: Clock,
     held: Mutex<HeldDeliveries>,
-    /// Permits for the events on their way to NATS.
+    /// Limits the writes in flight to NATS.
     in_flight: Arc<Semaphore>,
     changed: Notify,
     /// Cancelled when this node starts no more deliveries.
@@ -182,7 +171,7 @@ struct Shared {
     dlq_index: tokio::sync::Mutex<trim::DlqIndex>,
     known_spaces: Mutex<search::KnownSpaces>,
     reserve: reserve::Reserve,
-    /// Why the streams are not set up, until they are.
+    /// The last setup error, until the streams are ready.
     setup_error: Mutex<Option<String>>,
     meters: Meters,
     warnings: Warnings,
@@ -199,10 +188,11 @@ struct Warnings {
 }
 
 impl JetStreamQueue {
-    /// Opens the queue, and creates missing streams. If NATS cannot be reached, this succeeds, and events are refused until it can.
+    /// Opens the queue, and creates any missing streams. This succeeds even if NATS is down, but events are rejected
+    /// until it is reachable.
     ///
     /// # Errors
-    /// When a setting cannot be used, or a stream with the same name has other settings.
+    /// Fails if a setting is invalid, or an existing stream has incompatible settings.
     pub async fn open(
         options: Options,
         failure_detector: Arc<dyn FailureDetector>,
@@ -312,7 +302,7 @@ impl Queue for JetStreamQueue {
         let shared = &self.shared;
         let due = shared.held.lock().lease_table.next_due();
         match due.map(|due| shared.clock.instant(due)) {
-            // While this node may not start deliveries, `changed` wakes it when it may again.
+            // While this node may not start deliveries, only `changed` wakes it.
             Some(due) if shared.sessions.is_held() => tokio::select! {
                 () = shared.changed.notified() => {}
                 () = tokio::time::sleep_until(due) => {}
@@ -326,7 +316,7 @@ impl Queue for JetStreamQueue {
         let batch = shared.held.lock().start(lease);
         let batch = batch.ok_or(Error::LeaseLost(*lease))?;
         shared.notify_if_waiting();
-        // Also if it is not stored now: an orderly end of the session then stores it.
+        // Mark the batch as changed even if it is not written now, so that a graceful shutdown writes it.
         batch.change();
         if !must_store {
             return Ok(());
@@ -363,7 +353,7 @@ impl Queue for JetStreamQueue {
             }
             Outcome::Retry { after, counts } => {
                 let due = now.saturating_add(micros(after));
-                // A pause that costs no attempt is not written: after a crash the delivery is only retried sooner.
+                // A retry that uses no attempt is not persisted. After a crash, the delivery is merely retried sooner.
                 let must_persist = counts || attempts.is_some();
                 (
                     shared.held.lock().again(lease, Some(due), now),
@@ -468,7 +458,7 @@ impl Shared {
         self.api.client().max_payload().saturating_sub(HEAD_BYTES)
     }
 
-    /// Wakes the delivery loop if something waits, as a function may have another lease now.
+    /// Wakes the delivery loop if deliveries are waiting, since a function may now be eligible for another lease.
     fn notify_if_waiting(&self) {
         let mut held = self.held.lock();
         self.meters.update(&mut held);

@@ -1,8 +1,8 @@
-//! The deliveries of one function in line, and the rule for when the next one is leased.
+//! A lane holds one function's deliveries in order, and decides when the next is leased.
 //!
-//! A lane is *congested* from the moment that its function refuses a delivery for lack of capacity until its backlog is gone.
-//! Meanwhile only the first few deliveries are leased and wait for a slot. The others keep their order, hold no permits and
-//! cause no writes.
+//! A lane becomes *congested* when its function rejects a delivery for lack of capacity, and stays so until the backlog
+//! is gone. While it is congested, only the first few deliveries are leased to wait for a slot. The rest keep their
+//! order, hold no permits and cause no writes.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -13,13 +13,14 @@ use support::Backoff;
 use super::lease_table::micros;
 use super::{Delivery, Origin, Outcome, Priority, WaitCause};
 
-/// The pauses of a function that keeps refusing the first in line.
+/// The backoff while a function keeps rejecting the first delivery in its lane.
 const REFUSAL_BACKOFF: Backoff = Backoff::capped(Duration::from_millis(10), Duration::from_secs(1));
 
-/// Failed attempts in a row from which on a function counts as failing.
+/// The number of consecutive failures after which a function counts as failing.
 const FAILURES_MIN: u32 = 3;
 
-/// Refusals in a row, which take about ten seconds, after which a delivery that no node takes goes to the end of its lane.
+/// After this many consecutive rejections (about ten seconds), a delivery that no node accepts moves to the back of its
+/// lane.
 const STUCK_REFUSALS: u32 = 16;
 
 /// The function that a lane belongs to, and what the lane is for.
@@ -35,13 +36,13 @@ pub(super) struct LaneKey {
 pub(super) enum LaneKind {
     /// Events and invocations.
     Calls,
-    /// Those whose group has an earlier one in the queue or running. The first of another group must not wait behind them.
+    /// Deliveries with [`Priority::FurtherInGroup`].
     FurtherInGroup,
     /// Completion notices, which must not wait behind the backlog of the function that they are about.
     Notices,
     /// The work of running workflows. Events that would start more may be waiting for these to end.
     Workflows,
-    /// The first invocations of workflows, which wait while those that have begun have work that is due.
+    /// First invocations of workflows, which wait while running workflows have work due.
     NewWorkflows,
     /// Deliveries that become dead letters without an attempt.
     Overflow,
@@ -54,7 +55,7 @@ pub(super) struct Usage {
     pub(super) bytes: usize,
 }
 
-/// The deliveries of a function that are due, oldest first, and the state of those that are not.
+/// A function's due deliveries, oldest first, and counters for its other deliveries.
 #[derive(Debug)]
 pub(super) struct Lane<T> {
     pub(super) items: VecDeque<T>,
@@ -68,7 +69,7 @@ pub(super) struct Lane<T> {
     pub(super) is_first_stuck: bool,
     /// Nothing is leased before this time; 0 for no pause.
     paused_until: u64,
-    /// How often in a row the first in line was refused.
+    /// Consecutive rejections of the first delivery.
     refusals: u32,
     /// Failed attempts in a row.
     failures: u32,
@@ -83,7 +84,7 @@ pub(super) struct LeaseState {
 }
 
 impl Delivery {
-    /// The `ordinal` of the first delivery of a workflow that is new work. All others go before these.
+    /// The `ordinal` of a new workflow's first delivery. All other workflow deliveries take precedence.
     pub const NEW_WORKFLOW: u32 = 1;
 }
 
@@ -129,7 +130,7 @@ impl Usage {
         self.bytes -= bytes;
     }
 
-    /// What it has more than `other`, in each measure.
+    /// Subtracts `other` from each field, saturating at zero.
     pub(super) fn beyond(self, other: Self) -> Self {
         Self {
             len: self.len.saturating_sub(other.len),
@@ -146,8 +147,8 @@ impl Usage {
 }
 
 impl<T> Lane<T> {
-    /// Whether the next delivery may be leased now. The more run, the more may wait for a slot, so that a function that scales up
-    /// gets its demand back step by step.
+    /// Whether the next delivery may be leased now. The number that may wait for a slot grows with the number running,
+    /// so demand ramps up as the function scales.
     pub(super) fn is_open(&mut self, now: u64) -> bool {
         if self.paused_until > now {
             return false;
@@ -161,7 +162,6 @@ impl<T> Lane<T> {
         self.is_congested || self.leased == self.started
     }
 
-    /// When its pause ends, if it has one.
     pub(super) fn paused_until(&self) -> Option<u64> {
         (self.paused_until > 0).then_some(self.paused_until)
     }
@@ -170,7 +170,7 @@ impl<T> Lane<T> {
         self.failures >= FAILURES_MIN
     }
 
-    /// Notes how a lease ends.
+    /// Updates congestion, backoff and the failure count with the outcome of a lease.
     pub(super) fn record(&mut self, lease: LeaseState, outcome: &Outcome, now: u64) {
         if let Outcome::Wait { at_least, cause } = *outcome {
             self.is_congested = true;
@@ -182,7 +182,8 @@ impl<T> Lane<T> {
             }
             let mut until = now + micros(at_least);
             if lease.may_wait {
-                // From the start of the lease: one that waited for a slot all that time is replaced at once.
+                // Count from the start of the lease, so that one that has already waited this long is replaced
+                // immediately.
                 let pause = REFUSAL_BACKOFF.pause_at(self.refusals);
                 until = until.max(lease.leased_at + micros(pause));
                 self.refusals = self.refusals.saturating_add(1);

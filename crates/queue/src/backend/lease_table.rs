@@ -1,7 +1,7 @@
-//! The part of a queue that is in memory: an entry for each delivery, the order in which they are leased, and the active
-//! leases. `K` is what a backend needs to find a delivery in its storage.
+//! The in-memory state that all backends share: an entry per delivery, the leasing order, and the active leases. `K`
+//! locates a delivery in the backend's storage.
 //!
-//! A plain struct without a clock: all times are microseconds since 1970, given by the caller.
+//! The table reads no clock. Callers pass all times as microseconds since the Unix epoch.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap, HashSet};
@@ -16,17 +16,17 @@ use super::{
     Backlog, Bound, Delivery, DeliveryId, Error, Handling, Lease, Limits, Outcome, Permits, Stats,
 };
 
-/// One delivery. There may be 100,000 of them, so it is small.
+/// The state of one delivery. Keep this small, since there can be 100,000 of them.
 #[derive(Debug)]
 pub(super) struct Entry<K> {
     pub(super) lane: LaneKey,
-    /// Its place in the storage.
+    /// The delivery's location in storage.
     pub(super) kept: K,
-    /// The size that it counts for while it waits, in bytes.
+    /// The bytes that count towards the limits while the delivery waits.
     pub(super) room: u32,
     pub(super) attempts: u32,
     pub(super) status: Status,
-    /// When it was accepted or redriven.
+    /// When the delivery was accepted or redriven.
     pub(super) since: u64,
     /// The earliest time of its next lease.
     pub(super) due: u64,
@@ -54,7 +54,6 @@ pub(super) struct LeasedEntry<K> {
     pub(super) handling: Handling,
 }
 
-/// An active lease.
 #[derive(Debug, Clone, Copy)]
 struct ActiveLease {
     epoch: u64,
@@ -62,14 +61,14 @@ struct ActiveLease {
     state: LeaseState,
 }
 
-/// All deliveries that have not ended.
+/// All unfinished deliveries.
 #[derive(Debug)]
 pub(super) struct LeaseTable<K> {
     pub(super) limits: Limits,
     pub(super) entries: HashMap<DeliveryId, Entry<K>>,
     lanes: FairQueue<DeliveryId>,
     held: Usage,
-    /// Deliveries that are not due yet, the first one due on top. One that is cancelled stays until it is due, and is ignored then.
+    /// A min-heap of deliveries that are not due yet. Cancelled entries are skipped lazily.
     paused: BinaryHeap<Reverse<(u64, DeliveryId)>>,
     leased: HashMap<DeliveryId, ActiveLease>,
     /// Deliveries that came from a node that died.
@@ -82,14 +81,14 @@ pub(super) struct LeaseTable<K> {
 }
 
 impl<K> Entry<K> {
-    /// Whether it waits and is not in memory.
+    /// Whether the delivery is waiting and not cached.
     pub(super) fn is_worth_reading(&self) -> bool {
         self.status == Status::Waiting && self.cached.is_none()
     }
 }
 
 impl<K: Clone> LeaseTable<K> {
-    /// Makes an empty table. Its leases have greater epochs than those of all tables before it.
+    /// Creates an empty table, whose lease epochs exceed those of any earlier table.
     pub(super) fn new(limits: Limits, cached_bytes_max: usize, now: u64) -> Self {
         Self {
             limits,
@@ -122,7 +121,8 @@ impl<K: Clone> LeaseTable<K> {
         }
     }
 
-    /// Reserves room for all of these or none. [`LeaseTable::insert`] uses it, [`LeaseTable::release_room`] returns it.
+    /// Reserves capacity for all deliveries or none. Follow up with [`LeaseTable::insert`] or
+    /// [`LeaseTable::release_room`].
     pub(super) fn admit(
         &mut self,
         deliveries: &[Delivery],
@@ -136,13 +136,13 @@ impl<K: Clone> LeaseTable<K> {
             .collect())
     }
 
-    /// Returns room that was reserved and not used.
+    /// Releases reserved capacity that was not used.
     pub(super) fn release_room(&mut self, lane: &LaneKey, room: usize) {
         self.held.remove(room);
         self.lanes.release(lane, room);
     }
 
-    /// Queues a delivery for which room is reserved.
+    /// Queues a delivery whose capacity is already reserved.
     pub(super) fn insert(&mut self, id: DeliveryId, mut entry: Entry<K>, now: u64) {
         let delivery = entry.cached.take();
         self.entries.insert(id, entry);
@@ -152,7 +152,7 @@ impl<K: Clone> LeaseTable<K> {
         self.schedule(id, now);
     }
 
-    /// Keeps a waiting delivery in memory, if the cache has room for it.
+    /// Caches a waiting delivery if it fits.
     pub(super) fn cache(&mut self, delivery: &Arc<Delivery>) {
         let bytes = delivery.event.len();
         if self.has_cache_for(bytes)
@@ -164,7 +164,6 @@ impl<K: Clone> LeaseTable<K> {
         }
     }
 
-    /// Whether the cache has room for this many bytes.
     pub(super) fn has_cache_for(&self, bytes: usize) -> bool {
         self.cached_bytes + bytes <= self.cached_bytes_max
     }
@@ -271,8 +270,8 @@ impl<K: Clone> LeaseTable<K> {
         Some(entry.attempts)
     }
 
-    /// Notes how a lease ends, before the caller ends it. Returns the delivery's attempts if that changes them: a failure counts
-    /// even without a start, and a refusal does not count even after one.
+    /// Records an outcome before the caller releases the lease. Returns the attempt count if it changed: a failure
+    /// counts even if the attempt never started, and a rejection does not count even if it did.
     pub(super) fn record(&mut self, lease: &Lease, outcome: &Outcome, now: u64) -> Option<u32> {
         let state = self.active(lease)?.state;
         let entry = self.entries.get_mut(&lease.id)?;
@@ -281,7 +280,7 @@ impl<K: Clone> LeaseTable<K> {
             Outcome::Delivered | Outcome::Void | Outcome::Failed => return None,
             Outcome::Retry { counts, .. } => *counts,
             Outcome::Wait { .. } => false,
-            // The queue gives up a delivery without another attempt.
+            // A failure raised by the queue itself is not an attempt.
             Outcome::DeadLetter { reason, .. } => {
                 state.is_started || reason.component != Component::Queue
             }
@@ -320,9 +319,9 @@ impl<K: Clone> LeaseTable<K> {
         }
     }
 
-    /// Queues a delivery that was accepted before, here or on another node. It is not refused even if it exceeds a limit.
+    /// Queues a delivery that this or another node has already accepted, bypassing the limits.
     pub(super) fn insert_over_limit(&mut self, id: DeliveryId, entry: Entry<K>, now: u64) {
-        // First, so that a pause from its earlier time here does not queue it a second time.
+        // Do this first, so that a stale heap entry for the same delivery cannot queue it twice.
         self.end_pauses(now);
         let lane = entry.lane.clone();
         let room = entry.room as usize;
@@ -331,7 +330,7 @@ impl<K: Clone> LeaseTable<K> {
         self.insert(id, entry, now);
     }
 
-    /// Reserves room for one more in this lane, or returns the limit that this would exceed.
+    /// Reserves capacity for one delivery, or returns the limit that it would exceed.
     pub(super) fn admit_one(&mut self, lane: &LaneKey, room: usize) -> Option<Bound> {
         let held = &mut self.held;
         let lanes = &mut self.lanes;
@@ -353,7 +352,6 @@ impl<K: Clone> LeaseTable<K> {
         true
     }
 
-    /// The active leases.
     pub(super) fn leases(&self) -> Vec<Lease> {
         let leases = self.leased.iter().map(|(id, active)| Lease {
             id: *id,
@@ -471,7 +469,7 @@ impl<K: Clone> LeaseTable<K> {
         self.entries.capacity() * 8 / 7 * entry + self.lanes.memory_bytes() + paused
     }
 
-    /// Queues a delivery whose room is reserved, now or when it is due.
+    /// Queues a delivery whose capacity is reserved, either now or when it is due.
     pub(super) fn schedule(&mut self, id: DeliveryId, now: u64) {
         let Some(entry) = self.entries.get(&id) else {
             return;
@@ -488,10 +486,10 @@ impl<K: Clone> LeaseTable<K> {
         active.filter(|active| active.epoch == lease.epoch)
     }
 
-    /// Ends a lease and reserves room for its delivery, which the caller must queue.
+    /// Releases a lease and reserves capacity for its delivery, which the caller must queue.
     fn unlease(&mut self, lease: &Lease) -> Option<&mut Entry<K>> {
         self.active(lease)?;
-        // First, since a lane without deliveries is forgotten, and its state with it.
+        // Reserve first, because an empty lane is removed along with its state.
         self.reserve(lease.id);
         self.end_lease(lease);
         let entry = self.entries.get_mut(&lease.id)?;

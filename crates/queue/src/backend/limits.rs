@@ -9,30 +9,31 @@ use super::{Bound, Delivery, Error};
 /// The part of the queue, and of each space's share, that failing functions may take together.
 const FAILING_SHARE: f64 = 0.75;
 
-/// The deliveries of a function's running workflows that a full queue still holds. The events that fill it may wait for their ends.
+/// How many workflow deliveries per function a full queue still accepts. The events that fill it may be waiting for
+/// those workflows to finish.
 const WORKFLOW_RESERVE_LEN: usize = 100;
 
-/// The overhead that a delivery counts for besides its event, in bytes, approximately.
+/// The approximate overhead per delivery, in addition to its event.
 const DELIVERY_BYTES: usize = 256;
 
-/// The limits of what waits in a queue, and the duration of its leases.
+/// The capacity of a queue, and the duration of its leases.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
     /// The number of deliveries that may wait.
     pub len_max: usize,
-    /// Their size in bytes: for each delivery its event, and some overhead.
+    /// The maximum size of the waiting deliveries. Each counts for its event plus a fixed overhead.
     pub bytes_max: usize,
-    /// The share of both, from 0 to 1, that the deliveries of one function may take.
+    /// The fraction of both limits, from 0 to 1, that one function may use.
     pub function_share: f64,
-    /// The same for the deliveries of one space, unless `function_share` is greater.
+    /// The fraction that one space may use. `function_share` applies instead if it is greater.
     pub space_share: f64,
     /// The time after which a lease expires unless it is extended.
     pub lease_timeout: Duration,
 }
 
 impl Limits {
-    /// Reserves room for all of these or none, and returns the lane and the size of each. Completion notices are always accepted: each
-    /// replaces a delivery that ended, so that a full queue can still end its deliveries.
+    /// Reserves capacity for all deliveries or none, and returns the lane and size of each. Completion notices are
+    /// always accepted so that a full queue can drain, since each replaces a finished delivery.
     pub(super) fn admit<T>(
         &self,
         held: &mut Usage,
@@ -53,8 +54,8 @@ impl Limits {
         Err(Error::Full(bound))
     }
 
-    /// Reserves room for the deliveries of one event, or returns the limit that refuses it. A delivery overflows only if the event has
-    /// another one that does not.
+    /// Reserves capacity for one event's deliveries, or returns the exceeded limit. A delivery may overflow only if
+    /// another delivery of the event is queued normally.
     fn admit_event<T>(
         &self,
         held: &mut Usage,
@@ -92,7 +93,7 @@ impl Limits {
         overflowed.filter(|_| !is_taken)
     }
 
-    /// Reserves room for one more, even if that exceeds a limit, and returns that limit.
+    /// Reserves capacity for one delivery unconditionally, and returns the limit that is now exceeded, if any.
     pub(super) fn reserve<T>(
         &self,
         held: &mut Usage,
@@ -137,8 +138,9 @@ impl Limits {
         .then(|| Bound::Failing(key.function_id.clone()))
     }
 
-    /// What other functions hold beyond their share, in all and in the space of `key`. It came from other nodes, and must not cost this
-    /// function its room. A node takes over nothing while it is full, so the queue holds twice its limits at most.
+    /// Returns how far other functions exceed their share, in total and in the space of `key`. That excess was taken
+    /// over from other nodes, and must not reduce this function's capacity. A full node takes over nothing, so the
+    /// queue holds at most twice its limits.
     fn inherited<T>(&self, lanes: &FairQueue<T>, key: &LaneKey) -> (Usage, Usage) {
         let share = self.part(self.function_share);
         lanes.sum(&key.space, |other, lane| {
@@ -155,7 +157,7 @@ impl Limits {
         })
     }
 
-    /// Whether deliveries take more than a share. A single one is accepted whatever its size, as long as the queue has room.
+    /// Whether `usage` exceeds a share. A single delivery of any size is allowed, as long as it fits in the queue.
     fn exceeds(&self, usage: Usage, share: f64) -> bool {
         usage.len > 1 && usage.beyond(self.part(share)) != Usage::default()
     }
@@ -170,12 +172,12 @@ impl Limits {
     }
 }
 
-/// The size that a delivery counts for, in bytes.
+/// The bytes that a delivery counts towards the limits.
 pub(super) fn room(delivery: &Delivery) -> usize {
     delivery.stored_len() + DELIVERY_BYTES
 }
 
-/// The size that a delivery of this event counts for, in bytes.
+/// Like [`room`], given the stored size of the event.
 pub(super) fn room_of(stored_len: usize) -> u32 {
     u32::try_from(stored_len + DELIVERY_BYTES).unwrap_or(u32::MAX)
 }

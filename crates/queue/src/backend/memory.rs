@@ -1,5 +1,5 @@
-//! An at-most-once queue in the memory of the node. Waiting deliveries are lost with the process, and those that were given up are
-//! only counted.
+//! An at-most-once queue in memory. Waiting deliveries are lost when the process exits, and permanent failures are
+//! counted but not kept.
 
 use std::fmt;
 use std::sync::Arc;
@@ -46,7 +46,6 @@ struct State {
 }
 
 impl MemoryQueue {
-    /// Makes an empty queue.
     pub fn new(limits: Limits, meters: Meters) -> Self {
         let clock = Clock::start();
         let state = State {
@@ -71,7 +70,7 @@ impl MemoryQueue {
         Ok(())
     }
 
-    /// Changes the state, and the gauge by the difference, as other nodes in this process add to the same gauge.
+    /// Updates the state, and adjusts the gauge by the difference, since other nodes in this process share the gauge.
     fn change<T>(&self, change: impl FnOnce(&mut State, u64) -> T) -> T {
         let mut state = self.state.lock();
         let before = count(state.table.stats().waiting);
@@ -127,7 +126,7 @@ impl Queue for MemoryQueue {
     async fn ready(&self) {
         let due = self.state.lock().table.next_due();
         match due {
-            // A shorter pause or lease notifies `changed` when it starts, and the caller comes back.
+            // A new, earlier deadline notifies `changed`, and the caller then waits again.
             Some(due) => tokio::select! {
                 () = self.changed.notified() => {}
                 () = tokio::time::sleep_until(self.clock.instant(due)) => {}
@@ -218,7 +217,7 @@ impl fmt::Debug for MemoryQueue {
 }
 
 impl State {
-    /// Accepts all of these or none. One that the queue has already is not queued again.
+    /// Accepts all deliveries or none, skipping duplicates.
     fn accept(&mut self, deliveries: Vec<Delivery>, now: u64) -> Result<(), Error> {
         let admitted = self.table.admit(&deliveries)?;
         for ((delivery, (lane, room)), since) in

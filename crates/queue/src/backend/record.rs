@@ -16,25 +16,25 @@ const ROW_BYTES: usize = 192;
 /// The bit of a stored ordinal that encodes [`Priority::FurtherInGroup`].
 const FURTHER_IN_GROUP: u32 = 1 << 31;
 
-/// One record. A record about an unknown delivery belongs to one that ended and whose segment was released.
+/// A stored record. If it refers to an unknown delivery, that delivery has finished and its segment was released.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Record<'a> {
     /// Deliveries that were accepted together; or deliveries that were moved here from another segment, with their state at that time.
     #[serde(rename = "p", borrow)]
     Put(Put<'a>),
-    /// These have used this number of attempts.
+    /// The number of attempts that each delivery has used.
     #[serde(rename = "l")]
     Leased(Vec<(Id, u32)>),
-    /// It is retried, no sooner than this.
+    /// The delivery is retried no earlier than this time.
     #[serde(rename = "a")]
     Again(Id, u64),
-    /// It was delivered, cancelled or purged.
+    /// The delivery was delivered, cancelled or purged.
     #[serde(rename = "e")]
     Ended(Id),
-    /// It became a dead letter.
+    /// The delivery became a dead letter.
     #[serde(rename = "d")]
     Died(Id, Death),
-    /// It was redriven at this time.
+    /// The delivery was redriven at this time.
     #[serde(rename = "r")]
     Redriven(Id, u64),
     /// Segments up to this one are no longer needed.
@@ -64,7 +64,7 @@ pub(super) struct StoredEvent<'a>(#[serde(borrow, with = "serde_bytes")] Cow<'a,
 pub(super) struct Row {
     #[serde(rename = "i")]
     pub(super) id: Id,
-    /// The index of its event.
+    /// An index into [`Put::events`].
     #[serde(rename = "e")]
     pub(super) event: u32,
     #[serde(rename = "s")]
@@ -75,13 +75,11 @@ pub(super) struct Row {
     pub(super) alias: Option<AliasName>,
     #[serde(rename = "b", default, skip_serializing_if = "Option::is_none")]
     pub(super) subscription_id: Option<SubscriptionId>,
-    /// Instead of a subscription.
+    /// Exactly one of `subscription_id`, `execution_id`, `end_of` and `workflow_id` is set.
     #[serde(rename = "x", default, skip_serializing_if = "Option::is_none")]
     pub(super) execution_id: Option<ExecutionId>,
-    /// Instead of either.
     #[serde(rename = "y", default, skip_serializing_if = "Option::is_none")]
     pub(super) end_of: Option<Id>,
-    /// Instead of any of these.
     #[serde(rename = "k", default, skip_serializing_if = "Option::is_none")]
     pub(super) workflow_id: Option<ExecutionId>,
     /// Also encodes the priority: see [`Row::ordinal_and_priority`].
@@ -91,7 +89,7 @@ pub(super) struct Row {
     pub(super) accepted_at: u64,
     #[serde(rename = "n", default, skip_serializing_if = "Option::is_none")]
     pub(super) not_before: Option<u64>,
-    /// When it was accepted or redriven.
+    /// When the delivery was accepted or redriven.
     #[serde(rename = "w")]
     pub(super) since: u64,
     /// The earliest time of its next lease.
@@ -136,7 +134,7 @@ impl<'de> Deserialize<'de> for Id {
 }
 
 impl Delivery {
-    /// Encodes it as queues store it, for a caller that keeps it elsewhere before it is queued.
+    /// Encodes the delivery in the storage format, for callers that keep it elsewhere before queueing it.
     pub fn encode(&self) -> Bytes {
         let put = Put::accepted(std::slice::from_ref(self), 0);
         Record::Put(put).write().into()
@@ -196,7 +194,6 @@ impl Row {
 }
 
 impl<'a> Record<'a> {
-    /// The record as bytes.
     pub(super) fn write(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(self.size_hint());
         rmp_serde::encode::write_named(&mut bytes, self)
@@ -204,7 +201,7 @@ impl<'a> Record<'a> {
         bytes
     }
 
-    /// Its size in bytes, approximately, so that the buffer does not grow and copy the events.
+    /// Estimates the encoded size, to avoid reallocating the buffer and copying the events.
     fn size_hint(&self) -> usize {
         match self {
             Self::Put(put) => {
@@ -215,7 +212,6 @@ impl<'a> Record<'a> {
         }
     }
 
-    /// Reads a record back.
     pub(super) fn read(bytes: &'a [u8]) -> Result<Self, rmp_serde::decode::Error> {
         rmp_serde::from_slice(bytes)
     }
@@ -275,7 +271,7 @@ impl<'a> Put<'a> {
         Some(&self.events.get(row.event as usize)?.0)
     }
 
-    /// The deliveries for which `is_wanted` is true. Those of one event share its bytes.
+    /// Decodes the deliveries that match `is_wanted`. Deliveries of the same event share its bytes.
     pub(super) fn deliveries(&self, mut is_wanted: impl FnMut(&Row) -> bool) -> Vec<Delivery> {
         let mut events: HashMap<u32, Bytes> = HashMap::new();
         let rows = self.deliveries.iter().filter(|row| is_wanted(row));

@@ -1,9 +1,11 @@
-//! Chooses the dead letters to drop. Those of deliveries that overflowed go first, so that they displace only each other.
+//! Chooses which dead letters to drop. Overflowed deliveries are dropped first, so that they never displace real
+//! failures.
 
 use protocol::retention::RetentionIndex;
 use protocol::{Component, Effect, ErrorCode, Failure, FunctionId};
 
-/// Dead letters by owner and key; a smaller key is older. Within each kind, the owner that has most loses first.
+/// Dead letters by owner and key, where smaller keys are older. Within each kind, the owner with the most entries is
+/// evicted first.
 #[derive(Debug)]
 pub(super) struct DeadLetters<O, K, V> {
     failed: RetentionIndex<O, K, V>,
@@ -17,7 +19,7 @@ pub(super) struct Class<O> {
     pub(super) is_overflow: bool,
 }
 
-/// The reason of a delivery that became a dead letter because its function was failing and had no room.
+/// The dead-letter reason for a delivery whose function was failing and had used its share of the queue.
 pub(crate) fn overflow_reason(function_id: &FunctionId) -> Failure {
     let message = format!(
         "not attempted: function {function_id} was failing, and had used its share of the queue (delivery.whenFull)"
@@ -44,7 +46,7 @@ impl<O: Ord + Clone, K: Ord + Copy, V> DeadLetters<O, K, V> {
         self.of(class).remove(&class.owner, key);
     }
 
-    /// Removes the letter that has to go next; `None` when the rest is within both limits.
+    /// Evicts the next entry. Returns `None` once both limits are met.
     pub(super) fn pop_excess(&mut self, len_max: usize, bytes_max: u64) -> Option<V> {
         let (len, bytes) = self.failed.size();
         let room = (len_max.saturating_sub(len), bytes_max.saturating_sub(bytes));

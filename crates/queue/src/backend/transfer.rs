@@ -1,5 +1,5 @@
-//! The content of an embedded queue on its way to a shared queue: [`super::embedded::export()`] reads it, and the `import` of etcd or
-//! NATS writes it.
+//! Migrates an embedded queue to a shared one. [`super::embedded::export()`] reads the contents, and the `import`
+//! function of the etcd or NATS backend writes them.
 
 use bytes::Bytes;
 use protocol::{FunctionId, Space};
@@ -27,12 +27,11 @@ pub(super) struct ExportedDelivery {
     pub(super) record: Bytes,
 }
 
-/// A dead letter.
 #[derive(Debug)]
 pub(super) struct ExportedDeadLetter {
     pub(super) delivery: ExportedDelivery,
     pub(super) position: u64,
-    /// The size that it counts for.
+    /// The size that counts towards the retention limit.
     pub(super) bytes: u64,
 }
 
@@ -47,19 +46,17 @@ pub enum Error {
     TooLarge {
         /// The delivery, which may be a dead letter.
         id: DeliveryId,
-        /// Its space.
         space: Space,
-        /// Its function.
         function_id: FunctionId,
         /// The size of its record.
         bytes: usize,
         /// The largest size that is accepted.
         max: usize,
     },
-    /// The target did not answer; a repetition may succeed.
+    /// The target did not respond. A retry may succeed.
     #[error("{0}")]
     Unavailable(String),
-    /// The source cannot be read, or the target refuses.
+    /// The source is unreadable, or the target rejected a write.
     #[error("{0}")]
     Failed(String),
 }
@@ -83,7 +80,8 @@ impl Export {
         self.waiting.push(ExportedDelivery::new(delivery, put));
     }
 
-    /// Adds a letter after the others. Its position becomes the time of its end, since etcd derives a letter's age from its position.
+    /// Appends a dead letter. Its time of death becomes its position, because the etcd backend derives the age from the
+    /// position.
     pub(super) fn add_dead(&mut self, letter: &DlqEntry) {
         let delivery = &letter.delivery;
         let at = micros(letter.died_at);

@@ -1,4 +1,4 @@
-//! One attempt of a leased delivery, which counts from the moment that its function is called.
+//! One attempt at a leased delivery. The attempt counts only once the function is called.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -11,12 +11,11 @@ use crate::backend::{DeliveryGuarantee, LeasedDelivery, Origin, Queue};
 /// An attempt that waits for a slot of its function, or has started.
 #[derive(Debug)]
 pub struct Attempt<'a> {
-    /// The delivery and its lease.
     pub leased: &'a LeasedDelivery,
-    /// The attempts that the delivery has in all; `None` if its queue repeats nothing that may have run.
+    /// The maximum number of attempts, or `None` in an at-most-once queue.
     pub attempts_max: Option<u32>,
     queue: &'a dyn Queue,
-    /// Whether this node starts no attempts.
+    /// Whether this node has paused deliveries.
     paused: watch::Receiver<bool>,
     /// Knows whether the function is paused.
     deliver: Option<&'a dyn Deliver>,
@@ -48,10 +47,10 @@ impl<'a> Attempt<'a> {
         self
     }
 
-    /// Counts the attempt. Call it when the function has a slot for the delivery, and before the function can see it.
+    /// Counts the attempt. Call this after acquiring a slot, and before the function can see the delivery.
     ///
     /// # Errors
-    /// The function must not be called then. The failure costs no attempt.
+    /// After an error, the function must not be called, and no attempt is used.
     pub async fn start(&self) -> Result<(), Failure> {
         if *self.paused.borrow() {
             return Err(draining());
@@ -80,9 +79,10 @@ impl<'a> Attempt<'a> {
         })
     }
 
-    /// Whether [`Attempt::start`] writes to the queue's storage. A last attempt is stored so that no crash leads to one more. Each
-    /// attempt after a crash is stored so that an event which kills its nodes runs out of attempts. An execution has its attempts in
-    /// its own record.
+    /// Whether [`Attempt::start`] must wait for the queue's storage.
+    ///
+    /// The final attempt is stored so that a crash cannot cause an extra one. Every attempt after a crash is stored so
+    /// that an event that kills its nodes runs out of attempts. Executions count attempts in their own records.
     pub fn must_store(&self) -> bool {
         let LeasedDelivery {
             delivery,

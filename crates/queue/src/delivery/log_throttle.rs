@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use support::failure_log::FailureLog;
 use tokio::time::Instant;
 
-/// The least time between two log lines.
+/// The minimum time between log lines.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Lets one log line through each second, and counts the lines that it suppressed in between.

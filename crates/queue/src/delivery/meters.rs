@@ -18,9 +18,9 @@ pub struct Meters {
 }
 
 impl Meters {
-    /// The metrics of custom events. The recorder must be installed before.
+    /// Registers the metrics for custom events. Install the metrics recorder first.
     pub fn custom() -> Self {
-        // From the start, so that an alert sees the first increase.
+        // Export a zero, so that an alert sees the first increase.
         metrics::counter!("hearth_queue_overflow_dropped_total").increment(0);
         Self {
             waited: metrics::histogram!("gateway_events_custom_processing_seconds"),
@@ -28,7 +28,7 @@ impl Meters {
         }
     }
 
-    /// The metrics of system events. The recorder must be installed before.
+    /// Registers the metrics for system events. Install the metrics recorder first.
     pub fn system() -> Self {
         Self::of("system")
     }

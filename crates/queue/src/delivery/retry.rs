@@ -10,36 +10,35 @@ use support::Backoff;
 use super::{FunctionState, Shared};
 use crate::backend::{DeliveryGuarantee, LeasedDelivery, Outcome, WaitCause, overflow_reason};
 
-/// The longest pause of a function whose endpoint is ejected. A change of its record ends the ejection at once.
+/// The maximum backoff for an ejected endpoint. This is short because updating the function lifts the ejection
+/// immediately.
 const EJECTED_PAUSE_MAX: Duration = Duration::from_secs(2);
 
-/// When a failed delivery is retried.
+/// The retry policy for failed deliveries.
 ///
-/// An at-most-once queue retries only if nothing ran, until the event is older than `until_age`. An at-least-once queue retries
-/// after every failure that may be temporary, up to `attempts_max` attempts. In both, a delivery that finds no capacity
-/// keeps its place in line and costs no attempt.
+/// An at-most-once queue retries only if nothing ran, until the event is older than `until_age`. An at-least-once queue
+/// retries every failure that may be transient, up to `attempts_max` attempts. In both, a delivery that is rejected for
+/// lack of capacity keeps its position and uses no attempt.
 #[derive(Debug, Clone, Copy)]
 pub struct Retry {
-    /// The first pause, doubled each time.
+    /// The initial delay of the exponential backoff.
     pub backoff: Duration,
-    /// The longest pause.
+    /// The maximum delay.
     pub backoff_max: Duration,
-    /// Deliveries of events that are older than this are given up.
+    /// The age at which a delivery expires.
     pub until_age: Duration,
     /// The number of attempts that an at-least-once queue makes.
     pub attempts_max: u32,
 }
 
-/// Retry settings of a function or subscription, for at-least-once queues. A field that is `None` leaves the value of [`Retry`].
+/// Per-function or per-subscription retry settings for at-least-once queues. Unset fields fall back to [`Retry`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RetryOverride {
-    /// The number of attempts.
     pub attempts_max: Option<u32>,
-    /// Deliveries of events that are older than this are given up.
+    /// The age at which a delivery expires.
     pub until_age: Option<Duration>,
     /// Statuses that are retried besides 408, 429 and 5xx.
     pub statuses: Vec<u16>,
-    /// The pauses between attempts.
     pub backoff: BackoffSpec,
 }
 
@@ -52,7 +51,7 @@ pub(super) struct Policy {
 }
 
 impl Shared {
-    /// Why a delivery is given up before this attempt: it overflowed, is too old, or has used its attempts.
+    /// Returns the reason to fail a delivery without another attempt: it overflowed, expired, or has no attempts left.
     pub(super) fn exhausted_reason(
         &self,
         leased: &LeasedDelivery,
@@ -106,7 +105,7 @@ impl Shared {
     ) -> Outcome {
         let is_repeated = self.args.queue.guarantee() == DeliveryGuarantee::AtLeastOnce;
         let retry = policy.retry;
-        // In an at-least-once queue, its next lease finds it expired.
+        // An at-least-once queue checks for expiry at the next lease.
         if is_capacity_rejection(&failure) && (is_repeated || policy.age < retry.until_age) {
             return wait(&failure);
         }
@@ -132,7 +131,7 @@ impl Shared {
         }
     }
 
-    /// Gives up a delivery.
+    /// Logs a permanent failure, and returns the outcome that dead-letters the delivery.
     pub(super) fn give_up(&self, leased: &LeasedDelivery, mut reason: Failure) -> Outcome {
         let delivery = &leased.delivery;
         self.warnings.giving_up.warn(|more| {
@@ -169,7 +168,7 @@ impl Retry {
     }
 }
 
-/// The failure of a delivery that has used its attempts, although the last one has no known end.
+/// The failure for a delivery that has no attempts left, although the result of its last attempt is unknown.
 pub fn attempts_exhausted(attempts: u32, attempts_max: u32) -> Failure {
     let text = format!(
         "it was started {attempts} times and may be tried {attempts_max} times: its node died during an attempt or could not store its end, or the limit was lowered"
@@ -187,7 +186,7 @@ pub fn attempts_exhausted(attempts: u32, attempts_max: u32) -> Failure {
 
 /// The outcome of a delivery that found no capacity.
 fn wait(failure: &Failure) -> Outcome {
-    // The pause in other refusals is a guess for clients.
+    // In other rejections, the requested delay is only a hint for clients.
     let (at_least, cause) = match failure.code {
         ErrorCode::Unreachable => (
             requested_pause(failure).min(EJECTED_PAUSE_MAX),
@@ -211,7 +210,7 @@ fn age(leased: &LeasedDelivery) -> Duration {
     leased.age.saturating_sub(delay.unwrap_or_default())
 }
 
-/// The pause that the node or the function asks for; the longer one if both do.
+/// The retry delay requested by the node or the function, whichever is longer.
 fn requested_pause(failure: &Failure) -> Duration {
     let answered = failure.answered.as_ref();
     let by_function = answered.and_then(|answered| answered.retry_after_ms);
@@ -234,7 +233,7 @@ pub fn is_capacity_rejection(failure: &Failure) -> bool {
     failure.effect == Effect::Refused && (is_cluster_fault || is_ejected)
 }
 
-/// Whether an attempt that failed so is repeated while attempts are left. `statuses` are retried besides 408, 429 and 5xx.
+/// Whether this failure is retried while attempts remain. `statuses` are retried in addition to 408, 429 and 5xx.
 pub fn is_retryable(failure: &Failure, statuses: &[u16]) -> bool {
     let may_pass = match failure.answered.as_ref().map(|answered| answered.status) {
         Some(408 | 429 | 500..=599) => true,

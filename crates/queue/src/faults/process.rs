@@ -1,5 +1,5 @@
-//! The process that is killed: a queue with its loop, and callers that use all operations of the queue. They append what they see to a
-//! file, each line at once, as the process may die before the next one.
+//! The process that the fault tests kill. It runs a queue, a delivery loop, and callers that exercise every operation.
+//! Observations are appended to a file unbuffered, because the process can die at any point.
 
 use std::collections::HashSet;
 use std::fs::{File, OpenOptions};
@@ -37,10 +37,9 @@ const PAUSE: Duration = Duration::from_millis(2);
 const CALLERS: usize = 3;
 const ROUNDS: usize = 10;
 
-/// What a process does.
+/// The instructions for one process.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Order {
-    /// Where its queue is.
     pub(super) place: Place,
     /// The generation of its node.
     pub(super) generation: u64,
@@ -48,7 +47,7 @@ pub(super) struct Order {
     pub(super) ends_at: Option<(String, i64)>,
     /// Whether it has callers, or only finishes what is left.
     pub(super) has_callers: bool,
-    /// The file for what it sees.
+    /// The file that receives the observations.
     pub(super) history: PathBuf,
 }
 
@@ -60,7 +59,7 @@ pub(super) enum Place {
     JetStream { url: String, cluster: String },
 }
 
-/// What a process sees.
+/// The log of a process's observations.
 #[derive(Debug)]
 struct History(Mutex<File>);
 

@@ -1,4 +1,4 @@
-//! Checks what processes saw of their queue, before and after they were killed, against its guarantees.
+//! Checks the observations of killed and restarted processes against the queue's guarantees.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ struct DeliveryHistory {
     is_cancelled: bool,
     purges: usize,
     is_purged: bool,
-    /// Its dead letters in the last list.
+    /// How often the delivery appears in the last listing of dead letters.
     dead: usize,
 }
 

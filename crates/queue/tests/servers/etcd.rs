@@ -30,7 +30,7 @@ const MANY: Permits = Permits {
     total: 10_000,
 };
 
-/// Takes the nodes for dead that a test names.
+/// A failure detector that reports the nodes chosen by the test as dead.
 #[derive(Debug, Default)]
 struct DeadNodes(Mutex<BTreeSet<NodeId>>);
 

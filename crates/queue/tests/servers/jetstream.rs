@@ -63,7 +63,7 @@ fn with_short_session(mut options: Options) -> Options {
 /// Each start of a node gets a later generation.
 static GENERATIONS: AtomicU64 = AtomicU64::new(1);
 
-/// Takes no node for dead, so that only the session timeout counts.
+/// Reports no node as dead, so that only the session timeout applies.
 #[derive(Debug)]
 struct Unknown;
 

@@ -14,7 +14,7 @@ mod jetstream;
 mod system;
 mod transfer;
 
-/// How long something that must happen may take, on a busy machine.
+/// The timeout for conditions that must eventually hold, allowing for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {

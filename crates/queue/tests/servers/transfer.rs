@@ -19,7 +19,7 @@ const MANY: Permits = Permits {
     total: 10_000,
 };
 const HOUR: Duration = Duration::from_secs(3_600);
-/// More than one transaction of etcd has.
+/// More deliveries than fit in one etcd transaction.
 const FRESH_LEN: u32 = 130;
 
 /// The export of a queue with fresh deliveries, a delayed one, two that failed once, of which one is due, and a dead letter.

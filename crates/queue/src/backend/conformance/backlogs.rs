@@ -88,7 +88,8 @@ pub(super) async fn workflows_pass_the_events_that_fill_the_queue(queue: &dyn Qu
     assert!(leased.iter().any(|leased| leased.delivery.origin == origin));
 }
 
-/// An event for a full function is accepted only if that is failing, may overflow, and is not its only subscriber.
+/// An event for a function that has used its share is accepted only if the function is failing, may overflow, and is
+/// not the only subscriber.
 pub(super) async fn failing_subscriber_overflows_for_a_healthy_one(queue: &dyn Queue) {
     fill_failing(queue, "down", 500).await;
     let event = |functions: &[&str], may_overflow| -> Vec<_> {
@@ -122,7 +123,7 @@ pub(super) async fn failing_subscriber_overflows_for_a_healthy_one(queue: &dyn Q
     }
     let letters = queue.list_dlq(0, 10).await.unwrap();
     assert!(letters.iter().all(|letter| letter.attempts == 0));
-    // One that is only slow refuses the event.
+    // A function that is merely slow causes the event to be rejected.
     queue.enqueue(deliveries("slow", 499)).await.unwrap();
     let refused = queue.enqueue(event(&["slow", "slow", "up"], true)).await;
     assert!(matches!(refused, Err(Error::Full(_))), "{refused:?}");

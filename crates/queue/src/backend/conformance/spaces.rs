@@ -33,7 +33,7 @@ pub(super) async fn space_that_hangs_leaves_permits(queue: &dyn Queue) {
     assert_eq!(named(&leased), [("healthy".into(), 0)]);
 }
 
-/// Dead letters are dropped from the space that has most: of bytes if they are too large, of letters if they are too many.
+/// Dead letters are evicted from the space with the most bytes or entries, depending on which limit is exceeded.
 pub(super) async fn space_with_most_dead_letters_loses_first(queue: &dyn Queue) {
     if queue.guarantee() == DeliveryGuarantee::AtMostOnce {
         return;

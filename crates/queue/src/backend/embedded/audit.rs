@@ -1,4 +1,4 @@
-//! Counts the deliveries that the queue really contains: those that are queued or leased in memory, and whose file is on disk.
+//! Counts the waiting and leased deliveries whose segment is actually on disk.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -8,11 +8,11 @@ use super::disk::Disk;
 use super::index::{Index, Status};
 use super::{Audit, EmbeddedQueue, Error, segment};
 
-/// What open deliveries need of one file.
+/// The unfinished deliveries in one segment.
 #[derive(Debug, Default)]
 struct SegmentUsage {
     deliveries: u64,
-    /// The least length of the file.
+    /// The minimum file length that covers them.
     bytes: u64,
 }
 
@@ -47,7 +47,7 @@ impl EmbeddedQueue {
     }
 }
 
-/// What open deliveries need of each file.
+/// Groups the unfinished deliveries by segment.
 fn needed(index: &Index) -> BTreeMap<u32, SegmentUsage> {
     let mut files = BTreeMap::<u32, SegmentUsage>::new();
     for entry in index.lease_table.entries.values() {

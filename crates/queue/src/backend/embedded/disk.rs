@@ -12,9 +12,9 @@ const LOCK_FILE: &str = "lock";
 
 /// The directory of a queue.
 pub(super) trait Disk: Send + Sync + fmt::Debug + 'static {
-    /// Its path, for messages.
+    /// The directory's path, for error messages.
     fn path(&self) -> &Path;
-    /// The names of all files in it.
+    /// Lists the file names in the directory.
     fn list(&self) -> io::Result<Vec<String>>;
     /// Creates an empty file, or empties an existing one.
     fn create(&self, name: &str) -> io::Result<Arc<dyn DiskFile>>;
@@ -28,15 +28,14 @@ pub(super) trait Disk: Send + Sync + fmt::Debug + 'static {
 
 /// An open file. Reads and writes can run concurrently.
 pub(super) trait DiskFile: Send + Sync + fmt::Debug + 'static {
-    /// Its length in bytes.
     fn len(&self) -> io::Result<u64>;
     /// Reads the whole of `buffer`.
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()>;
     /// Writes the whole of `bytes`; after an error some of them may be written.
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
-    /// Truncates it, or extends it with zeros, to this length.
+    /// Truncates the file, or extends it with zeros.
     fn set_len(&self, bytes: u64) -> io::Result<()>;
-    /// Makes all that was written so far durable, and the length.
+    /// Makes the file's contents and length durable.
     fn sync(&self) -> io::Result<()>;
 }
 
@@ -51,7 +50,7 @@ pub(super) struct Directory {
 impl Directory {
     /// Opens the directory, or creates it. [`io::ErrorKind::WouldBlock`] when another process uses it.
     pub(super) fn open(path: &Path) -> io::Result<Self> {
-        // Events have the credentials of their senders.
+        // Events can contain their senders' credentials.
         support::data_dir::create_private(path)?;
         let lock = OpenOptions::new()
             .create(true)

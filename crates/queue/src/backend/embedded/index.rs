@@ -1,6 +1,6 @@
-//! The part of the journal that is in memory: waiting and leased deliveries, their place on disk, and the dead letters.
+//! The in-memory index of the journal: waiting and leased deliveries, their locations on disk, and dead letters.
 //!
-//! A plain struct without a clock: all times are microseconds since 1970, given by the caller.
+//! The index reads no clock. Callers pass all times as microseconds since the Unix epoch.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -25,14 +25,14 @@ pub(super) use dead::{Dead, ReasonLocation, Retention};
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct JournalLocation {
     pub(super) place: Place,
-    /// Its share of its record's bytes.
+    /// The bytes of the record that are attributed to this delivery.
     pub(super) share: u32,
 }
 
 pub(super) type Entry = lease_table::Entry<JournalLocation>;
 pub(super) type LeasedEntry = lease_table::LeasedEntry<JournalLocation>;
 
-/// All deliveries that have not ended, and the dead letters.
+/// All unfinished deliveries and dead letters.
 #[derive(Debug)]
 pub(super) struct Index {
     pub(super) lease_table: LeaseTable<JournalLocation>,
@@ -41,7 +41,7 @@ pub(super) struct Index {
     pub(super) dead: BTreeMap<u64, Dead>,
     /// Deliveries that were redriven. A redrive is a separate journal record, so their own records may not say so.
     pub(super) redriven: HashSet<DeliveryId>,
-    /// Bytes that are needed of each segment.
+    /// Live bytes by segment.
     pub(super) needed: BTreeMap<u32, u64>,
     /// The dead letters by space and position.
     retained: DeadLetters<Space, u64, DeliveryId>,
@@ -51,7 +51,7 @@ pub(super) struct Index {
     pub(super) reported: Stats,
 }
 
-/// The entry of a new delivery. Its place is known when it is on disk.
+/// Creates the entry for a new delivery. The location is filled in once the record is written.
 pub(super) fn accepted(lane: LaneKey, delivery: Delivery, since: u64) -> (DeliveryId, Entry) {
     let entry = Entry {
         lane,
@@ -69,7 +69,7 @@ pub(super) fn accepted(lane: LaneKey, delivery: Delivery, since: u64) -> (Delive
 }
 
 impl Index {
-    /// Makes an empty index. Its leases have greater epochs than those of all before it.
+    /// Creates an empty index, whose lease epochs exceed those of any earlier index.
     pub(super) fn new(
         limits: Limits,
         retention: Retention,
@@ -98,7 +98,7 @@ impl Index {
             .note(Change::Found, self.lease_table.stats().waiting);
     }
 
-    /// Queues a delivery for which room is reserved.
+    /// Queues a delivery whose capacity is already reserved.
     pub(super) fn insert(&mut self, id: DeliveryId, entry: Entry, now: u64) {
         self.need(entry.kept);
         self.lease_table.insert(id, entry, now);
@@ -110,12 +110,11 @@ impl Index {
         self.lease_table.entries.insert(id, entry);
     }
 
-    /// The entry of a delivery.
     pub(super) fn entry(&self, id: DeliveryId) -> Option<&Entry> {
         self.lease_table.entries.get(&id)
     }
 
-    /// Ends a lease and the delivery with it; false when the lease was lost.
+    /// Releases a lease and removes its delivery. Returns `false` if the lease was lost.
     pub(super) fn end(&mut self, lease: &Lease) -> bool {
         self.lease_table.end_lease(lease) && self.remove(lease.id).is_some()
     }
@@ -136,7 +135,7 @@ impl Index {
         Some(entry)
     }
 
-    /// Sets the new place of a delivery that was moved.
+    /// Updates the location of a delivery after compaction.
     pub(super) fn relocate(&mut self, id: DeliveryId, kept: JournalLocation) {
         let Some(entry) = self.lease_table.entries.get_mut(&id) else {
             return;
@@ -145,7 +144,7 @@ impl Index {
         self.need(kept);
     }
 
-    /// When there is something to do: a paused delivery is due, a lease may expire, or a dead letter is too old.
+    /// The next time at which a delivery becomes due, or a lease or dead letter may expire.
     pub(super) fn next_due(&self) -> Option<u64> {
         let oldest = self.dead.first_key_value();
         let too_old = oldest.map(|(_, dead)| {

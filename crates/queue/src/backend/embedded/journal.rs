@@ -1,8 +1,9 @@
-//! The journal: a series of files, the segments. Records are appended to the last one, and the oldest one is released when it is no
-//! longer needed.
+//! The journal, which consists of numbered segment files. Records are appended to the last segment, and the oldest is
+//! released when it is no longer needed.
 //!
-//! Segments are released strictly in order, and a synced record announces each release before the file is removed, so that a missing
-//! file can be told from a released one. Only the writer has the [`Journal`]; readers share its [`Segments`].
+//! Segments are released strictly in order. A synced record announces each release before the file is removed, which
+//! distinguishes a released file from a missing one. The writer owns the [`Journal`], and readers share its
+//! [`Segments`].
 
 use std::collections::BTreeMap;
 use std::io;
@@ -18,7 +19,7 @@ use super::segment::{self, Damage, HEAD_BYTES, HeadError, Place, RECORD_HEAD_BYT
 /// Why the queue cannot be opened. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// Another process uses it.
+    /// Another process is using the queue.
     #[error("the queue in {} is in use by another process", .0.display())]
     InUse(PathBuf),
     /// The disk failed.
@@ -26,21 +27,15 @@ pub enum OpenError {
     Io {
         /// The directory.
         path: PathBuf,
-        /// The error of the system.
         #[source]
         source: io::Error,
     },
-    /// Another version of this program wrote it.
+    /// The queue is in a format that this version cannot read.
     #[error(
         "the queue cannot be read: {} has format {format}, and this version reads {}; start the version that wrote it, and let it deliver the queued events",
         file.display(), segment::VERSION
     )]
-    Format {
-        /// The file.
-        file: PathBuf,
-        /// Its format.
-        format: u32,
-    },
+    Format { file: PathBuf, format: u32 },
     /// Acknowledged data cannot be read.
     #[error(
         "the queue is damaged: {} at byte {offset}: {found}; accepted events may be lost, so nothing is deleted: restore {} from a copy, or move it \
@@ -48,7 +43,6 @@ pub enum OpenError {
         file.display(), file.parent().unwrap_or(file).display()
     )]
     Damaged {
-        /// The file.
         file: PathBuf,
         /// Where the damage begins.
         offset: u32,
@@ -70,7 +64,7 @@ pub(super) enum Unreadable {
     Damaged(Place),
 }
 
-/// The journal, for its writer.
+/// The write handle of the journal.
 #[derive(Debug)]
 pub(super) struct Journal {
     disk: Arc<dyn Disk>,
@@ -129,7 +123,7 @@ impl Journal {
         Arc::clone(&self.segments)
     }
 
-    /// The size from which on a segment is followed by a new one.
+    /// The size at which a new segment is started.
     pub(super) fn segment_bytes(&self) -> u32 {
         self.segment_bytes
     }
@@ -155,7 +149,7 @@ impl Journal {
         self.is_broken
     }
 
-    /// Starts a new segment. The last one must be synced, or truncated to what is.
+    /// Starts a new segment. The last one must already be synced, or truncated to its synced length.
     pub(super) fn roll(&mut self) -> io::Result<()> {
         let number = self.last + 1;
         let file = create(self.disk.as_ref(), number, self.synced)?;
@@ -266,7 +260,7 @@ impl<'a> JournalReader<'a> {
         if let Some(gap) = numbers.windows(2).find(|pair| pair[0] + 1 != pair[1]) {
             return Err(self.missing(gap[0] + 1));
         }
-        // The length of each segment at the start of the next one.
+        // Each header records the valid length of the previous segment.
         let heads = self.heads(&numbers)?;
         let count = heads.len();
         let mut sealed = heads.into_iter().skip(1);
@@ -326,7 +320,7 @@ impl<'a> JournalReader<'a> {
                 let found = "the segment is cut off";
                 return Err(self.damaged(number, Damage { offset, found }));
             }
-            // The rest could not be synced, and was refused.
+            // The remainder could not be synced, and was rejected.
             bytes.truncate(sealed as usize);
         }
         let scan = segment::scan(&bytes, number, sealed.is_some());

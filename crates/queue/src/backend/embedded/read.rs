@@ -16,7 +16,7 @@ use crate::backend::{Delivery, DeliveryId, DlqEntry, Error, Lease, LeasedDeliver
 const UNREADABLE_PAUSE: Duration = Duration::from_secs(30);
 
 impl EmbeddedQueue {
-    /// Reads the leased deliveries that are not in memory. Those that cannot be read wait for [`UNREADABLE_PAUSE`].
+    /// Loads leased deliveries that are not cached. An unreadable delivery is postponed by [`UNREADABLE_PAUSE`].
     pub(super) async fn read(&self, taken: Vec<LeasedEntry>) -> Vec<LeasedDelivery> {
         let wanted = taken.iter().filter(|taken| taken.cached.is_none());
         let wanted: Vec<_> = wanted
@@ -66,7 +66,7 @@ impl EmbeddedQueue {
         self.shared.meters.update(&mut index);
     }
 
-    /// Reads these dead letters. Those that were deleted meanwhile or cannot be read are left out.
+    /// Reads dead letters, skipping any that were deleted concurrently or are unreadable.
     pub(super) async fn read_dlq(
         &self,
         letters: Vec<IndexedDlqEntry>,
@@ -83,7 +83,7 @@ impl EmbeddedQueue {
     }
 }
 
-/// A dead letter as the index has it.
+/// A snapshot of a dead letter's index entry.
 #[derive(Debug)]
 pub(super) struct IndexedDlqEntry {
     position: u64,
@@ -107,7 +107,7 @@ impl IndexedDlqEntry {
 
     pub(super) fn read_or_log(self, shared: &Shared) -> Option<DlqEntry> {
         let read = self.read(shared).or_else(|error| {
-            // It may have been moved, and its segment removed, since it was looked up.
+            // Compaction may have moved the entry and removed its segment since the lookup.
             let index = shared.index.lock();
             let dead = index.dead.get(&self.position);
             let Some(moved) = dead.and_then(|dead| Self::of(&index, self.position, dead)) else {
@@ -141,8 +141,8 @@ impl IndexedDlqEntry {
     }
 }
 
-/// Reads these deliveries, each record once. Other waiting deliveries of these records are usually leased next, so they are cached as
-/// far as there is room.
+/// Loads deliveries, reading each record only once. Other waiting deliveries in those records are usually leased next,
+/// so they are cached if they fit.
 pub(super) fn read_all(
     shared: &Shared,
     mut wanted: Vec<(Place, DeliveryId)>,
@@ -197,7 +197,7 @@ fn read_record(
 
 /// Reads a delivery from the journal.
 fn delivery(shared: &Shared, id: DeliveryId, place: Place) -> Result<Delivery, Unreadable> {
-    // It may have been moved, and its segment removed, since the place was looked up.
+    // Compaction may have moved the delivery and removed its segment since the lookup.
     let body = shared.segments.read(place).or_else(|error| {
         let moved = shared.index.lock().entry(id).map(|entry| entry.kept.place);
         match moved {

@@ -15,7 +15,7 @@ use crate::backend::limits::room_of;
 #[derive(Debug)]
 pub(super) struct Replay {
     pub(super) index: Index,
-    /// The lanes of all deliveries, so that those of a function share the strings of one key.
+    /// Interned lane keys, so that a function's deliveries share the same strings.
     lanes: HashSet<LaneKey>,
 }
 

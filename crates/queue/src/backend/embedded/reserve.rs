@@ -1,7 +1,7 @@
-//! Disk space that is set aside for a full disk.
+//! Sets disk space aside so that the queue can drain when the disk is full.
 //!
-//! Ending a delivery needs a little disk space before it frees more. So the queue keeps a file that it removes when the disk is full,
-//! and accepts nothing new until the file is there again.
+//! Finishing a delivery needs a little space before it frees any. The queue therefore keeps a reserve file, removes it
+//! when the disk is full, and rejects new deliveries until it can recreate the file.
 
 use std::io;
 use std::sync::Arc;
@@ -12,22 +12,22 @@ use tokio::time::Instant;
 use super::disk::Disk;
 
 const FILE: &str = "reserve";
-/// Enough for the ends of some ten thousand deliveries, and a new segment.
+/// Enough for tens of thousands of outcomes and a new segment.
 const BYTES: usize = 1 << 20;
 
-/// The pause before the file is created again, as that writes all of its bytes.
+/// The delay before recreating the file, which is expensive because it writes every byte.
 const PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(super) struct Reserve {
     disk: Arc<dyn Disk>,
     is_there: bool,
-    /// When it was removed, or could not be created.
+    /// When the file was last removed or could not be created.
     missed: Option<Instant>,
 }
 
 impl Reserve {
-    /// Creates the file if the disk has room for it.
+    /// Creates the file if there is enough disk space.
     pub(super) fn new(disk: Arc<dyn Disk>) -> Self {
         let mut reserve = Self {
             disk,
@@ -58,7 +58,6 @@ impl Reserve {
         created
     }
 
-    /// Whether the file is there.
     pub(super) fn is_there(&self) -> bool {
         self.is_there
     }

@@ -1,17 +1,23 @@
-//! The format of a segment on disk, and how damage is recognized.
+//! The on-disk format of a segment, and detection of corruption.
 //!
-//! A file `00000001.segment` begins with a head: the magic (8 bytes), the version of the format, the segment's number, the length of the
-//! previous segment, and a checksum of these, each a little-endian u32. Records follow: the length of the body, its checksum, the
-//! length up to which the segment was synced when the record was written, a checksum of these three with the segment's number and
-//! the record's offset; then the body. So a record proves that everything before that length was on disk, and may have been
-//! acknowledged. Bytes that cannot be read after the last such mark were never acknowledged; before it, acknowledged data is lost.
+//! A file such as `00000001.segment` starts with an 8-byte magic and four little-endian `u32`s: the format version, the
+//! segment number, the length of the previous segment, and a checksum of these fields.
+//!
+//! Each record then consists of:
+//! 1. The length of the body.
+//! 2. The checksum of the body.
+//! 3. The synced length of the segment when the record was written.
+//! 4. A checksum of these three fields, the segment number and the record's offset.
+//! 5. The body.
+//!
+//! A record thus proves that everything up to its synced length was on disk and may have been acknowledged. Unreadable
+//! bytes beyond the last synced length were never acknowledged. Unreadable bytes before it mean data loss.
 
 use std::ops::Range;
 
 /// Records of a segment that cannot be read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Damage {
-    /// Where it begins.
     pub(super) offset: u32,
     /// What is wrong there.
     pub(super) found: &'static str,
@@ -22,16 +28,15 @@ pub(super) struct Damage {
 pub(super) struct Place {
     pub(super) segment: u32,
     pub(super) offset: u32,
-    /// Its length with its head.
+    /// The record's length, including its header.
     pub(super) bytes: u32,
 }
 
 /// Why the head of a segment cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum HeadError {
-    /// It is not what was written.
     Damaged(Damage),
-    /// It is of a format that this version does not know.
+    /// The format version is not supported.
     Unknown(u32),
 }
 
@@ -40,9 +45,9 @@ pub(super) enum HeadError {
 pub(super) struct Scan {
     /// The records before the first one that cannot be read: the place of each, and the range of its body.
     pub(super) records: Vec<(Place, Range<usize>)>,
-    /// Where the last of them ends.
+    /// The offset after the last readable record.
     pub(super) end: u32,
-    /// What follows them, if the file does not end there.
+    /// Set if unreadable bytes follow.
     pub(super) rest: Option<Rest>,
 }
 
@@ -70,7 +75,7 @@ pub(super) fn file_name(number: u32) -> String {
     format!("{number:08}{SUFFIX}")
 }
 
-/// The segment's number, if it is the name of one.
+/// Parses the number from a segment's file name.
 pub(super) fn number(file_name: &str) -> Option<u32> {
     let number = file_name.strip_suffix(SUFFIX)?.parse().ok()?;
     (self::file_name(number) == file_name).then_some(number)
@@ -139,7 +144,8 @@ pub(super) fn body(bytes: &[u8], place: Place) -> Option<&[u8]> {
     (body.len() == length as usize && crc32fast::hash(body) == get(bytes, 4)).then_some(body)
 }
 
-/// Reads all records of a segment whose head is valid. All of a segment was synced if it is `sealed`, because another one follows it.
+/// Reads all records of a segment with a valid header. A `sealed` segment has a successor, and so was synced
+/// completely.
 pub(super) fn scan(file: &[u8], number: u32, sealed: bool) -> Scan {
     let mut scan = Scan {
         records: Vec::new(),

@@ -1,5 +1,4 @@
-//! The thread that writes the journal. It collects waiting records, writes them together, syncs once and then answers all callers, so
-//! that many callers share one sync.
+//! The thread that writes the journal. It uses group commit: pending records are written together and share one sync.
 
 use std::collections::VecDeque;
 use std::io;
@@ -29,11 +28,11 @@ use release::Release;
 const BATCH_BYTES: usize = 4 << 20;
 /// How many records without a waiting caller may be written but not synced.
 const UNSYNCED_MAX: usize = 1_024;
-/// How long they may stay unsynced, and the pause before a failed write is retried.
+/// How long records may stay unsynced. Also the delay before a failed write is retried.
 const UNSYNCED_FOR: Duration = Duration::from_secs(1);
 /// The longest time that a batch waits for more callers.
 const GATHER_FOR: Duration = Duration::from_millis(1);
-/// When this many changes of existing deliveries are not on disk, nothing is leased.
+/// Leasing stops once this many changes to existing deliveries are waiting to be written.
 const BEHIND_MAX: usize = 65_536;
 
 /// What the queue and its writer share.
@@ -44,7 +43,7 @@ pub(super) struct Shared {
     pub(super) changed: Notify,
     pub(super) clock: Clock,
     pub(super) meters: Meters,
-    /// Why the journal cannot be written, while it cannot.
+    /// The current write error, if any.
     pub(super) write_error: Mutex<Option<String>>,
     /// The bytes of the journal.
     bytes: AtomicU64,
@@ -62,26 +61,26 @@ struct Pending {
     awaited: Option<usize>,
 }
 
-/// A record on its way to the disk.
+/// A record that is waiting to be written.
 #[derive(Debug)]
 pub(super) struct Job {
     body: Vec<u8>,
     kind: Kind,
-    /// The caller that waits until it is on disk.
+    /// Notifies the caller once the record is synced.
     reply: Option<oneshot::Sender<Answer>>,
-    /// Whether an earlier write of it failed.
+    /// Whether an earlier attempt to write the record failed.
     has_failed: bool,
     _permit: Option<OwnedSemaphorePermit>,
 }
 
-/// The writer's answer about a record. There is none if the queue was closed before.
+/// The result of writing a record. The channel closes without one if the queue is closed first.
 type Answer = Result<SharedReplies, Error>;
 
 /// Waits until a record is on disk.
 pub(super) struct OnDisk(oneshot::Receiver<Answer>);
 
-/// The other callers of a sync. The caller that is answered first drops this, which answers them. So the writer wakes only one task,
-/// and that task wakes the others: waking a task from a thread of its own runtime costs less.
+/// The remaining callers of a sync, which are notified when the first caller drops this value. The writer thus wakes
+/// only one task, which wakes the others more cheaply from inside the runtime.
 #[derive(Debug)]
 struct SharedReplies(Vec<oneshot::Sender<Answer>>);
 
@@ -110,7 +109,7 @@ pub(super) struct Writer {
     unsynced: Vec<(Job, Place)>,
     unsynced_since: Option<Instant>,
     release: Release,
-    /// Whether the log says that writing fails.
+    /// Whether a write failure was logged and has not recovered yet.
     pub(super) fails: bool,
     /// Whether a sync succeeded since `fails` was last decided.
     has_synced: bool,
@@ -144,7 +143,8 @@ impl Shared {
         if !pending.is_closed {
             pending.jobs.push_back(job);
         }
-        // Waking the thread costs as much as the rest, so it is woken once, when all jobs that it waits for are there.
+        // Waking the thread is as expensive as the rest of this call, so wake it only once all expected jobs have
+        // arrived.
         let len = pending.jobs.len();
         let is_enough = pending.awaited.take_if(|awaited| len >= *awaited);
         drop(pending);
@@ -224,7 +224,7 @@ impl OnDisk {
 impl Drop for SharedReplies {
     fn drop(&mut self) {
         for reply in self.0.drain(..) {
-            // An error means that the caller has gone.
+            // Sending fails only if the caller was dropped.
             let _ = reply.send(Ok(Self(Vec::new())));
         }
     }
@@ -267,7 +267,8 @@ impl Writer {
         self.update_bytes_meter();
     }
 
-    /// Waits for jobs, and also returns whether they are the last ones. Failed jobs come first, after a pause or with new ones.
+    /// Waits for jobs, and also returns whether the queue has closed. Failed jobs are retried first, either after a
+    /// delay or together with new jobs.
     fn gather(&mut self) -> (Vec<Job>, bool) {
         let mut pending = self.shared.pending.lock();
         while pending.jobs.is_empty() && !pending.is_closed {
@@ -284,7 +285,7 @@ impl Writer {
                 }
             }
         }
-        // The callers of the last sync return one after the other. Waiting for them costs less than another sync.
+        // The callers of the last sync tend to return one by one. Waiting for them is cheaper than another sync.
         let (callers, took) = self.last_sync;
         let awaited = |pending: &mut Pending| pending.jobs.len() < callers && !pending.is_closed;
         if callers > 1 && !pending.jobs.is_empty() {
@@ -305,7 +306,7 @@ impl Writer {
         (jobs, pending.is_closed && pending.jobs.is_empty())
     }
 
-    /// Writes these jobs, and syncs if a caller waits or it is time. After a failure all callers have their answer.
+    /// Writes jobs, and syncs if a caller is waiting or a sync is due. On failure, every caller receives the error.
     fn commit(&mut self, jobs: Vec<Job>, is_last: bool) -> io::Result<()> {
         let must_sync = is_last || jobs.iter().any(|job| job.reply.is_some());
         let written = self.write(jobs).and_then(|()| {
@@ -325,7 +326,8 @@ impl Writer {
     fn write(&mut self, mut jobs: Vec<Job>) -> io::Result<()> {
         let is_put = |job: &mut Job| matches!(job.kind, Kind::Put(_));
         if jobs.iter_mut().any(is_put)
-            // Failed jobs are written before new deliveries are accepted, as they end deliveries and so free space.
+            // Retry failed jobs before accepting new deliveries, because they finish deliveries and so free disk
+            // space.
             && let Err(error) = self.reserve.restore(jobs[0].has_failed)
         {
             self.record_failure(&error);
@@ -384,7 +386,7 @@ impl Writer {
         let mut notes = 0;
         let mut accepted = 0;
         let mut index = self.shared.index.lock();
-        // Before `arriving_bytes` shrinks, so that the limit on disk space always counts these bytes.
+        // Update this before `arriving_bytes` shrinks, so that the disk limit always counts these bytes.
         self.update_bytes_meter();
         for (job, place) in self.unsynced.drain(..) {
             notes += usize::from(!matches!(job.kind, Kind::Put(_) | Kind::Moved(_)));
@@ -431,7 +433,7 @@ impl Writer {
         fault_point!("embedded.answer.before");
         let mut replies = replies.into_iter();
         if let Some(first) = replies.next() {
-            // If that caller has gone, dropping the value answers the others.
+            // If the first caller is gone, dropping the value still notifies the others.
             let _ = first.send(Ok(SharedReplies(replies.collect())));
         }
         fault_point!("embedded.answer.after");
@@ -450,7 +452,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Truncates the journal to what is synced, and refuses new deliveries. Changes of existing ones are kept, to be written later.
+    /// Truncates the journal to its synced length and rejects the new deliveries. Changes to existing deliveries are
+    /// retried later.
     fn refuse(&mut self, error: &io::Error) {
         if let Err(error) = self.journal.truncate_unsynced() {
             tracing::error!(%error, "truncating the queue's journal failed: refused events may be delivered after a restart");
@@ -520,7 +523,7 @@ impl Writer {
 }
 
 impl Drop for Writer {
-    /// Answers all callers when the thread ends, even after a panic, so that none waits for ever.
+    /// Releases all waiting callers when the thread exits, even after a panic.
     fn drop(&mut self) {
         let mut pending = self.shared.pending.lock();
         pending.is_closed = true;

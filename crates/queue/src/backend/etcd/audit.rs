@@ -1,4 +1,4 @@
-//! Counts the deliveries that this node really holds: those that are queued or leased in memory, and whose batch is in etcd.
+//! Counts this node's waiting and leased deliveries whose batch is actually in etcd.
 
 use std::collections::HashSet;
 use std::ops::ControlFlow;

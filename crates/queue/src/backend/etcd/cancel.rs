@@ -1,7 +1,7 @@
-//! Cancels a delivery that this node or another one holds.
+//! Cancels a delivery on any node.
 //!
-//! Only its holder knows where a delivery is. So a node that does not have it writes a request to all others, and each answers in a
-//! record of its own whether it had the delivery, and cancelled it.
+//! Only the node that holds a delivery can locate it. Another node therefore writes a request to etcd, and every peer
+//! responds under its own key whether it held and cancelled the delivery.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use super::shared::{Job, Shared, State, unavailable};
 use super::transaction::{Changes, Guard, Op};
 use crate::backend::{Change, DeliveryId, Error};
 
-/// The pause between two reads of the answers.
+/// How often to poll for responses.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Shared {
@@ -34,7 +34,7 @@ impl Shared {
         }
         fault_point!("etcd.cancel.noted");
         self.wake.notify_one();
-        // A function that had a lease may have another one.
+        // Cancelling a lease may make its function eligible for another.
         self.changed.notify_one();
         self.wait_until_written().await?;
         fault_point!("etcd.cancel.told");
@@ -79,7 +79,7 @@ impl Shared {
             if Instant::now() >= deadline {
                 let node = &silent.status.node;
                 return Err(unavailable(format!(
-                    "node {node} does not say whether it has the delivery"
+                    "node {node} did not respond to the request to cancel the delivery"
                 )));
             }
             sleep(POLL_INTERVAL).await;
@@ -156,7 +156,7 @@ impl CancelRequest {
     }
 }
 
-/// Fails while deliveries of a dead node are being taken over, as no node answers for them.
+/// Fails while a dead node's deliveries are being taken over, because no node can respond for them.
 fn no_orphans(view: &View) -> Result<(), Error> {
     match view.orphans().next() {
         None => Ok(()),

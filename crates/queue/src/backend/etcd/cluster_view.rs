@@ -18,10 +18,10 @@ use super::transaction::SessionStatus;
 use crate::backend::{DeliveryId, Error};
 use protocol::NodeId;
 
-/// The pause between two reads.
+/// The polling interval.
 const EVERY: Duration = Duration::from_millis(500);
-/// If gossip takes a node for dead, its session is ended once etcd has not heard the node for this share of its lease.
-/// By default that outlasts a pause of 4 s which begins just before a renewal.
+/// If gossip reports a node as dead, its session is revoked after this fraction of its lease passes without a renewal.
+/// By default, that tolerates a 4 s pause that begins just before a renewal.
 const SILENT_SHARE: (i64, i64) = (6, 10);
 
 /// The state of the cluster's queue in etcd, without the deliveries, all as of one revision.
@@ -40,7 +40,7 @@ pub(super) struct SeenSession {
     pub(super) id: SessionId,
     pub(super) status: SessionStatus,
     pub(super) created: i64,
-    /// The revision of its last transaction.
+    /// The revision of the session's last transaction.
     written_at: i64,
     lease: i64,
 }
@@ -50,13 +50,13 @@ pub(super) struct SeenSession {
 pub(super) struct Owner {
     #[serde(rename = "n")]
     pub(super) node: NodeId,
-    /// It ended in order, when none of its deliveries was running.
+    /// The session shut down gracefully, with no delivery running.
     #[serde(rename = "l", default)]
     pub(super) has_left: bool,
-    /// It never had a session: a node without free permits handed its deliveries over.
+    /// A placeholder without a session, created by a busy node to hand over deliveries.
     #[serde(rename = "h", default)]
     pub(super) is_handed: bool,
-    /// It stores the start of a last attempt. Earlier versions do not.
+    /// Whether the owner stores the start of a final attempt. Earlier versions do not.
     #[serde(rename = "s", default)]
     pub(super) stores_starts: bool,
 }
@@ -89,7 +89,7 @@ impl View {
         owners.filter(|(id, _)| !self.has(*id))
     }
 
-    /// Whether a session is the oldest one. Its node does the work that one node does for all.
+    /// Whether this is the oldest session, whose node runs the cluster-wide maintenance.
     pub(super) fn is_oldest(&self, session: SessionId) -> bool {
         let oldest = self.sessions.iter().min_by_key(|seen| seen.created);
         oldest.is_some_and(|oldest| oldest.id == session)
@@ -237,8 +237,8 @@ impl Shared {
         self.update_meters(&mut state);
     }
 
-    /// Ends the sessions of dead nodes before their leases expire: those of earlier processes of this node, and those of nodes that
-    /// neither gossip nor etcd hears.
+    /// Revokes dead sessions before their leases expire. A session is dead if it belongs to an earlier process of this
+    /// node, or if its node is silent in both gossip and etcd.
     async fn end_sessions_of_the_dead(
         &self,
         view: &View,
@@ -261,7 +261,7 @@ impl Shared {
         }
     }
 
-    /// Whether etcd has not heard of a lease for a while.
+    /// Whether a lease has gone unrenewed for [`SILENT_SHARE`] of its TTL.
     async fn is_silent(&self, lease: i64) -> bool {
         let read_ttl = async |member: Arc<Member>| {
             let response = member.leases().await?.time_to_live(lease, None).await?;
@@ -286,7 +286,7 @@ impl Shared {
         ended.is_ok_and(|ended| ended.succeeded())
     }
 
-    /// Ends the session of this node in order, when none of its deliveries is running.
+    /// Closes this node's session gracefully. No delivery may be running.
     pub(super) async fn end_session(&self, session: SessionId) -> Result<(), Error> {
         let key = self.keys.session(session);
         let owner = Owner {
@@ -307,5 +307,5 @@ impl Shared {
     }
 }
 
-/// The time since which something holds for each session.
+/// When each session was first seen in some state.
 pub(super) type Since = HashMap<SessionId, Instant>;

@@ -1,4 +1,4 @@
-//! The dead letters. Any node lists, redrives and purges them.
+//! Dead letters in etcd. Any node can list, redrive and purge them.
 
 use config::etcd::FaultKind;
 use etcd_client::{
@@ -26,8 +26,8 @@ pub(super) struct StoredDlqEntry {
 }
 
 impl Shared {
-    /// Lists dead letters. A page contains all letters of its last position, as the next one starts after it: two nodes may write letters
-    /// in the same microsecond.
+    /// Lists dead letters. Two nodes can write in the same microsecond, and the next page starts after the last
+    /// position, so a page includes every entry at that position.
     pub(super) async fn list_dlq(&self, after: u64, max: usize) -> Result<Vec<DlqEntry>, Error> {
         self.wait_until_dlq_written().await?;
         let Range { from, end } = self.keys.dead_after(after);
@@ -115,7 +115,7 @@ impl Shared {
         Ok(is_redriven)
     }
 
-    /// Deletes a dead letter, in a transaction of its own that has nothing but deletions: an etcd that is out of space accepts these,
+    /// Deletes a dead letter in a separate, delete-only transaction. An etcd that is out of space accepts deletions,
     /// but grants no session.
     pub(super) async fn purge(&self, id: DeliveryId) -> Result<bool, Error> {
         let Some(stored) = self.find_in_dlq(id).await? else {
@@ -136,7 +136,7 @@ impl Shared {
         fault_point!("etcd.purge.before_commit");
         let (answer, may_have_happened) = self.commit_purge(&request).await?;
         fault_point!("etcd.purge.committed");
-        // If the answer of an earlier attempt was lost, that attempt removed it.
+        // An earlier attempt whose response was lost may have removed the entry.
         let is_purged = answer.succeeded() || may_have_happened;
         if is_purged {
             let revision = answer.header().map_or(0, ResponseHeader::revision);
@@ -147,7 +147,7 @@ impl Shared {
         Ok(is_purged)
     }
 
-    /// Executes the transaction of a purge. Also returns whether an attempt before the one that was answered may have been executed.
+    /// Commits a purge. Also returns whether an earlier, unacknowledged attempt may have been applied.
     async fn commit_purge(&self, request: &Txn) -> Result<(TxnResponse, bool), Error> {
         let mut may_have_happened = false;
         let mut attempts = self.members.attempts();

@@ -1,7 +1,8 @@
-//! How a node without free permits hands waiting deliveries over to nodes that have some.
+//! Hands waiting deliveries over from a node without free permits to less busy nodes.
 //!
-//! It moves them to a new owner that never had a session, so that they are taken over like those of a node that left in order. Owner
-//! and deliveries are written in one transaction, and nothing is added later: an owner without deliveries can be removed.
+//! The deliveries move to a new owner without a session, so peers take them over as after a graceful shutdown. The
+//! owner and its deliveries are written in one transaction and nothing is added later, so an empty owner is safe to
+//! remove.
 
 use std::time::Duration;
 
@@ -19,9 +20,9 @@ use crate::backend::record::{Put, Record};
 const WAITS_FOR: Duration = Duration::from_secs(1);
 /// The slices that are handed over in one round.
 const SLICES_MAX: usize = 8;
-/// The slices that may wait for another node.
+/// The maximum number of slices waiting to be taken over.
 const UNTAKEN_MAX: usize = 4 * SLICES_MAX;
-/// The batches of one slice: each takes two operations.
+/// The maximum batches per slice. Each needs two operations.
 const SLICE_MAX: usize = 60;
 
 impl Shared {
@@ -31,7 +32,7 @@ impl Shared {
         if !others.into_iter().any(|seen| seen.status.has_permits) {
             return;
         }
-        // Peers that are full take nothing, and then producers must notice.
+        // Full peers take nothing over. Stop handing over in that case, so that producers see backpressure.
         let is_own_slice =
             |(_, owner): &(_, &Owner)| owner.is_handed && owner.node == self.options.node;
         let untaken = view.orphans().filter(is_own_slice).count();
@@ -50,7 +51,7 @@ impl Shared {
             };
             match answered(written).await {
                 Ok(true) => handed += len,
-                // The deliveries wait here again.
+                // The deliveries were requeued locally.
                 Ok(false) | Err(_) => break,
             }
         }

@@ -1,6 +1,6 @@
-//! The deliveries that a node holds, in its memory: their order, their leases, and the changes that are not in etcd yet.
+//! The in-memory state of this node's deliveries: their order, their leases, and unwritten changes.
 //!
-//! A plain struct without a clock and without etcd: it returns the operations that are to be written.
+//! This module reads no clock and does no I/O. It returns the etcd operations for the caller to write.
 
 use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
@@ -23,7 +23,7 @@ mod tests;
 use change::{BatchKeys, Change, DlqRecord};
 pub(super) use change::{Progress, TransactionRoom, UnwrittenChanges, remaining_rows};
 
-/// A delivery and its place in a batch. Its event stays in memory, which the limit on waiting bytes bounds.
+/// A delivery and its index in a batch. The event stays in memory, bounded by the limit on waiting bytes.
 #[derive(Debug, Clone)]
 pub(super) struct BatchEntry {
     pub(super) batch: u64,
@@ -36,7 +36,7 @@ pub(super) struct BatchEntry {
 pub(super) struct Batch {
     pub(super) number: u64,
     pub(super) entries: Vec<(DeliveryId, Entry<BatchEntry>)>,
-    /// Whether they come from a node that died.
+    /// Whether the batch was taken over from a crashed node.
     is_suspect: bool,
 }
 
@@ -47,7 +47,7 @@ pub(super) struct HandoverEntry {
     pub(super) entry: Entry<BatchEntry>,
 }
 
-/// All that a node holds under one session.
+/// The deliveries that a node holds under one session.
 #[derive(Debug)]
 pub(super) struct HeldDeliveries {
     pub(super) lease_table: LeaseTable<BatchEntry>,
@@ -65,7 +65,7 @@ pub(super) struct HeldDeliveries {
     in_handover: HashSet<DeliveryId>,
 }
 
-/// A batch of which some deliveries have not ended.
+/// A batch with unfinished deliveries.
 #[derive(Debug)]
 struct OpenBatch {
     left: usize,
@@ -73,7 +73,7 @@ struct OpenBatch {
 }
 
 impl Batch {
-    /// New deliveries, with the lanes in which room is reserved for them.
+    /// Creates a batch of new deliveries, whose capacity is reserved in `lanes`.
     pub(super) fn accepted(
         number: u64,
         deliveries: Vec<Delivery>,
@@ -159,7 +159,7 @@ impl HeldDeliveries {
         self.next_batch
     }
 
-    /// Queues the deliveries of a batch, and returns how many are new. Without reserved room they are accepted beyond the limits.
+    /// Queues a batch, and returns the number of new deliveries. Without `has_room`, the limits are bypassed.
     pub(super) fn insert(&mut self, batch: Batch, has_room: bool, now: u64) -> usize {
         let mut new = 0;
         let open = OpenBatch {
@@ -169,7 +169,7 @@ impl HeldDeliveries {
         self.batches.insert(batch.number, open);
         for (id, entry) in batch.entries {
             if self.lease_table.entries.contains_key(&id) {
-                // A caller enqueued it twice, here or on another node, as it did not know the result of the first time.
+                // A caller retried an `enqueue` whose result was unknown, here or on another node.
                 if has_room {
                     self.lease_table
                         .release_room(&entry.lane, entry.room as usize);
@@ -204,7 +204,7 @@ impl HeldDeliveries {
         batches
     }
 
-    /// Ends a lease and the delivery with it; false when the lease was lost.
+    /// Releases a lease and removes its delivery. Returns `false` if the lease was lost.
     pub(super) fn end(&mut self, lease: &Lease) -> bool {
         self.lease_table.end_lease(lease) && self.forget(lease.id, None).is_some()
     }
@@ -218,8 +218,8 @@ impl HeldDeliveries {
         is_held
     }
 
-    /// Ends a lease and returns the delivery to its place in line; false when the lease was lost. Nothing is written unless a start
-    /// was taken back.
+    /// Returns a leased delivery to its position in its lane, or returns `false` if the lease was lost. This writes to
+    /// etcd only to undo a counted attempt.
     pub(super) fn put_back(&mut self, lease: &Lease, was_started: bool) -> bool {
         let is_held = self.lease_table.put_back(lease);
         if is_held && was_started {
@@ -228,7 +228,7 @@ impl HeldDeliveries {
         is_held
     }
 
-    /// Has the attempts of a delivery written, and returns the number of the change to wait for.
+    /// Schedules a write of the attempt count, and returns the change number to wait for.
     pub(super) fn store_start(&mut self, id: DeliveryId) -> u64 {
         let awaited = self.await_next();
         self.note_progress(id, Some(awaited));
@@ -277,8 +277,9 @@ impl HeldDeliveries {
         self.in_handover.contains(&id)
     }
 
-    /// Takes out up to `max` batches whose deliveries all wait, one of them since this moment, oldest first.
-    /// [`HeldDeliveries::cancel_handover`] queues a delivery again, and [`HeldDeliveries::complete_handover`] removes it.
+    /// Withdraws up to `max` batches, oldest first, whose deliveries are all waiting, at least one of them since
+    /// `waits_since`. Pass each entry to [`HeldDeliveries::cancel_handover`] or [`HeldDeliveries::complete_handover`]
+    /// afterwards.
     pub(super) fn begin_handover(
         &mut self,
         waits_since: u64,
@@ -318,7 +319,7 @@ impl HeldDeliveries {
     /// Queues a delivery again whose handover failed.
     pub(super) fn cancel_handover(&mut self, handover: HandoverEntry) {
         self.in_handover.remove(&handover.id);
-        // Without the time: the next lease finds out whether it is due.
+        // Pass 0 as the current time. The next lease checks whether the delivery is due.
         self.lease_table
             .insert_over_limit(handover.id, handover.entry, 0);
     }
@@ -329,7 +330,7 @@ impl HeldDeliveries {
         self.batches.remove(&handover.entry.kept.batch);
     }
 
-    /// Ends all leases, as their attempts have ended, so that the deliveries wait again.
+    /// Requeues all leased deliveries after their attempts have stopped.
     pub(super) fn end_leases(&mut self, now: u64) {
         for lease in self.lease_table.leases() {
             self.again(&lease, now, now);
@@ -341,7 +342,7 @@ impl HeldDeliveries {
         self.next_awaited
     }
 
-    /// Whether all changes before this number that callers wait for are written.
+    /// Whether every awaited change before `number` has been written.
     pub(super) fn is_written_before(&self, number: u64) -> bool {
         self.awaited.first().is_none_or(|first| *first >= number)
     }
@@ -361,7 +362,7 @@ impl HeldDeliveries {
         !self.unwritten.is_empty()
     }
 
-    /// Moves unwritten changes to `changes`, as far as the transaction has room.
+    /// Moves as many unwritten changes to `changes` as fit in the transaction.
     pub(super) fn take_unwritten(
         &mut self,
         keys: &Keys,
@@ -394,7 +395,7 @@ impl HeldDeliveries {
                 if !room.is_empty {
                     return;
                 }
-                // Too much for any transaction: this one writes the end of each delivery, and a later one removes the batch.
+                // The changes exceed one transaction. Write each outcome now, and remove the batch later.
                 changes.is_split = true;
             }
             while let Some((at, change)) = open.unwritten.last() {
@@ -451,7 +452,8 @@ impl HeldDeliveries {
             return;
         };
         let is_new = open.unwritten.is_empty();
-        // A later change of a delivery replaces an earlier one. A caller that waits for that one has lost its lease.
+        // A new change replaces any earlier one for the same delivery. A caller that awaits the earlier change has
+        // lost its lease.
         for (_, replaced) in open.unwritten.extract_if(.., |(other, _)| *other == place) {
             if let Some(awaited) = replaced.awaited() {
                 self.awaited.remove(&awaited);

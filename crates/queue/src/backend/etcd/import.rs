@@ -1,5 +1,5 @@
-//! Writes the content of an embedded queue to etcd. The deliveries get an owner that never had a session, so the first queue that
-//! opens takes them over like those of a node that left in order.
+//! Imports an embedded queue into etcd. The deliveries are assigned to an owner without a session, so the first queue
+//! to open takes them over as after a graceful shutdown.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use super::shared::why;
 use super::transaction::Op;
 use crate::backend::transfer::{Error, Export};
 
-/// The owner of imported deliveries. It is fixed, so that a repetition writes the same keys.
+/// The owner of imported deliveries. A fixed ID makes the import idempotent.
 const OWNER: SessionId = SessionId(0);
 
 /// Checks that etcd accepts each record of an export.
@@ -66,7 +66,7 @@ pub async fn import(
         is_handed: false,
         stores_starts: true,
     };
-    // Last, since a queue removes an owner that has no deliveries.
+    // Write the owner last, because a queue removes owners without deliveries.
     let owner = Op::Put(keys.owner(OWNER), owner.write());
     writer.add(vec![owner]).await?;
     writer.flush().await
@@ -91,7 +91,7 @@ impl Writer<'_> {
     }
 
     async fn flush(&mut self) -> Result<(), Error> {
-        // None of them uses the lease.
+        // None of these operations uses a lease.
         let ops: Vec<_> = self.ops.drain(..).map(|op| op.request(0)).collect();
         self.room = TransactionRoom::new();
         let request = Txn::new().and_then(ops);

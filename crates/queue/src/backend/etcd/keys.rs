@@ -1,9 +1,10 @@
-//! The keys of the queue in etcd.
+//! The queue's keys in etcd, under `<prefix>/<cluster id>/queue/`:
 //!
-//! Below `<prefix>/<cluster id>/queue/`: `session/S` is a session of a node, on a lease, and `owner/S` outlives it until the session has
-//! no deliveries left. `held/S/B` is a batch of its deliveries, and `held/S/B/N` the state of one of them. `dead/…` are the dead letters
-//! in the order of their positions, and `dead-name/ID` has the key of one. `cancel/A` asks all nodes to cancel a delivery, and
-//! `cancel/A/S` is the answer of one.
+//! - `session/S`: a node's session, attached to a lease.
+//! - `owner/S`: outlives the session until no deliveries are left.
+//! - `held/S/B`: a batch of deliveries. `held/S/B/N` is the state of one of them.
+//! - `dead/…`: dead letters, ordered by position. `dead-name/ID` maps an ID to its key.
+//! - `cancel/A`: a request to all nodes to cancel a delivery. `cancel/A/S` is one node's response.
 
 use std::fmt;
 
@@ -24,7 +25,7 @@ pub(super) struct Keys {
     store_root: String,
 }
 
-/// The keys from `from` on, up to and without `end`.
+/// The half-open key range `from..end`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Range {
     pub(super) from: String,
@@ -36,7 +37,7 @@ pub(super) struct Range {
 pub(super) struct DeadKey {
     pub(super) position: u64,
     pub(super) id: DeliveryId,
-    /// Its size.
+    /// The size that counts towards the retention limit.
     pub(super) bytes: u64,
 }
 
@@ -96,7 +97,7 @@ impl Keys {
         self.under(&format!("held/{session}/"))
     }
 
-    /// The batch that a key below [`Keys::held`] belongs to, and the place of the delivery whose progress it is.
+    /// Parses a key under [`Keys::held`] into its batch number and, for a progress key, the delivery's index.
     pub(super) fn held_by(&self, key: &[u8]) -> Option<(u64, Option<u32>)> {
         let mut parts = self.path(key)?.strip_prefix("held/")?.split('/').skip(1);
         let number = u64::from_str_radix(parts.next()?, 16).ok()?;
@@ -160,7 +161,8 @@ impl Keys {
         self.under("cancel/")
     }
 
-    /// The request that a key below [`Keys::cancel_requests`] belongs to, and the session whose answer it is.
+    /// Parses a key under [`Keys::cancel_requests`] into its request number and, for a response, the responding
+    /// session.
     pub(super) fn parse_cancel_request(&self, key: &[u8]) -> Option<(u64, Option<SessionId>)> {
         let mut parts = self.path(key)?.strip_prefix("cancel/")?.split('/');
         let request = u64::from_str_radix(parts.next()?, 16).ok()?;

@@ -45,7 +45,7 @@ impl Maintenance {
         }
     }
 
-    /// Refuses events while etcd is so full that it might soon refuse everything.
+    /// Rejects events while etcd is close to its quota, at which it would reject all writes.
     async fn check_storage(&mut self, shared: &Shared) {
         let Ok(StorageUsage { used, size }) = shared.members.storage().await else {
             return;

@@ -1,4 +1,5 @@
-//! Lists the dead letters of one space. A key does not name the space, so a node remembers that of each letter that it has read.
+//! Lists the dead letters of one space. Keys do not include the space, so each node caches the space of every entry
+//! that it reads.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use crate::backend::{DlqEntry, Error};
 
 /// How many keys are listed at once.
 const KEYS_LEN: i64 = 1_000;
-/// The most bytes of the letters that are read at once, unless one alone is larger.
+/// The maximum bytes per read, unless a single entry is larger.
 const PAGE_BYTES: u64 = 4 << 20;
 
 /// The spaces of the letters that searches have read; `None` for one that cannot be read.
@@ -56,7 +57,7 @@ impl Shared {
         }
     }
 
-    /// The keys of the letters that are not known to be of another space.
+    /// Filters out the keys that are known to belong to other spaces.
     fn candidates(&self, space: &Space, records: &[KeyValue]) -> Vec<DeadKey> {
         let known = self.known_spaces.lock();
         let keys = records
@@ -89,13 +90,13 @@ impl Shared {
             let TxnOpResponse::Get(range) = answer else {
                 continue;
             };
-            // It was redriven or purged meanwhile.
+            // The entry was redriven or purged concurrently.
             let Some(record) = range.kvs().first() else {
                 continue;
             };
             let letter = self.read_or_log(record).map(|stored| stored.letter);
             let mut known = self.known_spaces.lock();
-            // Then most of them are gone.
+            // At this size, most of the cached entries no longer exist.
             if known.len() > self.options.dead_len_max.saturating_mul(2) {
                 known.clear();
             }
@@ -109,7 +110,7 @@ impl Shared {
     }
 }
 
-/// Whether a page has no room for a letter at this position.
+/// Whether an entry at this position belongs on the next page.
 fn is_full(page: &[DlqEntry], max: usize, position: u64) -> bool {
     page.len() >= max && page.last().is_none_or(|last| last.position != position)
 }

@@ -52,7 +52,8 @@ impl Shared {
         let (lease, ttl) = granted.map_err(why)?;
         // Etcd may grant more than was requested.
         let ttl = Duration::from_secs(u64::try_from(ttl).unwrap_or_default());
-        // What is delayed must not start by a wrong clock. The time is known within seconds of etcd's first answer.
+        // Delayed deliveries must not start by a wrong clock. The cluster time is known within seconds of etcd's first
+        // response.
         let known = tokio::time::timeout(ttl, support::clock::wait_until_known()).await;
         known.map_err(|_| "the clocks of the other nodes are not known yet".to_owned())?;
         let mut session = Session::new(lease, ttl);

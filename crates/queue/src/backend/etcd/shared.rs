@@ -18,7 +18,7 @@ use crate::backend::clock::Clock;
 use crate::backend::counters::{Change, Ledger};
 use crate::backend::{Bound, Delivery, DeliveryId, Error, Origin, Stats};
 
-/// How often the process records that it runs.
+/// How often the process checks whether it was suspended.
 const AWAKE_EVERY: Duration = Duration::from_millis(100);
 
 /// How many unconfirmed events are remembered.
@@ -56,12 +56,13 @@ pub(super) struct State {
     pub(super) is_closing: bool,
     /// Whether the last lease left permits unused.
     pub(super) has_permits: bool,
-    /// A transaction is on its way.
+    /// Whether a transaction is in flight.
     pub(super) is_writing: bool,
     /// The jobs of the writer, oldest first.
     pub(super) jobs: VecDeque<Job>,
-    /// Events that were accepted although their callers got no confirmation. Those may repeat them after the delivery has ended.
-    /// The size tells an event from its delivery as a member of a group, which has the same id and must not be ignored.
+    /// Events that were accepted without their callers receiving a confirmation. A caller may retry after the delivery
+    /// has finished. The size distinguishes an event from its delivery as a group member, which has the same ID and
+    /// must not be ignored.
     unconfirmed: HashSet<(DeliveryId, usize)>,
     /// What is known of the rest of the cluster.
     pub(super) cluster: Cluster,
@@ -72,13 +73,13 @@ pub(super) struct State {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct CurrentSession {
     pub(super) id: SessionId,
-    /// Etcd keeps it at least until then, unless others end it.
+    /// The session is valid at least until this time, unless a peer revokes it.
     pub(super) until: Instant,
     /// If this process is suspended for longer, others may have ended the session.
     pub(super) suspension_max: Duration,
     /// When this process was last known to run.
     pub(super) awake_at: Instant,
-    /// The process was suspended for longer, and has not confirmed yet that the session exists.
+    /// The process was suspended for too long, and has not yet confirmed that the session still exists.
     pub(super) is_doubtful: bool,
 }
 
@@ -96,7 +97,7 @@ pub(super) struct Cluster {
     /// The number of dead letters as of a revision.
     dead: i64,
     dead_at: i64,
-    /// By how much this node's later transactions changed it: revision and difference.
+    /// This node's later changes to that number, as `(revision, difference)`.
     dead_since: VecDeque<(i64, i64)>,
 }
 
@@ -104,13 +105,13 @@ pub(super) struct Cluster {
 #[derive(Debug)]
 pub(super) struct Job {
     pub(super) changes: Changes,
-    /// The batches that this node holds once it is written.
+    /// The batches that this node will hold once the job is written.
     pub(super) batches: Vec<Batch>,
     /// The deliveries that it hands over.
     pub(super) handovers: Vec<HandoverEntry>,
-    /// Whether room is reserved for these batches.
+    /// Whether queue capacity is reserved for `batches`.
     pub(super) has_room: bool,
-    /// By how much it changes the number of dead letters.
+    /// The change in the number of dead letters.
     pub(super) dead: i64,
     pub(super) reply: Option<oneshot::Sender<JobResult>>,
 }
@@ -181,7 +182,8 @@ impl Shared {
         }
     }
 
-    /// Records regularly that this process runs. While it was suspended, others may have ended its session although the lease goes on.
+    /// Detects suspensions of this process, during which peers may have revoked its session even though the lease is
+    /// still valid.
     pub(super) async fn watch_for_suspension(&self) -> std::convert::Infallible {
         loop {
             tokio::time::sleep(AWAKE_EVERY).await;
@@ -193,7 +195,7 @@ impl Shared {
         }
     }
 
-    /// Drops all deliveries of a session, as others may have taken them over, and refuses callers that wait.
+    /// Drops all deliveries of a lost session, which peers may have taken over, and fails the waiting callers.
     pub(super) fn forget(&self) {
         let mut state = self.state.lock();
         let held = HeldDeliveries::new(self.options.limits, self.clock.now());
@@ -214,18 +216,19 @@ impl Shared {
         self.changed.notify_one();
     }
 
-    /// Waits until all changes so far that callers wait for are written.
+    /// Waits until all currently awaited changes are written.
     ///
     /// # Errors
-    /// When etcd does not accept them in time, or the session ended, so that the result is unknown.
+    /// Fails if etcd times out or the session ends. The result is then unknown.
     pub(super) async fn wait_until_written(&self) -> Result<(), Error> {
         self.until(State::is_written_before).await
     }
 
-    /// The same for readers of dead letters: an etcd that is out of space accepts no more of them, but those that it has can be read.
+    /// Waits for pending writes before dead letters are read. Does not wait if etcd is out of space, because existing
+    /// entries can still be read.
     ///
     /// # Errors
-    /// As [`Shared::wait_until_written`].
+    /// See [`Shared::wait_until_written`].
     pub(super) async fn wait_until_dlq_written(&self) -> Result<(), Error> {
         let is_out_of_space =
             |state: &State| matches!(&state.commit_error, Some(error) if error.is_out_of_space);
@@ -286,7 +289,7 @@ impl Shared {
 }
 
 impl State {
-    /// The session, if etcd certainly still has it.
+    /// Returns the session if it is known to be valid.
     pub(super) fn current(&self) -> Option<SessionId> {
         let current = self.session?;
         let now = Instant::now();
@@ -306,7 +309,9 @@ impl State {
             return Err(unavailable(why));
         }
         let current = self.current();
-        current.ok_or_else(|| unavailable("this node has no session with etcd, and requests one"))
+        current.ok_or_else(|| {
+            unavailable("this node has no session with etcd and is requesting a new one")
+        })
     }
 
     /// Checks that the queue of the cluster may grow by this many bytes.
@@ -325,8 +330,8 @@ impl State {
         }
     }
 
-    /// Checks that etcd has room for deliveries of running workflows. These pass the limits of events, because the events that fill
-    /// the queue may wait for workflows to end. The quota of workflows bounds their number.
+    /// Checks that etcd has space for deliveries of running workflows. These bypass the limits on events, because the
+    /// events that fill the queue may be waiting for workflows to finish. The workflow quota bounds their number.
     ///
     /// # Errors
     /// [`Error::Full`].
@@ -394,7 +399,7 @@ impl State {
                 self.ledger.note(change, new);
             }
             if let Some(reply) = job.reply {
-                // An error means that the caller has gone.
+                // Sending fails only if the caller was dropped.
                 let _ = reply.send(Ok(Some(revision)));
             }
         }
@@ -422,7 +427,7 @@ impl State {
         }
     }
 
-    /// Refuses a job that was not written, and releases its room.
+    /// Fails an unwritten job, and releases its reserved capacity.
     pub(super) fn refuse(&mut self, job: Job, answer: JobResult) {
         if job.has_room {
             for (_, entry) in job.batches.iter().flat_map(|batch| &batch.entries) {
@@ -445,7 +450,7 @@ impl CurrentSession {
         Self {
             id,
             until,
-            // The silence after which peers take over, less the time between two renewals.
+            // The time after which peers take over, minus the renewal interval.
             suspension_max: ttl / 2,
             awake_at: Instant::now(),
             is_doubtful: false,
@@ -494,7 +499,7 @@ impl Cluster {
 }
 
 impl Job {
-    /// Whether it needs a transaction of its own. New deliveries share one in spite of their guards, which rarely fail.
+    /// Whether the job needs its own transaction. New deliveries share one despite their guards, which rarely fail.
     pub(super) fn is_alone(&self) -> bool {
         let is_new = self.has_room && self.dead == 0;
         !is_new && !self.changes.guards.is_empty()
@@ -515,7 +520,7 @@ pub(super) fn why(error: config::store::Error) -> String {
     }
 }
 
-/// The same as an error of the queue, for operations that changed nothing.
+/// Converts an etcd error from an operation that changed nothing.
 pub(super) fn of_etcd(error: config::store::Error) -> Error {
     Error::Unavailable(why(error))
 }

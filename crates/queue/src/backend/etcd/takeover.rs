@@ -1,4 +1,4 @@
-//! How deliveries move to another node: the remaining nodes share the deliveries of a session that is gone.
+//! Distributes the deliveries of an expired or closed session among the remaining nodes.
 
 use std::collections::{HashMap, HashSet};
 use std::ops::ControlFlow;
@@ -20,16 +20,17 @@ use crate::backend::record::Record;
 
 /// How long the chosen node may take before any node may take over a batch.
 const PATIENCE: Duration = Duration::from_secs(3);
-/// Batches that are read at once, and taken over in one transaction: each may have 1 MiB, and an answer 64 MiB.
+/// The maximum batches per read and per takeover transaction. A batch can be 1 MiB, and a response is limited to 64
+/// MiB.
 const READ_MAX: usize = 60;
 /// Keys that are listed at once. For each page, etcd counts all keys up to the end of the range.
 const KEYS_MAX: i64 = 10_000;
 /// Batches that are listed at once.
 const LISTED_MAX: usize = 200_000;
-/// How long one round takes over batches. In between, the node looks after the rest of the cluster.
+/// The maximum duration of a takeover round, so that the task's other work is not starved.
 const ROUND_MAX: Duration = Duration::from_secs(1);
 
-/// What one session takes over from others.
+/// The progress of this session's takeovers.
 #[derive(Debug)]
 pub(super) struct Takeover {
     session: SessionId,
@@ -60,7 +61,7 @@ impl Takeover {
         }
     }
 
-    /// Takes over some of this node's share of such deliveries, if there are any.
+    /// Takes over part of this node's share of the orphaned deliveries.
     pub(super) async fn run_once(&mut self, shared: &Shared, view: &View) {
         self.gone
             .retain(|id, _| view.owners.contains_key(id) && !view.has(*id));
@@ -122,8 +123,8 @@ impl Takeover {
         Ok(())
     }
 
-    /// The batches to take over, the next one last: this node's share, oldest first. When that is done and the other nodes are overdue,
-    /// theirs, newest first, so that it does not get in the way of a node that is only slow.
+    /// Returns the batches to take over, as a stack. This node's share comes first, oldest first. If the other nodes
+    /// are overdue, their shares follow newest first, to avoid conflicts with a node that is merely slow.
     fn choose(
         &self,
         all: Vec<u64>,
@@ -139,7 +140,8 @@ impl Takeover {
         }
     }
 
-    /// The readable batches of a session, or the oldest of them; `None` if it has none at all.
+    /// Lists up to [`LISTED_MAX`] readable batches of a session, oldest first. Returns `None` if the session holds
+    /// nothing.
     async fn list(&self, shared: &Shared, owner: SessionId) -> Result<Option<Vec<u64>>, Error> {
         let mut numbers = Vec::new();
         let mut is_empty = true;
@@ -237,7 +239,7 @@ impl Job {
 }
 
 impl Shared {
-    /// Whether this node has room for more deliveries.
+    /// Whether this node has capacity for more deliveries.
     fn has_room(&self) -> bool {
         let stats = self.state.lock().held.lease_table.stats();
         let limits = self.options.limits;

@@ -1,8 +1,8 @@
-//! How a node changes its deliveries in etcd: in transactions, one after the other, each of which is executed once.
+//! Applies a node's changes to etcd as a sequence of exactly-once transactions.
 //!
-//! Each transaction writes the session's key, and succeeds only if that key has the version that the previous one left. So a node whose
-//! session is gone changes nothing, a late transaction changes nothing, and the result of a transaction whose answer was lost can be
-//! found: the session's value has the number of the last transaction.
+//! Each transaction writes the session key, and requires the version that the previous one left. This fences off late
+//! transactions and nodes that have lost their session. The key's value includes the number of the last transaction, so
+//! a node can recover the result after a lost response.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,9 +27,9 @@ pub(super) const BYTES_MAX: usize = 1 << 20;
 pub(super) struct Session {
     pub(super) id: SessionId,
     pub(super) lease: i64,
-    /// The time after which etcd ends it, unless it is renewed.
+    /// The session expires after this time unless it is renewed.
     pub(super) ttl: Duration,
-    /// How many transactions it has made.
+    /// The number of committed transactions.
     version: i64,
     /// Whether an earlier attempt of the current transaction may have been written.
     is_in_doubt: bool,
@@ -42,16 +42,16 @@ pub(super) struct SessionStatus {
     pub(super) node: NodeId,
     #[serde(rename = "g")]
     pub(super) generation: Generation,
-    /// Deliveries that it holds.
+    /// The number of deliveries held.
     #[serde(rename = "l")]
     pub(super) len: u64,
-    /// The size of those that wait.
+    /// The size of the waiting deliveries.
     #[serde(rename = "b")]
     pub(super) bytes: u64,
-    /// Whether its last lease left permits unused.
+    /// Whether the node had free permits after it last leased deliveries.
     #[serde(rename = "p", default)]
     pub(super) has_permits: bool,
-    /// The number of its last transaction.
+    /// Identifies the session's last transaction.
     #[serde(rename = "t")]
     pub(super) number: u64,
 }
@@ -83,7 +83,7 @@ pub(super) struct Guard {
 /// How a transaction ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum CommitOutcome {
-    /// It was written at this revision.
+    /// Committed at this revision.
     Written(i64),
     /// A guarded key had changed, and nothing was written.
     Refused,
@@ -136,7 +136,7 @@ impl SessionStatus {
 }
 
 impl Session {
-    /// A session that its first transaction starts.
+    /// Creates a session, which exists in etcd after its first transaction.
     pub(super) fn new(lease: i64, ttl: Duration) -> Self {
         Self {
             id: SessionId(rand::random()),

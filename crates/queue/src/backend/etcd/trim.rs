@@ -16,12 +16,12 @@ use crate::backend::Error;
 use crate::backend::lease_table::micros;
 use crate::backend::retention::{self, Class};
 
-/// The spaces of dead letters, so that each letter is read once; `None` for one that cannot be read. A key cannot name the space,
-/// as earlier versions could not delete it then.
+/// Caches the space of each dead letter, or `None` if it is unreadable. The space cannot be part of the key, because
+/// earlier versions could then not delete the entry.
 pub(super) type DeadSpaces = HashMap<DeadKey, Class<Option<Space>>>;
 
 impl Shared {
-    /// Drops the dead letters that are too old, and beyond the limits the oldest of the space that has most.
+    /// Drops expired dead letters. While a limit is exceeded, also drops the oldest entries of the space with the most.
     pub(super) async fn trim_dead(&self, dead: i64, spaces: &mut DeadSpaces) -> Result<(), Error> {
         if dead == 0 {
             return Ok(());

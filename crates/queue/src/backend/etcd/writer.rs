@@ -1,5 +1,5 @@
-//! The task that writes the changes of this node to etcd. It collects what waits, and has one transaction at a time on its way, so that
-//! many callers share one proposal.
+//! The task that writes this node's changes to etcd. Only one transaction is in flight at a time, so concurrent callers
+//! share a Raft proposal.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use super::shared::{Job, Shared, State, unavailable};
 use super::transaction::{Changes, CommitError, CommitOutcome, OPS_MAX, Session, SessionStatus};
 use crate::backend::Error;
 
-/// The operations of a transaction that ended deliveries may use first, so that new ones do not delay them.
+/// Operations per transaction that are reserved for outcomes, so that new deliveries cannot starve them.
 const ENDS_FIRST: usize = OPS_MAX / 2;
 /// The longest time that a transaction waits for more callers.
 const GATHER_FOR: Duration = Duration::from_millis(2);
@@ -97,8 +97,8 @@ impl Shared {
         }
     }
 
-    /// Waits until there is something to write. The callers of the last transaction return one after the other: waiting for them costs
-    /// less than another transaction.
+    /// Waits until there is something to write. The callers of the last transaction tend to return one by one, and
+    /// waiting for them is cheaper than another transaction.
     async fn gather(&self, (callers, took): LastCommit) {
         let mut patience = None;
         loop {
@@ -189,7 +189,7 @@ impl Shared {
         has_rest.then(|| Transaction::new(status, unwritten, jobs))
     }
 
-    /// Refuses all callers after a failure. A transaction that may have been written stays as it is, until its result is known.
+    /// Fails all callers. A transaction that may have been committed is retried unchanged until its result is known.
     fn refuse_callers(&self, transaction: Transaction, error: &CommitError) -> Transaction {
         let Transaction {
             mut status,
@@ -220,7 +220,7 @@ impl Shared {
         }
         self.update_meters(&mut state);
         drop(state);
-        // Readers of dead letters do not wait for those that etcd has no space for.
+        // Wake readers of dead letters, which stop waiting if etcd is out of space.
         self.written.notify_waiters();
         status.number = rand::random();
         Transaction::new(status, unwritten, Vec::new())

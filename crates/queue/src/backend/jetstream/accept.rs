@@ -1,4 +1,4 @@
-//! Accepts deliveries: they are in NATS before the caller gets its answer.
+//! Accepts deliveries, and responds once they are stored in NATS.
 
 use std::sync::Arc;
 
@@ -41,7 +41,7 @@ impl Shared {
         let body = Bytes::from(Record::Put(Put::accepted(&deliveries, now)).write());
         let lanes = shared.held.lock().lease_table.admit(&deliveries)?;
         let in_flight = Arc::clone(&self.in_flight);
-        // A task completes this even if the caller goes away.
+        // Spawn a task, so that the write completes even if the caller is dropped.
         let accepting = self.tasks.spawn(async move {
             let deadline = shared.api.deadline();
             let permit = timeout_at(deadline, in_flight.acquire_owned()).await;
@@ -56,7 +56,8 @@ impl Shared {
             .unwrap_or_else(|_| Err(unavailable("the node is shutting down")))
     }
 
-    /// Like [`Shared::accept`]. Running workflows pass a full stream, because the events that fill it may wait for their ends.
+    /// Like [`Shared::accept`], but running workflows may use the reserve, because the events that fill the stream may
+    /// be waiting for them to finish.
     async fn accept_anywhere(
         &self,
         deliveries: &[Delivery],
@@ -120,7 +121,7 @@ impl Shared {
             Ok(sequence) => kept.place = Place::At(sequence),
             Err(failed) => {
                 self.held.lock().forget(&batch);
-                // The record may have been written all the same. Then a sweep finds it, and it is delivered.
+                // If the record was written despite the error, a sweep finds and delivers it.
                 self.sweep.notify_one();
                 return Err(self.put_error(failed));
             }
@@ -148,8 +149,9 @@ impl Shared {
         }
     }
 
-    /// Writes a new record. If its answer is lost, it is written again only when NATS says that it is missing. A write without that
-    /// answer could wait in the client until the end of an outage, and bring back a record that a peer has delivered meanwhile.
+    /// Writes a new record. After a lost response, retries only if NATS confirms that the record is missing. A blind
+    /// retry could be buffered in the client during an outage, and then recreate a record that a peer has already
+    /// delivered.
     async fn put_new(
         &self,
         batch: &Batch,
@@ -183,7 +185,7 @@ impl Shared {
         Err(failed)
     }
 
-    /// Queues accepted deliveries, or releases their room.
+    /// Queues the deliveries if they were accepted, and releases their capacity otherwise.
     async fn conclude(
         self: &Arc<Self>,
         accepted: Result<Option<Arc<Batch>>, Error>,
@@ -228,7 +230,7 @@ impl Shared {
         }
     }
 
-    /// The error for a new record that the stream has no room for.
+    /// The error for a record that does not fit in the stream.
     pub(super) fn full(&self, why: &dyn std::fmt::Display) -> Error {
         let why = format!(
             "stream {} of {} is full (queue.jetstream.len_max, queue.jetstream.bytes_max): {why}",
@@ -241,7 +243,7 @@ impl Shared {
 
     fn busy(&self) -> Error {
         unavailable(format!(
-            "{} events are on their way to {} already (queue.jetstream.in_flight_max)",
+            "{} events are already being sent to {} (queue.jetstream.in_flight_max)",
             self.options.settings.in_flight_max,
             self.api.servers()
         ))

@@ -1,7 +1,7 @@
-//! The requests to JetStream: records are written, read and deleted by their sequence in a stream.
+//! A minimal JetStream client that writes, reads and deletes records by sequence number.
 //!
-//! These are the plain requests, as NATS documents them. Which error they return decides whether a delivery was accepted, so no library
-//! may hide it.
+//! It sends the documented requests directly, because the exact error decides whether a delivery was accepted, and a
+//! library could hide it.
 
 use std::fmt;
 use std::time::Duration;
@@ -21,15 +21,15 @@ use tokio::time::{Instant, timeout_at};
 pub(super) const OWNER: &str = "Hearth-Owner";
 /// The header that names the deliveries of a record that has several.
 pub(super) const DELIVERIES: &str = "Hearth-Deliveries";
-/// The header by which a holder says that it stores the start of a last attempt. Earlier versions do not.
+/// The header that marks a holder as storing the start of final attempts. Earlier versions do not store them.
 pub(super) const STARTS: &str = "Hearth-Starts";
 /// The header with the expected sequence of the subject's last record, 0 for none.
 const EXPECTED: &str = "Nats-Expected-Last-Subject-Sequence";
 
 /// "wrong last sequence", and the same while another write to the subject is undecided.
 const WRONG_SEQUENCE: [u64; 2] = [10_071, 10_164];
-/// "incomplete results", "temporarily unavailable", "cannot handle request". Each server gets a request, so one that knows no leader
-/// may answer this while another one, which leads the stream, executes it.
+/// The codes for "incomplete results", "temporarily unavailable" and "cannot handle request". Every server receives a
+/// request, so one without a leader may respond with these while the stream's leader executes it.
 const NO_LEADER: [u64; 3] = [10_004, 10_008, 10_009];
 /// "message not found", of a read.
 const NOT_FOUND: u64 = 10_037;
@@ -41,20 +41,19 @@ const HEADS: usize = 500;
 /// Why a request failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum RequestError {
-    /// Nothing was done: no server got the request.
+    /// No server received the request.
     Unavailable(String),
-    /// The result is unknown: no answer came in time.
+    /// The request timed out, and its result is unknown.
     Unknown(String),
-    /// JetStream refused it; nothing was done.
+    /// JetStream rejected the request without changing anything.
     Refused { code: u64, why: String },
 }
 
 /// The result of a conditional write or deletion.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Fenced<T> {
-    /// It is done.
     Done(T),
-    /// The record that was expected is not there.
+    /// The expected record was replaced or deleted.
     Moved,
 }
 
@@ -150,7 +149,7 @@ impl Api {
         &self.servers
     }
 
-    /// The version of the server that it is connected to, as `2.11.4`.
+    /// The version of the connected server, such as `2.11.4`.
     pub(super) fn version(&self) -> String {
         self.client.server_info().version
     }
@@ -237,8 +236,8 @@ impl Api {
         self.read(stream, &json!({ "last_by_subj": subject })).await
     }
 
-    /// The record of this subject, from a server that has everything up to `known`, a sequence at which the record has been. A server
-    /// that was just elected leader, or no longer is and does not know it, may be behind.
+    /// Reads a subject's record from a server that has caught up to `known`, an earlier sequence of that record. A
+    /// newly elected or deposed leader may be behind.
     pub(super) async fn last_since(
         &self,
         stream: &str,
@@ -356,7 +355,7 @@ impl Api {
             };
             match message.status.map(|status| status.as_u16()) {
                 None => {}
-                // There are no more.
+                // No more records.
                 Some(404 | 408) => return Ok(()),
                 Some(status) => {
                     let why = message.description.unwrap_or_default();
@@ -499,7 +498,7 @@ impl Message {
 }
 
 impl RequestError {
-    /// Whether the stream has no room for a record.
+    /// Whether the write failed because the stream is full.
     pub(super) fn is_full(&self) -> bool {
         let words = ["exceeded", "insufficient"];
         matches!(self, Self::Refused { why, .. } if words.iter().any(|word| why.contains(word)))

@@ -1,4 +1,4 @@
-//! Counts the deliveries that this node really holds: those that are queued or leased in memory, and whose record is in NATS.
+//! Counts this node's waiting and leased deliveries whose record is actually in NATS.
 
 use std::collections::HashSet;
 

@@ -1,4 +1,5 @@
-//! Cancels a delivery on any node, by a request to the node that holds it: only that one has it in memory, and may be running it.
+//! Cancels a delivery on any node. The request is forwarded to the holder, because only that node has the delivery in
+//! memory and may be running it.
 
 use std::sync::Arc;
 
@@ -33,7 +34,7 @@ impl Shared {
         self.cancel_held(id).await
     }
 
-    /// The answer to another node that wants a delivery cancelled.
+    /// Handles a cancellation request from another node.
     pub(super) async fn answer_cancel_request(self: &Arc<Self>, id: &[u8]) -> Bytes {
         let id = std::str::from_utf8(id).ok().and_then(|id| id.parse().ok());
         let Some(id) = id else {
@@ -51,7 +52,7 @@ impl Shared {
         let Some(batch) = cancelled else {
             return Ok(false);
         };
-        // Its function may have another lease now.
+        // The function may now be eligible for another lease.
         self.notify_if_waiting();
         fault_point!("jetstream.cancel.noted");
         match self.persist(batch).await {

@@ -31,8 +31,8 @@ pub(super) async fn client(settings: &JetStreamSettings, name: &str) -> Result<C
     connect(options, settings).await
 }
 
-/// The client addresses that the cluster has now. A client keeps only those that it was told when it connected, so this opens
-/// a connection of its own.
+/// Returns the current client addresses of the NATS cluster. This opens a new connection, because a client only knows
+/// the addresses from when it connected.
 pub(super) async fn announced_servers(
     settings: &JetStreamSettings,
 ) -> Result<Vec<String>, OpenError> {
@@ -102,7 +102,7 @@ fn read(key: &'static str, path: &Path) -> Result<String, OpenError> {
         .map_err(|error| setting_error(key, &path.display().to_string(), &error))
 }
 
-/// The client does not decode the files that it reads.
+/// Checks a file's text encoding, because the NATS client reads it as is.
 fn check_pem(key: &'static str, path: &Path) -> Result<(), OpenError> {
     let text = read(key, path)?;
     if path

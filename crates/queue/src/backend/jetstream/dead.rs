@@ -1,4 +1,4 @@
-//! The dead letters: a stream of their own with one record each, which every node reads, redrives and purges.
+//! Dead letters in NATS, stored one per record in a separate stream. Any node can list, redrive and purge them.
 
 use std::sync::Arc;
 
@@ -18,12 +18,12 @@ use crate::backend::{Change, Delivery, DeliveryId, DlqEntry, Error, Lease};
 /// The longest text of a reason, in bytes, so that it fits beside the largest event.
 const REASON_BYTES_MAX: usize = 4_096;
 
-/// The writer of a letter.
+/// Which node wrote a dead letter.
 #[derive(Debug, Clone, Copy)]
 enum WrittenDlqEntry {
     /// This node wrote it, at this sequence.
     Own(u64),
-    /// Another node wrote it, which has the delivery now.
+    /// Another node wrote it, and now holds the delivery.
     Others,
 }
 
@@ -52,12 +52,13 @@ impl Shared {
             .spawn(async move { shared.finish_dlq_entry(id, &batch, body).await });
         match timeout_at(deadline, writing).await {
             Ok(Ok(Err(Lost))) => Err(Error::LeaseLost(*lease)),
-            // The task goes on, or the node shuts down and its deliveries are taken over.
+            // Either the task continues, or the node is shutting down and its deliveries will be taken over.
             _ => Ok(()),
         }
     }
 
-    /// Writes the letter, then ends the delivery. In between there are both, and a node that takes over the delivery finds the letter.
+    /// Writes the dead letter, then removes the delivery. A node that takes over between the two steps finds the dead
+    /// letter.
     async fn finish_dlq_entry(
         &self,
         id: DeliveryId,
@@ -127,7 +128,8 @@ impl Shared {
         }))
     }
 
-    /// Deletes the letter of a delivery that another node has. That node will record how it ended, unless it found the letter first.
+    /// Deletes the dead letter of a delivery that another node took over. That node records the outcome, unless it
+    /// found the dead letter first.
     async fn retract_dlq_entry(&self, id: DeliveryId, letter: u64, is_counted: bool) {
         match self.api.delete(&self.names.dead, letter).await {
             Ok(Fenced::Done(())) if is_counted => {
@@ -142,7 +144,7 @@ impl Shared {
         }
     }
 
-    /// Encodes a letter so that NATS accepts it: a function's answer that is too long is truncated.
+    /// Encodes a dead letter, truncating the function's response to fit in a NATS message.
     fn encode_dlq_entry(&self, delivery: &Delivery, attempts: u32, mut death: Death) -> Bytes {
         if death.reason.message.len() > REASON_BYTES_MAX {
             // A character takes up to four bytes.
@@ -210,7 +212,7 @@ impl Shared {
         let lanes = {
             let mut held = self.held.lock();
             if held.batches.contains_key(&key) {
-                // It is being redriven, or was.
+                // Another redrive is in progress or has completed.
                 return Ok(false);
             }
             let lanes = held.lease_table.admit(&deliveries)?;
@@ -275,7 +277,7 @@ impl Shared {
                 Ok(None)
             }
             Err(failed) => {
-                // The next sweep decides by which of the two is left.
+                // The next sweep resolves this, depending on whether the dead letter still exists.
                 self.sweep.notify_one();
                 Err(unavailable(failed))
             }

@@ -1,7 +1,7 @@
-//! How a node that starts no more deliveries gives those that wait to the other nodes, while its last ones still run.
+//! Hands a stopping node's waiting deliveries over to its peers, while its last attempts are still running.
 //!
-//! It writes their records under a session that has left from the start, so that they are taken over like those of a node that left in
-//! order. A record stays as long as one of its deliveries runs.
+//! The records are rewritten under a session that is announced as closed, so peers take them over as after a graceful
+//! shutdown. A record stays with this node while any of its deliveries is running.
 
 use std::sync::Arc;
 
@@ -43,7 +43,8 @@ impl Shared {
         format!("{}+handover", self.session)
     }
 
-    /// Whether another node has taken the record at this sequence. Until then no more follow, so that producers notice full peers.
+    /// Whether a peer has taken over the record at this sequence. Handovers wait for that, so that producers see
+    /// backpressure from full peers.
     async fn is_taken(&self, sequence: Option<u64>) -> bool {
         match sequence {
             Some(sequence) => matches!(self.api.get(&self.names.held, sequence).await, Ok(None)),
@@ -51,7 +52,7 @@ impl Shared {
         }
     }
 
-    /// Returns the sequence of the last record that `owner` got.
+    /// Hands over one round of records, and returns the sequence of the last one.
     async fn hand_over(&self, owner: &str) -> Option<u64> {
         let batches = self.held.lock().due_batches(self.clock.now(), ROUND_MAX);
         let written =
@@ -61,7 +62,7 @@ impl Shared {
         while let Some(result) = written.next().await {
             match result {
                 Ok(sequence) => newest = newest.max(sequence),
-                // If it was written all the same, a sweep finds that out.
+                // If the write succeeded despite the error, a sweep detects it.
                 Err(failed) => tracing::debug!(error = %failed, "handing over a record failed"),
             }
         }

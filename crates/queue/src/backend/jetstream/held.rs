@@ -1,6 +1,6 @@
-//! The deliveries that this node holds, in its memory: their order, their leases, and the record of each.
+//! The in-memory state of this node's deliveries: their order, their leases, and the records that store them.
 //!
-//! A plain struct without a clock and without NATS.
+//! This module reads no clock and does no I/O.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::fmt::Write as _;
@@ -21,7 +21,7 @@ use crate::backend::{Counters, Delivery, DeliveryId, Lease, Limits, Stats};
 /// The number of ended records that are remembered.
 const ENDED_MAX: usize = 100_000;
 
-/// A delivery and its record. Its event stays in memory, which the limit on waiting bytes bounds.
+/// A delivery and its record. The event stays in memory, bounded by the limit on waiting bytes.
 #[derive(Debug, Clone)]
 pub(super) struct BatchEntry {
     pub(super) batch: Arc<Batch>,
@@ -35,7 +35,7 @@ pub(super) struct Batch {
     ids: Box<[DeliveryId]>,
     /// Increased by every change that has to be written to the record.
     version: AtomicU64,
-    /// Set if a sweep missed its record while others could take this node for dead.
+    /// Set if a sweep did not find the record while peers may have considered this node dead.
     pub(super) may_be_taken_over: AtomicBool,
     /// Locked by the task that writes the record. It writes all changes so far, so that tasks that wait for the lock need not.
     pub(super) kept: Mutex<StoredRecord>,
@@ -51,13 +51,13 @@ pub(super) struct StoredRecord {
 /// The place of a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Place {
-    /// It is not written yet.
+    /// Not written yet.
     Nowhere,
-    /// At this sequence of the stream, which each change has to name.
+    /// Stored at this sequence, which every update must specify.
     At(u64),
-    /// All its deliveries ended, and it was deleted.
+    /// Deleted after all its deliveries finished.
     Ended,
-    /// Another node has it, or it was deleted by hand.
+    /// Taken over by another node, or deleted manually.
     Lost,
 }
 
@@ -82,14 +82,14 @@ pub(super) struct HeldDeliveries {
     pub(super) ended: Ended,
     /// Dead letters of all nodes, as far as this one knows.
     pub(super) dead: usize,
-    /// How many changes of that number this node has made, and how many it is making.
+    /// This node's completed and in-progress changes to `dead`.
     dead_version: (u64, usize),
     /// The statistics that the gauges show.
     pub(super) reported: Stats,
 }
 
-/// The records that ended last, and the sequence that each had. A NATS server that is killed may restore deleted records or their
-/// predecessors, which nobody needs any more.
+/// Recently deleted records with their last sequences. A killed NATS server can restore such records or their
+/// predecessors, which must not be delivered again.
 #[derive(Debug, Default)]
 pub(super) struct Ended {
     places: HashMap<BatchKey, u64>,
@@ -108,7 +108,7 @@ impl Ended {
         }
     }
 
-    /// Whether the record at this sequence has ended. A later one, from a redrive, has not.
+    /// Whether the record at this sequence was deleted here. A redrive creates a later record, which is not covered.
     pub(super) fn covers(&self, key: BatchKey, sequence: u64) -> bool {
         self.places.get(&key).is_some_and(|last| sequence <= *last)
     }
@@ -172,8 +172,8 @@ impl HeldDeliveries {
         self.lease_table.entries.contains_key(&id) || self.dying.contains_key(&id)
     }
 
-    /// Queues new or redriven deliveries whose room is reserved. True when another record already has some of them, so that this one
-    /// has to be written without them.
+    /// Queues new or redriven deliveries whose capacity is reserved. Returns `true` if some are duplicates, in which
+    /// case the record must be rewritten without them.
     pub(super) fn insert(
         &mut self,
         batch: &Arc<Batch>,
@@ -198,7 +198,7 @@ impl HeldDeliveries {
         has_duplicates
     }
 
-    /// Queues deliveries that another node held, or this one before, beyond the limits. True as for [`HeldDeliveries::insert`].
+    /// Queues deliveries that were taken over, bypassing the limits. Returns the same as [`HeldDeliveries::insert`].
     pub(super) fn insert_read(
         &mut self,
         batch: &Arc<Batch>,
@@ -230,7 +230,7 @@ impl HeldDeliveries {
         has_duplicates
     }
 
-    /// Ends a lease and the delivery with it. Returns its record, unless the lease was lost.
+    /// Releases a lease and removes its delivery. Returns the batch, or `None` if the lease was lost.
     pub(super) fn end(&mut self, lease: &Lease, change: Change) -> Option<Arc<Batch>> {
         if !self.lease_table.end_lease(lease) {
             return None;
@@ -247,7 +247,8 @@ impl HeldDeliveries {
         self.batch_of(lease)
     }
 
-    /// Ends a lease and queues the delivery again: for `due`, or else at its place in line. Returns its record, unless the lease was lost.
+    /// Requeues a leased delivery for `due`, or at its previous position. Returns the batch, or `None` if the lease was
+    /// lost.
     pub(super) fn again(
         &mut self,
         lease: &Lease,
@@ -348,7 +349,7 @@ impl HeldDeliveries {
         batches
     }
 
-    /// The deliveries of a record that have not ended, as they have to be written now.
+    /// The unfinished deliveries of a record, with their current state.
     pub(super) fn remaining(&self, batch: &Arc<Batch>) -> Vec<RemainingDelivery> {
         let left = batch.ids.iter().filter_map(|id| {
             let dying = || self.dying.get(id);
@@ -366,7 +367,7 @@ impl HeldDeliveries {
         left.collect()
     }
 
-    /// Like [`HeldDeliveries::remaining`], if there are some, and all of them wait.
+    /// Like [`HeldDeliveries::remaining`], but returns `None` unless at least one delivery remains and all are waiting.
     pub(super) fn all_waiting(&self, batch: &Arc<Batch>) -> Option<Vec<RemainingDelivery>> {
         let left = self.remaining(batch);
         let waits = |left: &RemainingDelivery| {
@@ -392,7 +393,7 @@ impl HeldDeliveries {
             .collect()
     }
 
-    /// Whether there is room for deliveries of other nodes.
+    /// Whether this node has capacity to take over deliveries.
     pub(super) fn has_room(&self) -> bool {
         let stats = self.lease_table.stats();
         let limits = &self.lease_table.limits;
@@ -404,7 +405,7 @@ impl HeldDeliveries {
         self.dead_version.1 += 1;
     }
 
-    /// Notes that it has changed by this.
+    /// Completes a change to the number of dead letters.
     pub(super) fn end_dead_change(&mut self, by: isize) {
         self.dead = self.dead.saturating_add_signed(by);
         self.dead_version.0 += 1;
@@ -485,7 +486,7 @@ mod tests {
         };
         check(&ended, one, 6, true);
         check(&ended, one, 7, true);
-        // It was redriven.
+        // A redrive creates a later record.
         check(&ended, one, 8, false);
         check(&ended, many, 7, false);
         ended.note(one, 9);

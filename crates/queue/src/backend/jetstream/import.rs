@@ -1,5 +1,5 @@
-//! Writes the content of an embedded queue to NATS. The deliveries belong to generation 0 of the node, so its queue takes them back
-//! when it opens.
+//! Imports an embedded queue into NATS. The deliveries are assigned to generation 0 of the node, so its queue takes
+//! them over when it opens.
 
 use async_nats::HeaderMap;
 use bytes::Bytes;
@@ -54,7 +54,7 @@ async fn set_up(options: &Options, names: &Names) -> Result<Api, OpenError> {
 async fn put_new(api: &Api, subject: &str, owner: &str, record: Bytes) -> Result<(), Error> {
     let mut headers = HeaderMap::new();
     headers.insert(OWNER, owner);
-    // Without it, the takeover charges an attempt.
+    // Without this header, the takeover would charge an attempt.
     headers.insert(STARTS, "1");
     let put = api.put(subject, Some(0), headers, record, api.deadline());
     match put.await {

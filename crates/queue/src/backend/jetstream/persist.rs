@@ -1,8 +1,8 @@
-//! Writes what happened to the deliveries of a record to JetStream: a record with the remaining ones replaces it, and when all have
-//! ended it is deleted.
+//! Persists changes to a batch: rewrites its record with the remaining deliveries, or deletes it once all have
+//! finished.
 //!
-//! Both requests name the sequence of the record. If another node has taken it over, and so replaced it, they change nothing, however
-//! late they arrive.
+//! Both requests specify the record's sequence. A takeover replaces the record, so they have no effect afterwards,
+//! however late they arrive.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -39,19 +39,19 @@ pub(super) enum NewOwner {
 enum Step {
     Persisted,
     Lost(NewOwner),
-    /// Nothing was changed, or that is unknown.
+    /// The write failed, or its result is unknown.
     Later(RequestError),
 }
 
 impl Shared {
-    /// Writes the changes of a batch. Returns when they are written, when the batch is lost, or after the time limit of an operation:
-    /// they are written later then.
+    /// Writes the changes to a batch. Returns when they are written or the batch is lost. After the operation timeout,
+    /// returns `Ok` and continues in the background.
     pub(super) async fn persist(self: &Arc<Self>, batch: Arc<Batch>) -> Result<(), Lost> {
         self.persist_in_time(batch).await.unwrap_or(Ok(()))
     }
 
-    /// Like [`Shared::persist`], but `None` when the changes are not written yet. The task goes on then, or the node shuts down and its
-    /// deliveries are taken over.
+    /// Like [`Shared::persist`], but returns `None` if the changes are not written yet. Either the write continues in
+    /// the background, or the node is shutting down and its deliveries will be taken over.
     pub(super) async fn persist_in_time(
         self: &Arc<Self>,
         batch: Arc<Batch>,
@@ -67,7 +67,7 @@ impl Shared {
     /// Like [`Shared::persist`], without a time limit.
     pub(super) async fn persist_until_done(&self, batch: &Arc<Batch>) -> Result<(), Lost> {
         let version = batch.version();
-        // The task that has the lock writes for all that wait for it.
+        // The holder of the lock also writes the changes of the waiting tasks.
         let mut kept = batch.kept.lock().await;
         let mut is_in_doubt = false;
         let mut backoff = WRITE_BACKOFF;
@@ -144,7 +144,8 @@ impl Shared {
         }
     }
 
-    /// Finds out what happened to a record that is not where it was. `may_be_ended`: an attempt to delete it was not answered.
+    /// Looks up a record that is no longer at its expected sequence. `may_be_ended` means that a deletion received no
+    /// response.
     async fn find(
         &self,
         batch: &Arc<Batch>,
@@ -212,10 +213,10 @@ impl Shared {
         headers
     }
 
-    /// Drops deliveries that another node has now. Tasks that have them on lease lose that.
+    /// Drops a batch that this node no longer holds, and invalidates its leases.
     ///
-    /// A record that is gone was taken over and has ended, if others may have taken this node for dead. Otherwise nobody can have taken
-    /// it over, so its deliveries do not count as given up, and the next audit reports them as missing.
+    /// If peers may have considered this node dead, a missing record was taken over and finished. Otherwise no takeover
+    /// was possible, so its deliveries are not counted as given up, and the next audit reports them as missing.
     pub(super) fn drop_lost_batch(&self, batch: &Arc<Batch>, new_owner: NewOwner) {
         let is_explained = new_owner == NewOwner::OtherNode
             || !self.sessions.is_held()

@@ -1,11 +1,12 @@
-//! Lets a full stream empty itself.
+//! Lets a full stream drain.
 //!
-//! A takeover and the start of a last attempt replace a record, and NATS may refuse even a replacement in a full stream. The node then
-//! raises the stream's limits by a reserve, and says so in its description. While the reserve is open, no node accepts events, so
-//! only replacements and running workflows use it. When the stream has room again, a node restores the limits.
+//! A takeover and the start of a final attempt both replace a record, which NATS may reject in a full stream. The node
+//! then opens a reserve: it raises the stream's limits and marks this in the stream's description. No node accepts
+//! events while the reserve is open, so only replacements and running workflows use it. The limits are restored once
+//! there is free space.
 //!
-//! Servers before 2.11 can accept a record that exceeds the limit of bytes, and then drop the oldest one. With them, nodes leave an eighth
-//! of the bytes free, and workflows use half of that.
+//! NATS before 2.11 can accept a record beyond the byte limit and then drop the oldest one. On those servers, nodes
+//! keep 1/8 of the bytes free, and workflows may use half of that.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::Duration;
@@ -23,35 +24,36 @@ use crate::backend::Error;
 /// The description of a stream whose reserve is open.
 const OPEN: &str =
     "Hearth raised the limits of this full stream, and restores them when it has room";
-/// The records that the reserve has room for: more than all nodes replace at the same time.
+/// The size of the reserve in records, which exceeds what all nodes replace concurrently.
 const RESERVE_LEN: u64 = 256;
-/// The bytes of the reserve, in sizes of the record that needs it.
+/// The size of the reserve in bytes, as a multiple of the record that needs it.
 const RESERVE_RECORDS: u64 = 16;
 
-/// The least by which workflows may exceed the limits. It is half of a reserve, whose other half stays for replacements.
+/// The minimum by which workflows may exceed the limits. The other half of the reserve is kept for replacements.
 const WORKFLOW_RESERVE_MIN: Size = Size {
     len: RESERVE_LEN / 2,
     bytes: RESERVE_RECORDS / 2 * HEAD_BYTES as u64,
 };
 
-/// For how long a refusal is reported. Longer than the interval of the checks.
+/// How long a rejection is reported. This must exceed the interval between checks.
 const OVERFLOW_REPORTED: Duration = Duration::from_secs(120);
 
-const NO_ANSWER: &str = "NATS did not report in time whether its stream has room";
+const NO_ANSWER: &str = "timed out checking the free space in the NATS stream";
 
 /// What NATS stores of a record besides its body, in bytes, approximately.
 const RECORD_OVERHEAD: usize = 256;
 
-/// What this node knows of the room in the stream of held deliveries.
+/// This node's view of the free space in the stream of deliveries.
 #[derive(Debug, Default)]
 pub(super) struct Reserve {
-    /// Whether the reserve may be open, so that the stream would take a new record that it has no room for.
+    /// Whether the reserve may be open, in which case NATS would accept records beyond the configured limits.
     may_be_open: AtomicBool,
     /// The bytes that may be added before less than an eighth is free.
     bytes_left: AtomicI64,
-    /// Held while the stream is read or changed. Has when that last began, and whether the reserve was open.
+    /// Locked while the stream is checked or reconfigured. Contains the start of the last check, and whether the
+    /// reserve was open.
     checked: tokio::sync::Mutex<Option<(Instant, bool)>>,
-    /// Why the last replacement was refused although the stream was full.
+    /// The error of the last replacement, if it failed because the stream was full.
     refusal: Mutex<Option<String>>,
     /// When and why a new record was last refused.
     overflow: Mutex<Option<(Instant, String)>>,
@@ -142,7 +144,7 @@ impl Shared {
         let stream = &self.names.held;
         *self.reserve.refusal.lock() = refusal.map(|failed| {
             format!(
-                "stream {stream} is full, and NATS gives it no room to replace records: {failed}"
+                "stream {stream} is full, and NATS cannot provide the extra space needed to replace records: {failed}"
             )
         });
         result
@@ -162,7 +164,7 @@ impl Shared {
         }
     }
 
-    /// Raises the limits of a full stream for the record of a running workflow, unless these have used their reserve.
+    /// Raises the limits of a full stream for a running workflow, unless workflows have exhausted their reserve.
     pub(super) async fn make_room_for_workflow(
         &self,
         bytes: usize,
@@ -192,7 +194,8 @@ impl Shared {
         made.unwrap_or_else(|_| Err(unavailable(NO_ANSWER)))
     }
 
-    /// Closes the reserve if the stream has room again, and returns whether it is open. Concurrent callers share one request.
+    /// Closes the reserve if the stream has free space again, and returns whether it is still open. Concurrent callers
+    /// share one request.
     pub(super) async fn check_reserve(&self) -> Result<bool, RequestError> {
         let asked_at = Instant::now();
         let mut checked = self.reserve.checked.lock().await;
@@ -239,7 +242,7 @@ impl Shared {
         self.raise_limits(&stream, record.bytes).await
     }
 
-    /// Raises the limits to a reserve above what is used. They stay within twice the settings, plus the reserve.
+    /// Raises the limits to the current usage plus a reserve, but at most to twice the settings plus the reserve.
     async fn raise_limits(&self, stream: &Value, record_bytes: u64) -> Result<(), RequestError> {
         let used = Size::used(stream);
         let allowed = Size::allowed(stream);

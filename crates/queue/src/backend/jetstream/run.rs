@@ -1,5 +1,5 @@
-//! The tasks of the queue: they send heartbeats, listen to other nodes and answer them, and run sweeps, for a reason or after an
-//! interval.
+//! The queue's background tasks: sending heartbeats, responding to other nodes, and sweeping both periodically and on
+//! demand.
 
 use std::sync::Arc;
 
@@ -16,7 +16,8 @@ use super::{OpenError, Shared, streams};
 const STATE_ALIVE: &str = "here";
 pub(super) const STATE_LEFT: &str = "left";
 
-/// Creates the streams, takes back what this node had before, and starts the tasks. If NATS cannot be reached, that is done later.
+/// Creates the streams, recovers this node's earlier deliveries, and starts the tasks. If NATS is down, the setup is
+/// retried in the background.
 pub(super) async fn begin(shared: &Arc<Shared>) -> Result<(), OpenError> {
     let client = shared.api.client();
     let subscribe = async |subject: String| {
@@ -116,7 +117,6 @@ fn log_durability(shared: &Shared) {
     }
 }
 
-/// Sends heartbeats.
 async fn send_heartbeats(shared: Arc<Shared>) {
     let mut tick = interval(shared.sessions.heartbeat_interval());
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -144,7 +144,6 @@ async fn send_heartbeats(shared: Arc<Shared>) {
     }
 }
 
-/// Sends one heartbeat.
 async fn send_heartbeat(shared: &Shared) -> Result<(), RequestError> {
     let sent_at = publish_state(shared, &shared.session, STATE_ALIVE).await?;
     if shared.sessions.is_ended() {
@@ -166,7 +165,7 @@ pub(super) async fn publish_state(
     state: &'static str,
 ) -> Result<Instant, RequestError> {
     let started = Instant::now();
-    // A heartbeat that waited longer for a connection would claim that this node is alive when it is read.
+    // A heartbeat that waited longer for a connection would be stale when peers receive it.
     let deadline = shared
         .api
         .deadline()
@@ -196,7 +195,7 @@ async fn listen(shared: Arc<Shared>, mut nodes: Subscriber, mut requests: Subscr
                 {
                     tracing::info!(session, "a session ended, taking over its deliveries");
                 }
-                // Each time, since a node hands over records in rounds.
+                // Sweep on every announcement, because a node hands over its records in rounds.
                 if has_left {
                     shared.sweep.notify_one();
                 }
@@ -219,7 +218,7 @@ fn answer(shared: &Arc<Shared>, request: Message) {
     spawn(shared, answering);
 }
 
-/// Runs sweeps: when something is known to have changed, and after an interval.
+/// Runs sweeps periodically and on demand.
 async fn run_sweeps(shared: Arc<Shared>, mut is_set_up: bool) {
     let mut pace = interval(shared.options.settings.sweep_interval);
     pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -236,7 +235,7 @@ async fn run_sweeps(shared: Arc<Shared>, mut is_set_up: bool) {
             _ = pace.tick() => (is_due, is_age_due) = (true, true),
             _ = soon.tick() => {}
         }
-        // All living nodes have been heard by now, so records of all others are taken over.
+        // Every live node has sent a heartbeat by now, so the records of all others can be taken over.
         if let Some(from) = shared.sessions.observing_since()
             && listened_from.replace(from) != Some(from)
         {

@@ -1,4 +1,5 @@
-//! Lists the dead letters of one space. A subject does not name the space, so a node remembers that of each letter that it has read.
+//! Lists the dead letters of one space. Subjects do not include the space, so each node caches the space of every entry
+//! that it reads.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,13 +11,13 @@ use tokio::time::Instant;
 use super::{Shared, dead, unavailable};
 use crate::backend::{DlqEntry, Error};
 
-/// How long spaces are remembered. A stream that was restored and has grown since looks like the one before.
+/// How long the cache is valid. A restored stream that has since grown cannot be told apart from the original.
 const KEPT_FOR: Duration = Duration::from_secs(3600);
 
 /// The spaces of the letters that searches have read.
 #[derive(Debug, Default)]
 pub(super) struct KnownSpaces {
-    /// By sequence; some may be gone.
+    /// Spaces by sequence. Some of these entries may no longer exist.
     letters: BTreeMap<u64, Space>,
     /// No letter up to this sequence is missing.
     read_until: u64,
@@ -26,7 +27,7 @@ pub(super) struct KnownSpaces {
 }
 
 impl KnownSpaces {
-    /// Forgets all letters if they may be of another stream, or are more than `len_max`.
+    /// Clears the cache if it may describe a different stream, or exceeds `len_max`.
     fn follow(&mut self, stream: &Value, len_max: usize, now: Instant) {
         let last_sequence = stream["state"]["last_seq"].as_u64().unwrap_or(0);
         if self.created != stream["created"]
@@ -50,7 +51,7 @@ impl KnownSpaces {
         own.map_or(unread, |(sequence, _)| *sequence)
     }
 
-    /// Notes the first letter that the stream has from a sequence on, with its space if it can be read.
+    /// Records that `sequence` is the first entry at or after `from`, along with its space if it is readable.
     fn note(&mut self, from: u64, sequence: u64, space: Option<&Space>) {
         self.letters.remove(&from);
         if from <= self.read_until + 1 {

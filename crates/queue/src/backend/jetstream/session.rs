@@ -1,7 +1,7 @@
-//! Which nodes are alive, by their heartbeats, and whether this one may start deliveries.
+//! Tracks which nodes are alive by their heartbeats, and whether this node may start deliveries.
 //!
-//! Correctness does not depend on this. A record is changed by naming its sequence, so a node that is alive but taken for dead changes
-//! nothing. This only keeps two nodes from starting the same delivery.
+//! Correctness does not depend on this: every update specifies the record's sequence, which fences off a node that was
+//! wrongly declared dead. Sessions only prevent two nodes from starting the same delivery.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -19,20 +19,20 @@ const ENDED_KEPT: Duration = Duration::from_secs(3_600);
 /// What is known of the session that holds a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum SessionState {
-    /// It is this one.
+    /// This node's current session.
     Own,
-    /// It is alive, or not known to be dead yet.
+    /// Alive, or not yet known to be dead.
     Alive,
-    /// It sends no heartbeats: its deliveries may have run.
+    /// Stopped sending heartbeats. Its deliveries may have run.
     Dead,
-    /// It ended in order, when none of its deliveries was running.
+    /// Shut down gracefully, with no delivery running.
     Ended,
 }
 
 /// What this node knows of all sessions.
 #[derive(Debug)]
 pub(super) struct Sessions {
-    /// The name of this one.
+    /// The name of this node's session.
     own: String,
     node: NodeId,
     generation: Generation,
@@ -47,11 +47,11 @@ struct State {
     others: HashMap<String, Heartbeat>,
     /// Silence before this moment proves nothing, as this node was not listening.
     listening_since: Instant,
-    /// The others take this session for alive at least until then.
+    /// Peers consider this session alive at least until this time.
     held_until: Instant,
-    /// Since when that holds without a gap.
+    /// Since when peers have continuously considered this session alive.
     held_since: Instant,
-    /// Whether a sweep has confirmed its deliveries since it could have been taken for dead.
+    /// Whether a sweep has confirmed this node's deliveries since peers could last have declared it dead.
     is_sure: bool,
     is_ended: bool,
 }
@@ -105,13 +105,14 @@ impl Sessions {
         self.timeout / 5
     }
 
-    /// Whether no other node can have taken over the deliveries of this one, so that it may start them.
+    /// Whether this node may start deliveries, because no peer can have taken them over.
     pub(super) fn is_held(&self) -> bool {
         let state = self.state.lock();
         state.is_sure && !state.is_ended && Instant::now() < state.held_until
     }
 
-    /// Notes that a heartbeat arrived that was sent at this moment; false when others may have taken this node for dead before.
+    /// Records that this node's heartbeat was acknowledged. Returns `false` if peers may have declared the node dead
+    /// before `sent_at`.
     pub(super) fn confirm_heartbeat(&self, sent_at: Instant) -> bool {
         let mut state = self.state.lock();
         let was_held = sent_at < state.held_until;
@@ -121,12 +122,13 @@ impl Sessions {
             state.listening_since = Instant::now();
             state.held_since = state.listening_since;
         }
-        // The others wait for at least a tenth of the timeout longer.
+        // Peers wait at least 10% of the timeout longer than this.
         state.held_until = sent_at + self.timeout * 2 / 5;
         was_held
     }
 
-    /// Notes a sweep that started at this moment. It counts if the session has been held since.
+    /// Records a sweep that started at `since`. The sweep counts only if the session has been held continuously since
+    /// then.
     pub(super) fn confirm_sweep(&self, since: Instant) {
         let mut state = self.state.lock();
         state.is_sure |= since >= state.held_since;
@@ -137,7 +139,6 @@ impl Sessions {
         !std::mem::replace(&mut self.state.lock().is_ended, true)
     }
 
-    /// Whether this session ended.
     pub(super) fn is_ended(&self) -> bool {
         self.state.lock().is_ended
     }
@@ -156,7 +157,8 @@ impl Sessions {
         has_ended && !before.is_some_and(|before| before.has_ended)
     }
 
-    /// Since when this node has listened without a gap, once that is long enough to take silent sessions for dead.
+    /// Returns when this node began listening continuously, once it has listened long enough to declare silent sessions
+    /// dead.
     pub(super) fn observing_since(&self) -> Option<Instant> {
         let state = self.state.lock();
         let since = state.listening_since;
@@ -178,8 +180,8 @@ impl Sessions {
         if owner.is_some_and(|(node, past)| node == self.node && past < self.generation) {
             return SessionState::Dead;
         }
-        // When two nodes have just started, neither has heard the other, and gossip does not have them as alive yet. So a session that
-        // was never heard gets the full time to be heard, from now on.
+        // Two nodes that have just started know each other neither from heartbeats nor from gossip. An unknown session
+        // is therefore given the full timeout, starting now.
         let unheard = Heartbeat {
             at: Instant::now(),
             has_ended: false,
@@ -191,7 +193,7 @@ impl Sessions {
 
     /// Whether another session that did not end is alive.
     fn classify(&self, session: &str, heard: Instant, state: &State) -> SessionState {
-        // A session whose heartbeats arrive is alive, whatever gossip says. By default, this outlasts a pause of 4 s.
+        // Heartbeats take precedence over gossip. By default, this tolerates a 4 s pause.
         let is_silent = heard.elapsed() > self.timeout * 7 / 10;
         let is_dead = |(node, generation)| self.failure_detector.is_dead(&node, generation);
         if is_silent && parse_name(session).is_some_and(is_dead) {
@@ -209,14 +211,14 @@ impl Sessions {
         Instant::now() < state.held_until && last.elapsed() > self.timeout
     }
 
-    /// Whether this session has the lowest name of all that are alive, and so does the work that one node does for all.
+    /// Whether this is the live session with the lowest name, which runs the cluster-wide maintenance.
     pub(super) fn is_lowest_alive(&self) -> bool {
         let state = self.state.lock();
         let mut others = state.others.iter();
         others.all(|(session, heard)| *session > self.own || !heard.is_alive(self.timeout))
     }
 
-    /// The place of this session among those that are alive, by name, and their number.
+    /// Returns this session's index among the live sessions, sorted by name, and their count.
     pub(super) fn rank(&self) -> (u64, u64) {
         let state = self.state.lock();
         let alive = state
@@ -267,7 +269,7 @@ mod tests {
 
     const TIMEOUT: Duration = Duration::from_secs(5);
 
-    /// Gossip that takes one node for dead.
+    /// A failure detector that reports one node as dead.
     #[derive(Debug)]
     struct Dead(&'static str);
 
@@ -323,15 +325,15 @@ mod tests {
         check(sessions.own(), SessionState::Own);
         check("n=1+6", SessionState::Dead);
         check("n2+1", SessionState::Alive);
-        // It may be there, and be heard soon.
+        // The session's first heartbeat may still arrive.
         check("n9+1", SessionState::Alive);
         sessions.record_heartbeat("n9+1", false);
         check("n9+1", SessionState::Alive);
         pass(2).await;
-        // It has just started, and gossip takes it for dead until a few heartbeats have arrived.
+        // The node has just started, and gossip reports it as dead until a few heartbeats have arrived.
         check("n9+2", SessionState::Alive);
         pass(1).await;
-        // It may only be paused.
+        // The node may only be paused.
         check("n9+1", SessionState::Alive);
         pass(1).await;
         assert_eq!(sessions.observing_since(), None);

@@ -1,4 +1,4 @@
-//! The streams: their names, their subjects and their settings.
+//! Names, subjects and settings of the queue's streams.
 
 use config::settings::JetStreamSettings;
 use protocol::NodeId;
@@ -133,7 +133,8 @@ pub(super) async fn ensure(api: &Api, names: &Names, options: &Options) -> Resul
             let mut merged = merge(current, &wanted);
             let mut configured = api.configure(&stream, exists, &merged).await;
             if stream == names.nodes && is_too_much(&configured) {
-                // Earlier versions created it without a limit, and the account may lack the room for one.
+                // Earlier versions created this stream without a limit, and the account may lack the storage to
+                // reserve one.
                 merged["max_bytes"] = current["max_bytes"].clone();
                 configured = api.configure(&stream, exists, &merged).await;
             }
@@ -148,7 +149,8 @@ pub(super) async fn ensure(api: &Api, names: &Names, options: &Options) -> Resul
     Ok(())
 }
 
-/// Leaves the limits of a stream while its reserve is open, and sets none below what it contains: NATS would drop its oldest records.
+/// Keeps a stream's current limits if its reserve is open, or if the new limits are below its usage. NATS would
+/// otherwise drop the oldest records.
 fn keep_records(existing: &Value, wanted: &mut Map<String, Value>) {
     for (limit, used) in [("max_msgs", "messages"), ("max_bytes", "bytes")] {
         let current = &existing["config"][limit];
@@ -170,7 +172,7 @@ pub(super) fn keeps_replicas(version: &str) -> bool {
     }
 }
 
-/// Whether the account has less room than the stream needs.
+/// Whether the stream exceeds the account's storage limits.
 fn is_too_much(configured: &Result<(), RequestError>) -> bool {
     /// "resource limits exceeded for account", "insufficient storage resources available" and "stream max bytes exceeds account
     /// limit max stream bytes": the account's `max_file` or `disk_max_stream_bytes` is less than the stream is to have.
@@ -286,7 +288,7 @@ fn configs(names: &Names, options: &Options) -> [(String, Map<String, Value>); 3
         "max_bytes": bytes_max.as_u64(),
         "max_age": 0,
     });
-    // The nodes drop letters beyond the limits, and count them. The stream refuses only what would be far beyond.
+    // The nodes enforce retention themselves, and count what they drop. The stream's limits are only a backstop.
     let dead = json!({
         "discard": "new",
         "max_msgs": options.dead_len_max.saturating_mul(2),

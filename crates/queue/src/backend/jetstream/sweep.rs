@@ -1,4 +1,5 @@
-//! A sweep reads all records in NATS: it takes over those without a living holder, and drops those that another node took over.
+//! Scans all records in NATS to take over those without a live holder, and to drop local batches that a peer has taken
+//! over.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -20,7 +21,7 @@ use crate::backend::record::{Put, Record, Row};
 
 /// Records that are taken over concurrently.
 const AT_ONCE: usize = 64;
-/// Records that one sweep takes over. Another sweep follows then.
+/// The maximum records taken over per sweep. Another sweep follows if more remain.
 const CLAIMS_MAX: usize = 100_000;
 /// From this many records on, one list of all dead letters costs less than a request for each delivery.
 const LIST_DEAD_FROM: usize = 1_000;
@@ -32,20 +33,19 @@ const SHARE_MIN: usize = 1_000;
 struct TakeoverCandidate {
     key: BatchKey,
     head: Head,
-    /// What to do with it.
     action: TakeoverAction,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum TakeoverAction {
-    /// It ended here, and a server that was killed restored it: delete it.
+    /// Delete the record, which finished here but was restored by a killed server.
     Ended,
-    /// Queue its deliveries here. `has_died`: they may have run.
+    /// Queue the deliveries here. If the holder `has_died`, they may already have run.
     Waits { has_died: bool },
 }
 
 impl Shared {
-    /// Runs a sweep. False when there is more to take over than there is room for.
+    /// Runs a sweep. Returns `false` if records remain to be taken over.
     pub(super) async fn sweep(&self) -> Result<bool, RequestError> {
         let _guard = self.sweeping.lock().await;
         let batches = self.held.lock().batches.clone();
@@ -73,7 +73,8 @@ impl Shared {
                 _ if has_ended => TakeoverAction::Ended,
                 SessionState::Alive => return,
                 SessionState::Ended | SessionState::Dead if self.paused.is_cancelled() => return,
-                // The answer to its write was lost, or this node no longer remembers that it ended.
+                // For this node's own record, either the response to the write was lost, or the node has forgotten
+                // that it finished.
                 SessionState::Own | SessionState::Ended => {
                     TakeoverAction::Waits { has_died: false }
                 }
@@ -118,7 +119,7 @@ impl Shared {
         }
     }
 
-    /// Drops the batches whose records are not where this node had them.
+    /// Drops the local batches whose records were taken over or deleted.
     async fn check(
         &self,
         batches: HashMap<BatchKey, Arc<Batch>>,
@@ -127,7 +128,7 @@ impl Shared {
         let is_held = self.sessions.is_held();
         for (key, batch) in batches {
             if !is_held && !sequences.contains_key(&key) {
-                // This node may learn that only after the sweep, when its session is held again.
+                // This node may only notice the loss after the sweep, when its session is held again.
                 batch.may_be_taken_over.store(true, Ordering::Release);
             }
             // The task that is writing the record finds out whether it is still there.
@@ -159,8 +160,8 @@ impl Shared {
         }
     }
 
-    /// Takes these over, as far as there is room. False when some are left, or when a record was not where it was found: another node
-    /// was faster, or the server that answered is behind.
+    /// Takes over as many records as fit. Returns `false` if some remain, or if one has moved because a peer was faster
+    /// or the responding server is behind.
     async fn take_over(&self, mut claims: Vec<TakeoverCandidate>) -> Result<bool, RequestError> {
         if claims.is_empty() {
             return Ok(true);
@@ -201,8 +202,8 @@ impl Shared {
         failed.map_or(Ok(is_all), Err)
     }
 
-    /// Makes nodes that sweep at the same time start with different records. Of many, each node takes its share first, oldest first;
-    /// then this returns true. What the others leave is for its next sweep.
+    /// Reduces conflicts between nodes that sweep concurrently. A short list is shuffled. A long list is reduced to
+    /// this node's share, oldest first, and the result is `true` if the rest needs another sweep.
     fn keep_own_share(&self, claims: &mut Vec<TakeoverCandidate>) -> bool {
         let (place, nodes) = self.sessions.rank();
         let is_own = |claim: &TakeoverCandidate| claim.head.sequence % nodes == place;
@@ -215,8 +216,8 @@ impl Shared {
         nodes > 1
     }
 
-    /// The subjects of all dead letters, if so many records are taken over that this pays off. The writer of a later letter finds that it
-    /// has lost the record, and deletes the letter.
+    /// Lists the subjects of all dead letters, if the takeover is large enough to justify it. A node that writes a dead
+    /// letter later finds that it has lost the record, and deletes the dead letter.
     async fn dead_subjects(&self, claims: usize) -> Result<Option<HashSet<String>>, RequestError> {
         if claims < LIST_DEAD_FROM {
             return Ok(None);
@@ -293,8 +294,8 @@ impl Shared {
         Ok(Some(put.deliveries.len()))
     }
 
-    /// Drops the batch that this node had under the key of another node's record. Waits for a task that is writing it, which must not
-    /// take the new record for the old one.
+    /// Drops a stale local batch with this key. Waits for any task that is writing it, which must not mistake the new
+    /// record for the old one.
     async fn give_up(&self, key: BatchKey) {
         let stale = self.held.lock().batches.get(&key).cloned();
         if let Some(stale) = stale {
@@ -303,8 +304,8 @@ impl Shared {
         }
     }
 
-    /// The deliveries of a record that are not dead letters yet: its holder may have died before it could remove them. Those that are due
-    /// are charged an attempt if the holder may have started them without storing that.
+    /// Filters out deliveries that are already dead letters, since the holder may have died before removing them. Due
+    /// deliveries are charged an attempt if the holder may have started them without storing it.
     async fn rows_left(
         &self,
         put: &Put<'_>,
@@ -329,8 +330,8 @@ impl Shared {
         Ok(rows)
     }
 
-    /// Whether a delivery has a dead letter. If so the letter is written again: its writer may be alive, learn that it lost the delivery,
-    /// and delete the letter that it wrote.
+    /// Returns whether a delivery has a dead letter, and if so rewrites it. Otherwise the original writer could notice
+    /// that it lost the delivery, and delete the entry.
     async fn reclaim_dlq_entry(&self, id: DeliveryId) -> Result<bool, RequestError> {
         let subject = self.names.dlq_subject(id);
         while let Some(letter) = self.api.last(&self.names.dead, &subject).await? {

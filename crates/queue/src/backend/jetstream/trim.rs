@@ -1,5 +1,5 @@
-//! Drops dead letters that are too old or beyond the limits, and counts them. The stream itself drops none: at twice the limits it
-//! refuses more, and their writers wait.
+//! Drops and counts dead letters that have expired or exceed the limits. The stream never drops any itself: at twice
+//! the limits it rejects writes, and the writers wait.
 
 use std::collections::{BTreeMap, HashSet};
 use std::time::{Duration, UNIX_EPOCH};
@@ -29,7 +29,7 @@ pub(super) struct DlqUsage {
 /// The dead letters that this node has read, so that it reads each once: a subject does not name the space.
 #[derive(Debug, Default)]
 pub(super) struct DlqIndex {
-    /// By sequence, the space and the size. A letter that cannot be read has no space.
+    /// The space and size of each entry, by sequence. An unreadable entry has no space.
     letters: BTreeMap<u64, (Class<Option<Space>>, u64)>,
     /// The stream's creation time: another stream has other letters at the same sequences.
     created: Value,
@@ -59,7 +59,7 @@ impl DlqIndex {
 }
 
 impl DlqUsage {
-    /// Reads it from the state of the stream.
+    /// Parses the stream's state.
     pub(super) fn of(stream: &Value) -> Option<Self> {
         let state = &stream["state"];
         Some(Self {

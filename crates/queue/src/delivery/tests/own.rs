@@ -8,7 +8,7 @@ use crate::delivery::RetryOverride;
 /// Fails each attempt, and overrides the retry settings by function. Its hook settles `noted` as failed, so that it is no dead letter.
 #[derive(Debug, Default)]
 struct Failing {
-    /// It knows the settings of functions only after its first [`Deliver::ready`].
+    /// Function settings are unknown until the first [`Deliver::ready`].
     is_ready: std::sync::atomic::AtomicBool,
     calls: Mutex<Vec<String>>,
     failed: Mutex<Vec<(String, ErrorCode, bool)>>,
@@ -37,7 +37,7 @@ impl Deliver for Failing {
                 statuses: vec![404],
                 ..RetryOverride::default()
             },
-            // Its first pause exceeds the maximum age.
+            // The first retry delay exceeds the maximum age.
             "slow" => RetryOverride {
                 backoff: BackoffSpec {
                     initial_seconds: Some(61),

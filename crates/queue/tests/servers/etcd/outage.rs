@@ -92,7 +92,7 @@ async fn an_etcd_that_hangs_is_told_within_the_timeout() {
     })
     .await;
     assert!(received.is_superset(&ids));
-    // It had reached etcd, so it was accepted, once.
+    // The event had reached etcd, so it was accepted exactly once.
     assert!(
         received.contains(&hung) && received.len() == ids.len() + 2,
         "{received:?}"
@@ -123,7 +123,7 @@ async fn a_lost_answer_is_found_again() {
     assert_eq!(held.count(), 6);
 }
 
-/// As the scheduler does, if its node was paused while it queued a slot.
+/// The scheduler retries like this if its node was paused while queueing a slot.
 #[tokio::test]
 async fn unconfirmed_event_that_is_repeated_after_its_end_is_not_delivered_again() {
     let etcd = Etcd::temporary().await;
@@ -144,7 +144,7 @@ async fn unconfirmed_event_that_is_repeated_after_its_end_is_not_delivered_again
     assert_eq!(queue.stats().waiting, 0);
 }
 
-/// As when all members restart: the answer is lost, and then no connection is accepted for a while.
+/// Simulates a restart of all etcd members: the response is lost, and connections fail for a while.
 #[tokio::test]
 async fn a_lost_answer_and_refused_connections_do_not_end_the_session() {
     let etcd = Etcd::temporary().await;

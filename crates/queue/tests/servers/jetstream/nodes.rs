@@ -36,7 +36,7 @@ async fn assert_nothing_left(nats: &Nats) {
     wait_until_empty(nats, &last).await;
 }
 
-/// A node that is cut off loses its deliveries to another one, and can change nothing when it is back.
+/// A partitioned node loses its deliveries to a peer, and cannot change them when it returns.
 #[tokio::test]
 async fn a_node_that_was_cut_off_settles_nothing() {
     let nats = Nats::temporary().await;
@@ -96,7 +96,7 @@ async fn a_node_that_was_cut_off_settles_nothing() {
             .await
             .unwrap();
     }
-    // It handles new deliveries as before.
+    // The node handles new deliveries as before.
     cut.enqueue(conformance::deliveries("new", 1))
         .await
         .unwrap();
@@ -240,7 +240,7 @@ async fn workflows_pass_a_stream_at_either_limit() {
     }
 }
 
-/// Their reserve is bounded, admits no events, and leaves room for a takeover.
+/// The reserve for workflows is bounded, admits no events, and leaves space for a takeover.
 pub(crate) async fn workflows_pass_a_full_stream(options: impl Fn() -> Options) {
     let event = || conformance::deliveries("f", 1);
     let work = || {

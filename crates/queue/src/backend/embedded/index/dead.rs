@@ -1,4 +1,4 @@
-//! The part of the dead letters that is in memory.
+//! The in-memory index of dead letters.
 
 use std::sync::Arc;
 
@@ -24,12 +24,12 @@ pub(in super::super) struct Dead {
 /// Where the reason of a dead letter is.
 #[derive(Debug, Clone)]
 pub(in super::super) enum ReasonLocation {
-    /// On its way to the disk.
+    /// Not written yet.
     Memory(Arc<Death>),
     Disk(Place),
 }
 
-/// The limits of dead letters. Beyond them the space that has most loses its oldest.
+/// Limits on dead letters. When one is exceeded, the space with the most entries loses its oldest.
 #[derive(Debug, Clone, Copy)]
 pub(in super::super) struct Retention {
     pub(in super::super) len_max: usize,
@@ -59,7 +59,7 @@ impl Index {
         let last = self.dead.last_key_value();
         let last = last.map_or(0, |(last, _)| *last);
         let death = Arc::new(Death {
-            // Also greater than the positions of purged dead letters, as the epoch has grown since then.
+            // The epoch only increases, so this also exceeds the positions of purged dead letters.
             position: self.lease_table.next_epoch(last),
             at: now,
             reason,
@@ -83,7 +83,7 @@ impl Index {
         entry.status = Status::Dead(death.position);
         entry.due = 0;
         if entry.lane.kind == LaneKind::Overflow {
-            // A redrive calls the function.
+            // After a redrive, the function must actually be called.
             entry.lane.kind = LaneKind::Calls;
         }
         let bytes =
@@ -99,7 +99,7 @@ impl Index {
         self.dead.insert(death.position, dead);
     }
 
-    /// Sets the place of a dead letter's reason, when that is on disk.
+    /// Records where a dead letter's reason was written.
     pub(in super::super) fn place_text(&mut self, position: u64, place: Place) {
         if let Some(dead) = self.dead.get_mut(&position) {
             let old = std::mem::replace(&mut dead.text, ReasonLocation::Disk(place));
@@ -127,7 +127,7 @@ impl Index {
         Ok(true)
     }
 
-    /// Resets an entry as a redrive does.
+    /// Marks an entry as redriven, and resets its attempts and age.
     pub(in super::super) fn reset_attempts(&mut self, id: DeliveryId, now: u64) {
         if let Some(entry) = self.lease_table.entries.get_mut(&id) {
             entry.status = Status::Waiting;
@@ -196,7 +196,7 @@ impl Index {
     }
 }
 
-/// The place of a reason. A share of one byte is enough to keep its segment.
+/// The location of a reason. One live byte is enough to keep its segment.
 fn text_of(place: Place) -> JournalLocation {
     JournalLocation { place, share: 1 }
 }

@@ -8,7 +8,7 @@ const DELIVERIES: u32 = 100_000;
 const FUNCTIONS: u32 = 10;
 const BATCH: u32 = 250;
 
-/// They take little memory, survive a restart, and are delivered in turn between functions.
+/// A large backlog needs little memory, survives a restart, and is delivered round-robin across functions.
 #[tokio::test]
 async fn a_backlog_is_cheap_and_drained_fairly() {
     let directory = tempfile::tempdir().unwrap();

@@ -13,15 +13,15 @@ use super::*;
 /// What the callers know of a delivery.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Known {
-    /// It was acknowledged, and has not ended.
+    /// Acknowledged and unfinished.
     Open,
-    /// It was settled as delivered or as a dead letter. A crash may undo that.
+    /// Settled as delivered or as a dead letter. A crash may undo this.
     Settled { delivered: bool },
     /// The machine stopped before it was acknowledged. Until the next start it is not there.
     Refused,
     /// The machine stopped before its end or its redrive was acknowledged.
     Unknown,
-    /// It was refused, cancelled or purged, and that was acknowledged.
+    /// Confirmed as rejected, cancelled or purged.
     Gone,
 }
 

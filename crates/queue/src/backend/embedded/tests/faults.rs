@@ -111,7 +111,7 @@ fn failure_ends_only_when_a_write_works() {
     };
     write(None, true, false);
     write(Some(Fault::NoSync), true, true);
-    // It wakes once a second, and has nothing to write.
+    // The writer wakes once a second with nothing to write.
     write(Some(Fault::NoSync), false, true);
     write(Some(Fault::NoSync), true, true);
     write(None, false, true);

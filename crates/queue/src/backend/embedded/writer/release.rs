@@ -1,5 +1,4 @@
-//! Frees the disk space of ended deliveries: copies the open deliveries of the oldest segment to the end of the journal, then removes
-//! its file.
+//! Compacts the journal: copies the unfinished deliveries of the oldest segment to the end, then removes that segment.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
@@ -27,7 +26,7 @@ pub(super) struct Release {
 #[derive(Debug)]
 struct Moving {
     segment: u32,
-    /// Its records that are still needed, in order.
+    /// The segment's live records, in order.
     records: VecDeque<Place>,
 }
 
@@ -99,7 +98,8 @@ impl Writer {
         Ok(())
     }
 
-    /// The oldest segment, if none of it is needed, or if so little of the journal is needed that moving the rest pays off.
+    /// Picks the oldest segment if it has no live records, or if enough of the journal is garbage to make compaction
+    /// worthwhile.
     fn pick_segment(&self) -> Option<Moving> {
         let segment = self.journal.oldest()?;
         if self.release.stuck == Some(segment) || !self.again.is_empty() {
@@ -115,7 +115,8 @@ impl Writer {
         })
     }
 
-    /// The job that copies the open deliveries of this record, with their present state; `None` if all have ended.
+    /// Builds a job that copies a record's unfinished deliveries with their current state. Returns `None` if there are
+    /// none.
     fn rewrite_record(&self, place: Place) -> Result<Option<Job>, Unreadable> {
         let gone = || Unreadable::Damaged(place);
         let file = self.shared.segments.file(place.segment).ok_or_else(gone)?;

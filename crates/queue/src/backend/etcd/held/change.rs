@@ -1,4 +1,4 @@
-//! The changes of deliveries, and how they are written to etcd.
+//! Converts changes to deliveries into etcd operations.
 
 use std::collections::HashMap;
 
@@ -55,7 +55,7 @@ pub(in super::super) struct UnwrittenChanges {
     pub(super) is_split: bool,
 }
 
-/// The room that is left in a transaction.
+/// The remaining capacity of a transaction.
 #[derive(Debug)]
 pub(in super::super) struct TransactionRoom {
     ops: usize,
@@ -92,7 +92,6 @@ impl DlqRecord {
 }
 
 impl TransactionRoom {
-    /// The room of an empty transaction.
     pub(in super::super) fn new() -> Self {
         Self {
             ops: OPS_MAX,
@@ -101,7 +100,7 @@ impl TransactionRoom {
         }
     }
 
-    /// Sets this many operations aside, or as many as there are, and returns their number for [`TransactionRoom::give_back`].
+    /// Reserves up to `ops` operations, and returns the number to pass to [`TransactionRoom::give_back`].
     pub(in super::super) fn leave(&mut self, ops: usize) -> usize {
         let left = ops.min(self.ops);
         self.ops -= left;
@@ -112,8 +111,8 @@ impl TransactionRoom {
         self.ops += ops;
     }
 
-    /// Takes the room for these operations; false when it is too small. Operations that are too large for any transaction get one of
-    /// their own.
+    /// Uses capacity for these operations, or returns `false` if they do not fit. An empty transaction accepts any
+    /// number of bytes, so oversized operations run alone.
     pub(in super::super) fn take(&mut self, ops: &[Op]) -> bool {
         let bytes: usize = ops.iter().map(Op::bytes).sum();
         if ops.len() > self.ops || (bytes > self.bytes && !self.is_empty) {
@@ -183,8 +182,8 @@ impl Progress {
     }
 }
 
-/// What is left of a batch of another node, for the one that takes it over; `None` when all of it ended. Deliveries that were
-/// due by `unstored_until` are charged an attempt: their node may have started them without storing that.
+/// Returns the unfinished deliveries of a batch that is being taken over, or `None` if there are none. Deliveries due
+/// by `unstored_until` are charged an attempt, because their node may have started them without storing it.
 pub(in super::super) fn remaining_rows<'a>(
     put: &Put<'a>,
     progress: &HashMap<u32, Progress>,

@@ -21,11 +21,11 @@ use super::selection::Selection;
 use super::webhook::Webhook;
 use super::{median, progress};
 
-/// A row, the example program of the queue that measures it, the name of the reference in its output, and the target for their
+/// A row, the queue backend that it measures, the name of the reference in its output, and the target for their
 /// ratio.
 struct Enqueue {
     row: &'static str,
-    program: &'static str,
+    backend: &'static str,
     reference: &'static str,
     target: Target,
 }
@@ -33,25 +33,25 @@ struct Enqueue {
 const ENQUEUES: [Enqueue; 4] = [
     Enqueue {
         row: "enqueue_embedded_c1_p50",
-        program: "enqueue",
+        backend: "embedded",
         reference: "append and fdatasync, p50",
         target: Target::RatioAtMost(2.0),
     },
     Enqueue {
         row: "enqueue_embedded_c64_rps",
-        program: "enqueue",
+        backend: "embedded",
         reference: "appends in groups of 64",
         target: Target::RatioAtLeast(0.5),
     },
     Enqueue {
         row: "enqueue_etcd_c64_rps",
-        program: "enqueue_etcd",
+        backend: "etcd",
         reference: "puts of 64 callers",
         target: Target::RatioAtLeast(0.7),
     },
     Enqueue {
         row: "enqueue_jetstream_c64_rps",
-        program: "enqueue_jetstream",
+        backend: "jetstream",
         reference: "publishes of 64 callers",
         target: Target::RatioAtLeast(0.5),
     },
@@ -76,13 +76,13 @@ const EVENTS: usize = 300;
 const STARTED_WITHIN: Duration = Duration::from_secs(10);
 
 pub(super) async fn measure(selection: &Selection, report: &mut Report) -> anyhow::Result<()> {
-    for program in ["enqueue", "enqueue_etcd", "enqueue_jetstream"] {
-        let rows = ENQUEUES.iter().filter(|entry| entry.program == program);
+    for backend in ["embedded", "etcd", "jetstream"] {
+        let rows = ENQUEUES.iter().filter(|entry| entry.backend == backend);
         let rows: Vec<_> = rows.filter(|entry| selection.wants(entry.row)).collect();
         if !rows.is_empty() {
             // On the disk of the build, since the directory for temporary files may be in memory.
             let directory = tempfile::tempdir_in(programs()?)?;
-            enqueue(program, &rows, &directory, report).await?;
+            enqueue(backend, &rows, &directory, report).await?;
         }
     }
     if selection.wants(STARTED) {
@@ -102,37 +102,38 @@ pub(super) fn programs() -> anyhow::Result<PathBuf> {
     Ok(folder.join("examples"))
 }
 
-/// Runs one program, with the server that it needs, and reports its figures.
+/// Runs the `enqueue` example for a backend, with the server that it needs, and reports its figures.
 async fn enqueue(
-    program: &str,
+    backend: &str,
     rows: &[&Enqueue],
     directory: &TempDir,
     report: &mut Report,
 ) -> anyhow::Result<()> {
-    progress(&format!("deliveries, by {program}"));
+    progress(&format!("deliveries, by {backend}"));
     let ports = Ports::reserve();
     let path = directory.path();
     let mut etcd = None;
     let mut nats = None;
-    let argument = match program {
-        "enqueue_etcd" => {
+    let argument = match backend {
+        "etcd" => {
             let started = Etcd::start(path, "127.0.0.1", ports.take(), ports.take()).await;
             etcd.insert(started).url()
         }
-        "enqueue_jetstream" => nats.insert(Nats::start(path, ports.take()).await).url(),
+        "jetstream" => nats.insert(Nats::start(path, ports.take()).await).url(),
         _ => path.display().to_string(),
     };
-    let file = programs()?.join(program);
-    let run = Command::new(&file).arg(argument).output().await;
+    let file = programs()?.join("enqueue");
+    let args = [backend, argument.as_str()];
+    let run = Command::new(&file).args(args).output().await;
     let run = run.with_context(|| format!("{} is built by make bench", file.display()))?;
     let errors = String::from_utf8_lossy(&run.stderr);
-    ensure!(run.status.success(), "{program}: {errors}");
+    ensure!(run.status.success(), "{backend}: {errors}");
     let text = String::from_utf8_lossy(&run.stdout);
     let figures = figures(&text);
     for row in rows {
         let figure = |name: &str| {
             let figure = figures.get(name);
-            figure.with_context(|| format!("{program} tells {name:?}: {text}"))
+            figure.with_context(|| format!("{backend} tells {name:?}: {text}"))
         };
         let (ours, unit) = figure(row.row)?;
         let (reference, _) = figure(row.reference)?;

@@ -11,7 +11,7 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use std::{env, thread};
 
 use serde_json::Value;
@@ -124,7 +124,10 @@ fn record(kind: &str, name: &str) -> io::Result<()> {
 }
 
 fn now_ms() -> io::Result<u128> {
-    Ok(UNIX_EPOCH.elapsed().map_err(io::Error::other)?.as_millis())
+    Ok(SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .map_err(io::Error::other)?
+        .as_millis())
 }
 
 /// What runs this instance, as its file system shows: the image has no shell, and Docker adds a file.

@@ -1,7 +1,7 @@
 //! `hearth doctor` on clusters that were broken on purpose.
 
 use std::process::Stdio;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use cluster_tests::doctor::describe;
 use cluster_tests::node::hearth;
@@ -136,7 +136,9 @@ async fn doctor_finds_ending_certificate_full_disk_closed_port_and_stopped_node(
     };
     let key = KeyPair::generate().expect("make a key");
     let mut params = CertificateParams::default();
-    let now = UNIX_EPOCH.elapsed().expect("the clock is set");
+    let now = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .expect("the clock is set");
     params.not_after = date_time_ymd(1970, 1, 2) + now;
     let certificate = params.self_signed(&key).expect("sign");
     let env = [

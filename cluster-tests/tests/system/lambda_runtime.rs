@@ -276,7 +276,7 @@ async fn concurrent_invocations_match_declared_concurrency() {
         });
         let begun = std::time::SystemTime::now();
         let answers = futures_util::future::join_all(calls).await;
-        let took = begun.elapsed().unwrap();
+        let took = std::time::SystemTime::now().duration_since(begun).unwrap();
         assert!(
             took < Duration::from_millis(3_500),
             "the calls ran one after the other: {took:?}"

@@ -2,7 +2,7 @@
 
 use std::io;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use config::settings::Secret;
 use config::store::{Transaction, Write};
@@ -119,7 +119,10 @@ impl Accounts {
 
 /// Removes the file if it has this token, and tells whether that was valid. Of two callers, only one can remove it.
 fn take_token(path: &Path, sent: &Secret) -> io::Result<bool> {
-    let age = path.metadata()?.modified()?.elapsed().unwrap_or_default();
+    let modified = path.metadata()?.modified()?;
+    let age = SystemTime::now()
+        .duration_since(modified)
+        .unwrap_or_default();
     let text = std::fs::read_to_string(path)?;
     let token = text.trim().as_bytes();
     if token.len() < TOKEN_BYTES_MIN || !bool::from(token.ct_eq(sent.expose().as_bytes())) {

@@ -236,7 +236,7 @@ pub(crate) fn check(
     request: &invoker::Request,
     wanted: &AsyncOptions,
 ) -> Result<(), Error> {
-    executions::check(&shared.emitter, request, wanted.options.start).map_err(Error::from)
+    executions::check(shared.emitter.jobs(), request, wanted.options.start).map_err(Error::from)
 }
 
 /// Queues an asynchronous invocation. Returns its execution, with the status if that is known.
@@ -253,9 +253,9 @@ pub async fn submit(
     if shared.closing.is_cancelled() {
         return Err(Error::draining());
     }
-    let emitter = &shared.emitter;
+    let jobs = shared.emitter.jobs();
     let age_max = shared.queued_age_max;
-    let submitted = executions::submit(emitter, (request, qualifier), &wanted.options, age_max);
+    let submitted = executions::submit(jobs, (request, qualifier), &wanted.options, age_max);
     Ok(submitted.instrument(span).await?)
 }
 

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::sync::{Arc, OnceLock, Weak};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use metrics::Counter;
 use parking_lot::{Mutex, RwLock};
@@ -108,7 +108,9 @@ impl LogStore {
     pub fn start(args: Args) -> std::io::Result<Self> {
         let dropped = ["line", "call", "failed_call", "counts"]
             .map(|kind| metrics::counter!("hearth_log_records_dropped_total", "kind" => kind));
-        let since_1970 = UNIX_EPOCH.elapsed().unwrap_or_default();
+        let since_1970 = SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default();
         let shared = Arc::new(Shared {
             args,
             buffers: Buffers::default(),

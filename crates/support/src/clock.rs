@@ -119,7 +119,13 @@ pub fn boot_us() -> i64 {
 /// The offset of the machine's own clock.
 pub fn local_offset_us() -> i64 {
     // A delay between the two readings makes the offset smaller.
-    let read = || micros(UNIX_EPOCH.elapsed().unwrap_or_default()) - boot_us();
+    let read = || {
+        micros(
+            SystemTime::now()
+                .duration_since(UNIX_EPOCH)
+                .unwrap_or_default(),
+        ) - boot_us()
+    };
     read().max(read()).max(read())
 }
 

@@ -200,7 +200,7 @@ impl Run<'_> {
         let Some(address) = &self.shape.service else {
             return Ok(None);
         };
-        let now_ms = UNIX_EPOCH.elapsed()?.as_millis();
+        let now_ms = SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis();
         let mut stream = TcpStream::connect(address.as_str())?;
         stream.write_all(format!("{now_ms} step {}/{step}\n", self.shape.id).as_bytes())?;
         let mut message = String::new();

@@ -235,7 +235,7 @@ pub(super) async fn retry(
         return Err(executions::Error::NotRetryable { id, why }.into());
     }
     let (execution, status) =
-        executions::retry(&shared.emitter, &space, id, shared.queued_age_max).await?;
+        executions::retry(shared.emitter.jobs(), &space, id, shared.queued_age_max).await?;
     Ok((
         StatusCode::ACCEPTED,
         JsonLine(Accepted { execution, status }),

@@ -334,6 +334,8 @@ async fn result_not_sent_by_lost_node_is_sent_later() {
         id.parse::<ExecutionId>().unwrap()
     };
     let id = submit().await;
+    let within = std::time::Duration::from_secs(1);
+    sandbox.queues.release_delayed(within).await;
     let begun = executions.begin(&space, id, 1).await.unwrap();
     let BeginOutcome::Run(run) = begun else {
         panic!("{begun:?}");

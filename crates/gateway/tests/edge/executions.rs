@@ -199,9 +199,11 @@ async fn full_queue_refuses_invocation_and_releases_key() {
     });
     register_functions(&sandbox);
     let later = json!({ "function_name": "f", "async": true, "delay_seconds": 600 });
-    let first = sandbox.execute(later.clone()).await;
+    let first = sandbox.execute(later).await;
+    let delay = std::time::Duration::from_secs(600);
+    sandbox.queues.release_delayed(delay).await;
     let key = [("idempotency-key", "k")];
-    let refused = sandbox.submit_with(later.clone(), &key).await;
+    let refused = sandbox.submit_with(simple(), &key).await;
     assert_eq!(refused.status, 503, "{refused:?}");
     assert_eq!(refused.header("x-hearth-error"), Some("overloaded;queue"));
     let listed = Call::get(PATH).send(sandbox.addresses.config).await.json();
@@ -335,12 +337,9 @@ async fn queued_and_running_executions_can_be_cancelled() {
     let done = sandbox.execute(simple()).await;
     sandbox.reaches(&done, "succeeded").await;
     eventually("the delivery has ended", || stats().leased == 0).await;
-    // The execution that was cancelled while it ran was not delivered; the waiting one has left the queue.
-    let books = sandbox.queues.custom.audit().await.unwrap().books;
-    assert_eq!(
-        books.to_string(),
-        "accepted 3, delivered 1, void 1, cancelled 1"
-    );
+    // The execution that was cancelled while it ran was not delivered; the delayed one was parked, and never queued.
+    let counts = sandbox.queues.custom.audit().await.unwrap().counts;
+    assert_eq!(counts.to_string(), "accepted 2, delivered 1, void 1");
     let answer = cancel(&done).await;
     assert_eq!(answer.status, 409, "{answer:?}");
     let message = format!("execution {done} is succeeded already");

@@ -1,11 +1,12 @@
-//! The top-level modules of `actors` and of each crate of the gateway import each other in one direction only.
+//! The top-level modules of `actors`, of `background` and of each crate of the gateway import each other in one direction only.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
-const CRATES: [&str; 6] = [
+const CRATES: [&str; 7] = [
     "actors",
+    "crates/background",
     "crates/gateway",
     "crates/gateway-core",
     "crates/gateway-admin",

@@ -73,7 +73,8 @@ impl Agent {
         let beside = layout::state_of_snapshot(&file);
         let interval = self.settings.machine.snapshot_interval;
         let prepare = move || {
-            if prune(&directory).is_some_and(|at| at.elapsed().is_ok_and(|age| age < interval)) {
+            let age = prune(&directory).and_then(|at| SystemTime::now().duration_since(at).ok());
+            if age.is_some_and(|age| age < interval) {
                 return Ok(false);
             }
             layout::create_directory(&directory)?;

@@ -166,7 +166,10 @@ impl Workflows {
             ordinal: timer.number,
             accepted_at: now,
             not_before: (due > now).then_some(due),
+            priority: queue::Priority::Normal,
+            group_ticket: None,
             may_overflow: false,
+            is_redriven: false,
         })
     }
 

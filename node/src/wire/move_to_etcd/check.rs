@@ -91,7 +91,10 @@ mod tests {
             ordinal: 0,
             accepted_at: SystemTime::now(),
             not_before: None,
+            priority: queue::Priority::Normal,
+            group_ticket: None,
             may_overflow: false,
+            is_redriven: false,
         };
         queue.enqueue(vec![delivery]).await.unwrap();
         id

@@ -132,7 +132,10 @@ fn trace_id(invocation: &Invocation) -> String {
         .map(str::to_owned)
         .or_else(|| x_ray(invocation.trace.parent.as_deref()?));
     let mut trace_id = known.unwrap_or_else(|| {
-        let seconds = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+        let seconds = SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default()
+            .as_secs();
         let root = rand::random::<u128>() >> 32;
         let parent = rand::random::<u64>();
         format!("Root=1-{seconds:08x}-{root:024x};Parent={parent:016x};Sampled=0")
